@@ -224,7 +224,7 @@ function minutesOf(text: string): number {
 const { minutes, http2 } = new Command('soak')
   .description('Runs a cluster under full load, and fails if its use of any resource keeps rising.')
   .option('--minutes <n>', 'duration of the run', minutesOf, 10)
-  .addOption(new Option('--http2 <kind>', 'of the nodes').choices(['node', 'lean']).default('node'))
+  .addOption(new Option('--http2 <kind>', 'of the nodes').choices(['node', 'lean']).default('lean'))
   .parse()
   .opts<{ minutes: number; http2: string }>();
 

@@ -1,6 +1,6 @@
 /** What the surface of a program is looked at with. */
 
-/** Every option of a server, none at its default. A node that joins has other ones than a first node. */
+/** Every option of a server, all but `http2` away from their defaults. A node that joins has other ones than a first node. */
 export const serverOptions: readonly Readonly<Record<string, string | number | boolean>>[] = [
   {
     clusterId: 'prod',

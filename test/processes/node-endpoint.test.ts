@@ -45,11 +45,11 @@ async function watchedHealth(address: string): Promise<string> {
   }
 }
 
-describe('a cluster with --http2 lean', function () {
+describe('a cluster with --http2 node', function () {
   this.timeout(120_000);
 
   it('serves the client, streams, admin calls, health and reflection, and survives the loss of a leader', () =>
-    withCluster({ shards: 2, flags: { http2: 'lean' } }, async (fixture) => {
+    withCluster({ shards: 2, flags: { http2: 'node' } }, async (fixture) => {
       const { cluster, client } = fixture;
       const unary = new QuorateClient({ endpoints: cluster.endpoints, batching: false });
       const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
