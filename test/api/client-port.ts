@@ -18,6 +18,9 @@ export const endpointKinds = ['http2', 'lean'] as const;
 
 export interface TestPort {
   readonly port: number;
+  readonly grpcEndpoint: GrpcEndpoint;
+  /** Status of each call that has ended, as the metrics get it. */
+  readonly counted: readonly string[];
   close(): Promise<void>;
 }
 
@@ -51,16 +54,20 @@ export async function openPort(options: {
     ...access,
   });
   const { open } = kind === 'lean' ? LeanListener : ClientListener;
+  const grpcEndpoint = new GrpcEndpoint(server);
+  const counted: string[] = [];
   const listener = await open({
     host: '127.0.0.1',
     port: 0,
     terms: { limits, clock, deadlines, cluster: options.cluster ?? (() => ''), ...access },
     unaryMethods,
-    grpcEndpoint: new GrpcEndpoint(server),
-    onCall: () => () => undefined,
+    grpcEndpoint,
+    onCall: () => (code) => counted.push(code),
   });
   return {
     port: listener.port,
+    grpcEndpoint,
+    counted,
     async close() {
       // Its connections are closed by the tests.
       await listener.close(100);

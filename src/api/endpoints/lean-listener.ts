@@ -1,5 +1,5 @@
 /**
- * The client port with HTTP/2 frames written by hand (`http2/`), chosen by the option `http2`: does
+ * The client port with HTTP/2 frames written by hand (`http2/`), the default: does
  * what `client-listener.ts` does on `node:http2`, with a fraction of its streams, events and garbage.
  */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
@@ -24,7 +24,7 @@ import { fieldOf, type RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
-import { RequestParts } from './request-parts.js';
+import { copyOf, RequestParts } from './request-parts.js';
 import { grpcStatusOf, toKvError } from '../../wire/status.js';
 import { Entrance } from './entrance.js';
 import type { Origin } from './grpc-endpoint.js';
@@ -46,8 +46,8 @@ const okTail = encodeBlock([['grpc-status', '0']]);
 
 /** Buffer of a socket in each direction: what one turn of a busy connection reads and writes at once. */
 const socketBufferBytes = 256 * 1024;
-/** Least limit of the incomplete requests of a connection; two of the largest requests may need more. */
-const partBytesLeast = 64 * 1024 * 1024;
+/** Limit of what the tiny pieces of a connection's incomplete requests cost. */
+const partBytesMax = 64 * 1024 * 1024;
 
 interface ConnectionParts {
   readonly parts: RequestParts;
@@ -105,8 +105,7 @@ export class LeanListener implements OpenPort {
   }
 
   private accept(socket: Socket): void {
-    const bytesMax = Math.max(partBytesLeast, 2 * this.options.terms.limits.stepBytesMax);
-    const parts = new RequestParts(bytesMax);
+    const parts = new RequestParts(partBytesMax);
     const flow: ReplyFlow = new ReplyFlow(this.options.terms, {
       takenBytes: () => connection.takenBytes,
       cut: (reason) => {
@@ -155,7 +154,8 @@ export class LeanListener implements OpenPort {
     }
     const foreign = foreignStatus(head.method, fieldOf(head, 'content-type'));
     if (foreign !== undefined) {
-      ended('UNKNOWN');
+      // As for every call that ends without a gRPC status.
+      ended('CANCELLED');
       stream.end(encodeBlock([[':status', String(foreign)]]));
       return ignoring(stream);
     }
@@ -278,16 +278,9 @@ function refusalBlock(error: KvError): ReturnType<typeof encodeBlock> {
   return encodeBlock([[':status', '200'], ...Object.entries(refusalFields(error))]);
 }
 
-/** A piece that waits for the rest of its request must not keep all that was received with it. */
-function copyOf(bytes: Buffer): Buffer {
-  const copy = Buffer.allocUnsafeSlow(bytes.length);
-  bytes.copy(copy);
-  return copy;
-}
-
 function overloaded({ bytes: size, bytesMax: limit }: RequestParts): KvError {
   return new KvError(
-    `${size} bytes of unfinished requests on this connection, the limit is ${limit}`,
+    `tiny frames of unfinished requests hold ${size} bytes on this connection, the limit is ${limit}: send larger frames`,
     { code: 'KV_OVERLOADED', outcome: 'notApplied', limit, size },
   );
 }

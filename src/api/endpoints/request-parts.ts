@@ -1,4 +1,7 @@
-/** Requests of one connection that have come in part: what they hold together, and how much they may. */
+/**
+ * Counts what the tiny pieces of a connection's unfinished requests cost. Larger pieces are bounded by the limits of
+ * a request and of the calls in flight, which a client may use in full: it sends its requests interleaved.
+ */
 
 /** What each piece costs beyond its bytes: a request may come in pieces of one byte. */
 const pieceBytes = 256;
@@ -17,7 +20,7 @@ export class RequestParts {
 
   /** A piece of so many bytes is kept. Returns what it costs, to be given back when it is not any more. */
   keep(length: number): number {
-    const cost = length + pieceBytes;
+    const cost = length < pieceBytes ? length + pieceBytes : 0;
     this.bytes += cost;
     return cost;
   }
@@ -25,4 +28,11 @@ export class RequestParts {
   giveBack(cost: number): void {
     this.bytes -= cost;
   }
+}
+
+/** A piece that waits for the rest of its request must not keep all that was received with it. */
+export function copyOf(bytes: Buffer): Buffer {
+  const copy = Buffer.allocUnsafeSlow(bytes.length);
+  bytes.copy(copy);
+  return copy;
 }

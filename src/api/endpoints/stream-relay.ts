@@ -6,10 +6,12 @@ import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'nod
 import { encodeBlock } from '../http2/hpack-encoder.js';
 import { ErrorCode } from '../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
-import type { RequestParts } from './request-parts.js';
+import { copyOf, type RequestParts } from './request-parts.js';
 
 /** Limit of the waiting response; beyond it this relay asks grpc-js for no more. */
 const waitingBytesMax = 64 * 1024;
+/** A smaller piece of a request is copied before it waits. */
+const scrapBytesMax = 8 * 1024;
 
 const unavailable = {
   ':status': '200',
@@ -52,9 +54,11 @@ export class StreamRelay implements StreamConsumer {
     }
     const cost = this.parts.keep(bytes.length);
     this.kept += cost;
-    this.inner.write(bytes, () => {
+    const { length } = bytes;
+    const waitsAsScrap = this.inner.writableLength > 0 && length < scrapBytesMax;
+    this.inner.write(waitsAsScrap ? copyOf(bytes) : bytes, () => {
       this.giveBack(cost);
-      this.stream.consumed(bytes.length);
+      this.stream.consumed(length);
     });
     // grpc-js does not take them as fast as they come, and they are small.
     if (!this.parts.isOver) return;
@@ -71,6 +75,11 @@ export class StreamRelay implements StreamConsumer {
     // The inner stream may take some turns to close: other calls are not refused for that.
     this.giveBack(this.kept);
     this.settle(undefined);
+  }
+
+  /** Closes the inner stream if the response has ended before the request, whose end never comes now. */
+  onSent(): void {
+    if (!this.inner.writableFinished) this.onGone(ErrorCode.CANCEL);
   }
 
   private giveBack(cost: number): void {

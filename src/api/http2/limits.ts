@@ -34,8 +34,8 @@ export const defaultHttp2Limits: Http2Limits = {
   streamsMax: 1024,
   streamWindowBytes: 1024 * 1024,
   connectionWindowBytes: 8 * 1024 * 1024,
-  headerListBytesMax: 32 * 1024,
-  headerBlockBytesMax: 64 * 1024,
+  headerListBytesMax: 64 * 1024,
+  headerBlockBytesMax: 128 * 1024,
   continuationsMax: 16,
   controlFramesMax: 1000,
   // As nghttp2 has them: all calls of a connection may be cancelled at once, but not again and again.

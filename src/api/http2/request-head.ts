@@ -57,7 +57,7 @@ const noField: HeaderField = { name: '', value: '', valid: false };
 /** May stand behind the pseudo-fields of a request, or in its trailers. */
 export function isRegular({ name, value, valid }: HeaderField): boolean {
   if (!valid || name.charCodeAt(0) === colon) return false;
-  return name === 'te' ? value === 'trailers' : !connectionFields.has(name);
+  return name === 'te' ? value.toLowerCase() === 'trailers' : !connectionFields.has(name);
 }
 
 export function fieldOf(head: RequestHead, name: string): string | undefined {

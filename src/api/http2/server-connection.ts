@@ -71,9 +71,12 @@ export class ServerConnection implements StreamPort {
   private sawSettings = false;
   private block: OpenBlock | undefined;
   private lastStreamId = 0;
+  /** The stream that GOAWAY names. It does not rise after a goodbye (6.8). */
+  private lastTakenId = 0;
+  /** The highest id that the peer has left out. */
+  private lastSkippedId = 0;
   /** For streams to come. */
   private peerStreamWindow = windowDefault;
-  private receiveWindow: number;
   private unreturned = 0;
   /** One of both sides has said goodbye: the connection ends with its last stream. */
   private leaving = false;
@@ -83,7 +86,6 @@ export class ServerConnection implements StreamPort {
   constructor(options: ServerConnectionOptions) {
     const { socket, clock, limits, slab } = options;
     this.options = options;
-    this.receiveWindow = limits.connectionWindowBytes;
     this.resets = new Allowance(limits.resets, clock);
     this.idleFrames = new Allowance(limits.idleFrames, clock);
     this.decoder = new HpackDecoder({ tableBytesMax, listBytesMax: limits.headerListBytesMax });
@@ -124,7 +126,7 @@ export class ServerConnection implements StreamPort {
   leave(): void {
     if (this.leaving || this.ended) return;
     this.leaving = true;
-    this.sender.sendControl(goawayFrame(this.lastStreamId, ErrorCode.NO_ERROR));
+    this.sender.sendControl(goawayFrame(this.lastTakenId, ErrorCode.NO_ERROR));
   }
 
   /** Ends it at once. */
@@ -149,7 +151,6 @@ export class ServerConnection implements StreamPort {
   }
 
   consumed(stream: ServerStream, bytes: number): void {
-    this.returnToConnection(bytes);
     if (stream.closed || stream.remoteEnded) return;
     stream.unreturned += bytes;
     if (stream.unreturned < this.options.limits.streamWindowBytes / 2) return;
@@ -231,7 +232,7 @@ export class ServerConnection implements StreamPort {
     if (this.ended) return;
     const { socket, clock, limits } = this.options;
     this.ended = true;
-    socket.end(goawayFrame(this.lastStreamId, code, message));
+    socket.end(goawayFrame(this.lastTakenId, code, message));
     // Time for the peer to read that, whatever it has not read before.
     this.cancelLinger = clock.after(limits.lingerMs, () => socket.destroy());
     this.cutAll(code);
@@ -310,7 +311,9 @@ export class ServerConnection implements StreamPort {
     endStream: boolean,
   ): void {
     if (streamId % 2 === 0) throw protocolError('a client opens a stream with an even id');
+    if (streamId > this.lastStreamId + 2) this.lastSkippedId = streamId - 2;
     this.lastStreamId = streamId;
+    if (!this.leaving) this.lastTakenId = streamId;
     const { limits, onStream } = this.options;
     const head = fields === undefined ? undefined : readRequest(fields);
     const full = this.leaving || this.streams.size >= limits.streamsMax;
@@ -344,6 +347,9 @@ export class ServerConnection implements StreamPort {
   /** A frame of a stream that is no more. */
   private onLate(streamId: number, endStream: boolean): void {
     if (!this.cut.has(streamId)) {
+      if (streamId <= this.lastSkippedId || streamId % 2 === 0) {
+        throw protocolError(`stream ${streamId} is out of order`);
+      }
       throw new ConnectionError(ErrorCode.STREAM_CLOSED, `stream ${streamId} is closed`);
     }
     if (endStream) this.cut.delete(streamId);
@@ -354,23 +360,16 @@ export class ServerConnection implements StreamPort {
     this.checkOpened(streamId);
     const bytes = unpadded(flags, payload);
     const endStream = (flags & Flag.END_STREAM) !== 0;
-    this.receiveWindow -= length;
-    if (this.receiveWindow < 0) {
-      throw new ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, 'DATA beyond the window');
-    }
+    this.returnToConnection(length);
     if (bytes.length === 0 && !endStream) this.countIdle();
     const stream = this.streams.get(streamId);
     if (stream === undefined) {
-      this.returnToConnection(length);
       this.onLate(streamId, endStream);
       return;
     }
     stream.receiveWindow -= length;
     if (stream.missing !== undefined) stream.missing -= bytes.length;
-    if (!this.mayTake(stream)) {
-      this.returnToConnection(length);
-      return;
-    }
+    if (!this.mayTake(stream)) return;
     if (length > bytes.length) this.consumed(stream, length - bytes.length);
     if (endStream) stream.remoteEnded = true;
     if (bytes.length > 0) stream.consumer?.onData(bytes);
@@ -523,10 +522,10 @@ export class ServerConnection implements StreamPort {
     if (this.leaving) this.flushSoon();
   }
 
+  /** Opens the window as bytes arrive, so that streams that are not read hold up no others. */
   private returnToConnection(bytes: number): void {
     this.unreturned += bytes;
     if (this.unreturned < this.options.limits.connectionWindowBytes / 2) return;
-    this.receiveWindow += this.unreturned;
     this.sender.sendControl(windowUpdateFrame(0, this.unreturned));
     this.unreturned = 0;
   }

@@ -169,7 +169,7 @@ const cases: readonly Case[] = [
   [
     '5.1.1: a stream id below one that was used',
     [hanging(5), headers(3)],
-    { goaway: STREAM_CLOSED },
+    { goaway: PROTOCOL_ERROR },
   ],
   [
     '5.3.1: HEADERS of a stream that depends on itself',
@@ -487,6 +487,17 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     await peer.until('closed', () => peer.closed);
     expect(peer.isAnswered(1)).to.equal(true);
     own.close();
+  });
+
+  it('6.8: names no higher stream in a second GOAWAY', async () => {
+    const own = await echoServer();
+    const peer = await RawPeer.connect(own.port, hello, hanging(1));
+    await peer.until('in progress', () => own.service.hanging.size === 1);
+    for (const connection of own.connections) connection.leave();
+    peer.send(headers(3), headers(0));
+    await peer.until('closed', () => peer.closed);
+    own.close();
+    expect(peer.of(GOAWAY).map(({ payload }) => payload.readUInt32BE(0))).to.deep.equal([1, 1]);
   });
 
   it('6.4: tells the service when the client resets a call', async () => {

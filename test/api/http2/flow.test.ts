@@ -161,15 +161,14 @@ describe('flow control of the lean HTTP/2 server', () => {
     expect(peer.goaway).to.equal(undefined);
   });
 
-  it('ends a connection whose streams together exceed its window', async () => {
+  it('opens the window of the connection for data that its streams have not consumed', async () => {
     for (const streamId of [1, 3]) {
       peer.send(opened(streamId, '/hoard'));
       for (let sent = 0; sent < 3; sent++) peer.send(data(streamId, Buffer.alloc(16_384), 0));
     }
     await settle();
-    peer.send(data(3, Buffer.alloc(2000), 0));
-    await peer.until('closed', () => peer.closed);
-    expect(peer.goaway?.code).to.equal(ErrorCode.FLOW_CONTROL_ERROR);
+    expect(peer.of(WINDOW_UPDATE, 0)[1]?.payload.readUInt32BE(0)).to.equal(4 * 16_384);
+    expect([...peer.of(WINDOW_UPDATE, 1), ...peer.of(WINDOW_UPDATE, 3)]).to.deep.equal([]);
   });
 
   for (const over of [false, true]) {

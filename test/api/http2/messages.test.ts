@@ -76,6 +76,7 @@ const cases: readonly Case[] = [
     { reset: PROTOCOL_ERROR },
   ],
   ['8.2.2: te: gzip', [requestWith(['te', 'gzip'])], { reset: PROTOCOL_ERROR }],
+  ['8.2.2: te: Trailers', [requestWith(['te', 'Trailers'])], { answered: '' }],
   ['8.2.2: te: trailers', [requestWith(['te', 'trailers'])], { answered: '' }],
   [
     '8.3: a pseudo-field after others',
