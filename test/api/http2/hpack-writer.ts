@@ -16,7 +16,7 @@ export interface Choice {
 }
 
 /** Codes as strings of 0 and 1, assigned by the canonical rule. */
-const codes: ReadonlyMap<number, string> = (() => {
+export const codes: ReadonlyMap<number, string> = (() => {
   const bySymbol = new Map<number, string>();
   let code = 0n;
   let bits = 0;

@@ -86,7 +86,7 @@ export class EchoService {
     const parts: Buffer[] = [];
     const [, kind, length] = path.split('/');
     // A path may come damaged.
-    const size = Math.min(Number(length) || 0, 1_000_000);
+    const size = Math.max(0, Math.min(Math.trunc(Number(length)) || 0, 1_000_000));
     if (kind === 'early') stream.end(okHead);
     return {
       onData: (bytes) => {

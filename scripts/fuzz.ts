@@ -1,0 +1,91 @@
+/**
+ * `npm run fuzz`: feeds changed inputs to the frame reader, the HPACK decoder and a connection of
+ * `src/api/http2/`, and keeps changing those that reach new code. Stops at the first input that fails.
+ */
+import { randomInt } from 'node:crypto';
+import { mkdirSync } from 'node:fs';
+import { join } from 'node:path';
+import { parseArgs } from 'node:util';
+import { watchBlocks, withoutCount } from '../test/api/http2/fuzzing/block-coverage.js';
+import { Corpus, corpusPath, readInputs, writeInputs } from '../test/api/http2/fuzzing/corpus.js';
+import { SimRandom } from '../test/sim/random.js';
+import { projectRoot } from './project-root.js';
+
+const reportEveryMs = 60_000;
+/** Asking V8 for its counts costs as much as ten inputs, so most inputs run in batches. */
+const batchLength = 32;
+
+const { values } = parseArgs({
+  options: {
+    minutes: { type: 'string', default: '1' },
+    seed: { type: 'string', default: String(randomInt(2 ** 32)) },
+  },
+});
+const [minutes, seed] = [Number(values.minutes), Number(values.seed)];
+if (!(minutes >= 0) || !Number.isInteger(seed)) {
+  console.error('usage: npm run fuzz -- [--minutes NUMBER] [--seed INTEGER]');
+  process.exit(2);
+}
+
+const takeFeatures = await watchBlocks('/src/api/http2/');
+const { checkInput } = await import('../test/api/http2/fuzzing/check-input.js');
+const { mutate } = await import('../test/api/http2/fuzzing/mutate.js');
+// Loading the modules is no merit of the first input.
+await takeFeatures();
+
+const corpus = new Corpus();
+const screened = new Set<string>();
+const random = new SimRandom(seed);
+const output = join(projectRoot, '.build/http2-corpus.txt');
+let current: Buffer = Buffer.alloc(0);
+let executions = 0;
+
+async function execute(input: Buffer): Promise<void> {
+  current = input;
+  executions += 1;
+  await checkInput(input);
+}
+
+async function measure(input: Buffer): Promise<void> {
+  await execute(input);
+  corpus.offer(input, await takeFeatures());
+}
+
+/** Measures each input of a batch only if the batch has reached something new. */
+async function screen(batch: readonly Buffer[]): Promise<void> {
+  for (const input of batch) await execute(input);
+  const before = screened.size;
+  for (const feature of await takeFeatures()) screened.add(withoutCount(feature));
+  if (screened.size > before) for (const input of batch) await measure(input);
+}
+
+function report(): void {
+  const essence = corpus.essence();
+  writeInputs(output, essence);
+  const { user, system } = process.cpuUsage();
+  console.log(
+    `${Math.round(process.uptime())} s, ${Math.round((user + system) / 1e6)} s of CPU: ` +
+      `${executions} executions, ${corpus.featureCount} features, ${essence.length} inputs kept`,
+  );
+}
+
+// Sees failed checks, and also what a connection throws in a callback.
+process.on('uncaughtExceptionMonitor', () => {
+  console.error(`execution ${executions} failed; add this line to ${corpusPath} to repeat it:`);
+  console.error(current.toString('base64'));
+});
+
+console.log(`seed ${seed}; the new corpus goes to ${output}`);
+mkdirSync(join(projectRoot, '.build'), { recursive: true });
+for (const input of readInputs(join(projectRoot, corpusPath))) await measure(input);
+const reports = setInterval(report, reportEveryMs);
+const pick = (): Buffer => random.pick(corpus.inputs) ?? current;
+const next = (): Buffer => mutate(pick(), pick(), random);
+while (process.uptime() < 60 * minutes) {
+  await screen(Array.from({ length: batchLength }, next));
+  // Finds shorter inputs and new counts, which a batch hides.
+  await measure(next());
+}
+clearInterval(reports);
+report();
+console.log('no input failed');

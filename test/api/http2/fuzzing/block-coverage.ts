@@ -1,0 +1,29 @@
+/** Asks V8 which blocks have run. It counts only in code that is loaded after `watchBlocks`. */
+import { Session } from 'node:inspector/promises';
+
+/** A block, and about how often an input ran it: 0, 1, 2 to 3, 4 to 7, and so on up to 32 and more. */
+export type Feature = `${string}*${number}`;
+
+/** Returns a function that takes the features since its last call, in files whose URL has `folder`. */
+export async function watchBlocks(folder: string): Promise<() => Promise<Feature[]>> {
+  const session = new Session();
+  session.connect();
+  await session.post('Profiler.enable');
+  await session.post('Profiler.startPreciseCoverage', { callCount: true, detailed: true });
+  return async () => {
+    const { result } = await session.post('Profiler.takePreciseCoverage');
+    const features: Feature[] = [];
+    for (const { scriptId, functions } of result.filter(({ url }) => url.includes(folder)))
+      for (const { ranges } of functions)
+        for (const { startOffset, endOffset, count } of ranges)
+          features.push(
+            `${scriptId}:${startOffset}-${endOffset}*${Math.min(6, 32 - Math.clz32(count))}`,
+          );
+    return features;
+  };
+}
+
+/** Keeps only whether the block ran. */
+export function withoutCount(feature: Feature): string {
+  return feature.replace(/\*[1-9]$/, '');
+}
