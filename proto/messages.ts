@@ -249,6 +249,7 @@ export interface GetRightsReply {
 
 export interface GetTopologyRequest {
   knownVersion?: number;
+  knownDigest?: number;
 }
 
 export interface TopologyReply {
@@ -265,6 +266,7 @@ export interface TopologyReply {
   pins: PinInfo[];
   level?: number;
   identity?: string;
+  patches?: string[];
 }
 
 export interface PinInfo {
@@ -529,6 +531,8 @@ export interface ReplicaHashReply {
 export interface WatchRequest {
   fromVersion?: number;
   withDocument?: boolean;
+  withChanges?: boolean;
+  fromDigest?: number;
 }
 
 export interface WatchEvent {
@@ -536,6 +540,17 @@ export interface WatchEvent {
   leaders?: ShardLeader[];
   version?: number;
   heartbeatMs?: number;
+  changes?: TopologyChange[];
+  patches?: string[];
+  digest?: number;
+}
+
+export interface TopologyChange {
+  fromVersion: number;
+  changed?: Optional<TopologyReply>;
+  removedNodes: number[];
+  removedShards: number[];
+  removedPins: number[];
 }
 
 export interface ShardLeader {

@@ -5,26 +5,22 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { codecOf } from '../../proto/definitions.js';
-import type { TopologyReply } from '../../proto/messages.js';
 import { printTable } from '../../src/cli/output.js';
-import { Routes } from '../../src/client/routes.js';
-import { routingReply } from '../../src/api/admin-service.js';
-import { ClusterView } from '../../src/cluster/cluster-view.js';
 import { decide, groupsInQuestion, type Situation } from '../../src/cluster/decisions.js';
 import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
+import { digestOf } from '../../src/meta/topology-patch.js';
 import { changedPieces } from '../../src/meta/topology-pieces.js';
 import {
   noCluster,
-  parseTopology,
   type NodeRecord,
   type ShardRecord,
   type Topology,
 } from '../../src/meta/topology.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
+import { changeColumns, costsOfChange } from './scale-changes.js';
 
 const sizes = [
   { nodes: 10, shards: 128 },
@@ -34,8 +30,6 @@ const sizes = [
 ] as const;
 const replication = 3;
 const repetitions = 5;
-
-const reply = codecOf<TopologyReply>('quorate.v1.TopologyReply');
 
 /** The least of several, in milliseconds: what else the machine does is not of interest here. */
 function timed<T>(run: () => T): { readonly ms: number; readonly made: T } {
@@ -138,38 +132,24 @@ function costsOf(nodes: number, shards: number, directory: string): readonly str
   const pieceBytes = [...pieces.values()].reduce((sum, text) => sum + (text ?? '').length, 0);
   const change = { kind: 'setWeight', node: nodeId(1), weight: 50 } as const;
   const apply = timed(() => changedPieces(before, applied(before, change)));
-  const view = timed(() => {
-    const fresh = new ClusterView();
-    fresh.update(before);
-  });
-  const document = JSON.stringify(before);
+  const digest = timed(() => digestOf({ ...before }));
   const cache = timed(() => {
     writeTopologyCache(directory, before);
-  });
-  const parse = timed(() => parseTopology(document));
-  const encode = timed(() => reply.encode(routingReply(before)));
-  const client = timed(() => {
-    new Routes(['seed:1']).useTopology(reply.decode(encode.made));
   });
   const quiet = situationOf(before, 0);
   const lost = situationOf(down(before, 1), 1);
   return [
     `${nodes} x ${shards}`,
     `${kib(pieceBytes)} in ${pieces.size}`,
-    kib(document.length),
-    kib(encode.made.byteLength),
     shown(apply.ms),
-    shown(view.ms),
+    shown(digest.ms),
     shown(cache.ms),
-    shown(parse.ms),
-    shown(encode.ms),
-    shown(client.ms),
     shown(timed(() => decide(quiet)).ms),
     shown(timed(() => decide(lost)).ms),
   ];
 }
 
-/** Prints its table itself. */
+/** Prints its tables itself. */
 export function measureTopologies(): void {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-scale-'));
   try {
@@ -178,18 +158,23 @@ export function measureTopologies(): void {
       [
         'nodes x shards',
         'pieces KiB',
-        'document KiB',
-        'for a client KiB',
         'a change ms',
-        'view ms',
+        'first digest ms',
         'to disk ms',
-        'parse ms',
-        'encode ms',
-        'client ms',
         'decide ms',
         'decide, one lost ms',
       ],
       rows,
+    );
+    console.log();
+    printTable(
+      ['nodes x shards', ...changeColumns],
+      sizes.flatMap(({ nodes, shards }) =>
+        (['change', 'whole'] as const).map((form) => [
+          `${nodes} x ${shards}`,
+          ...costsOfChange(clusterOf(nodes, shards), form),
+        ]),
+      ),
     );
   } finally {
     rmSync(directory, { recursive: true, force: true });

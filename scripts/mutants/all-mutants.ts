@@ -4,6 +4,7 @@ import { raftMutants } from './raft-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
+import { topologyMutants } from './topology-mutants.js';
 import { wireMutants } from './wire-mutants.js';
 
 /** Each section spread over all slices. */
@@ -11,6 +12,7 @@ export const allMutants: readonly Mutant[] = [
   ...raftMutants.map((bug) => ({ ...bug, section: 'raft' }) as const),
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -36,6 +36,8 @@ export interface AdminServiceOptions {
   readonly groups: () => readonly AdminGroup[];
   readonly leaderCalls: LeaderCalls;
   readonly topology: () => Topology;
+  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  readonly patchesSince: (version: number, digest: number) => string[] | undefined;
   /** Rejects with KvError, KV_NOT_LEADER among them: only the metadata group's leader does it. */
   readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
   readonly join: (
@@ -64,12 +66,7 @@ export function adminMethods(options: AdminServiceOptions): AdminMethods {
     },
     ChangeCluster: (request, forwarded) =>
       options.changeCluster(request as ChangeClusterRequest, forwarded),
-    GetTopology: (request) => {
-      const { knownVersion = 0 } = request as GetTopologyRequest;
-      const topology = options.topology();
-      const isKnown = knownVersion > 0 && knownVersion === topology.version;
-      return Promise.resolve(isKnown ? knownReply(topology) : topologyReply(topology));
-    },
+    GetTopology: (request) => Promise.resolve(newsReply(options, request as GetTopologyRequest)),
     GetRights: () => Promise.resolve({ document: JSON.stringify(options.rights()) }),
     PlanRebalance: (request) =>
       new Promise((resolve) => {
@@ -131,6 +128,19 @@ function knownReply(topology: Topology): TopologyReply {
   };
   const identity = identityOf(topology);
   return { clusterId, version, level, ...nothing, document: '', identity };
+}
+
+/** Answers GetTopology with as little as the caller needs. */
+export function newsReply(
+  source: Pick<AdminServiceOptions, 'topology' | 'patchesSince'>,
+  { knownVersion = 0, knownDigest = 0 }: GetTopologyRequest,
+): TopologyReply {
+  const topology = source.topology();
+  if (knownVersion > 0 && knownVersion === topology.version) return knownReply(topology);
+  if (knownDigest === 0) return topologyReply(topology);
+  const patches =
+    knownVersion > topology.version ? [] : source.patchesSince(knownVersion, knownDigest);
+  return patches === undefined ? topologyReply(topology) : { ...knownReply(topology), patches };
 }
 
 /** A topology as it is told to others. */

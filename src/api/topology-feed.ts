@@ -4,11 +4,13 @@
  * asks around when somebody names a version that is newer than its own, and now and then unasked: the
  * metadata group that it hears from may have been recovered without it (rule D07).
  *
+ * Both ways bring patches where the other node has them, and otherwise the whole topology.
  * Whatever comes in by these ways goes through `onTopology`, which takes nothing older.
  */
 import { watchTopology } from '../../proto/topology-watch.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
+import { digestOf, patched } from '../meta/topology-patch.js';
 import { nodeOf, parseTopology, type Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
@@ -59,6 +61,8 @@ export class TopologyFeed {
   private nextAskMs = 0;
   private nextUnaskedMs = 0;
   private closed = false;
+  /** The last topology that a patch did not fit. Its successor is requested whole. */
+  private unfit: Topology | undefined;
   /** Said already, by whom it came from; of a watch until it works again. */
   private readonly troubles = new Map<string, string>();
 
@@ -115,15 +119,23 @@ export class TopologyFeed {
       this.troubles.set(endpoint, reason);
       log('warn', { endpoint, reason }, 'the watch of the topology ended: trying another node');
     };
+    // Patches follow what this watch has told, even if the view learns more by another way.
+    let told = view.topology;
     this.stopWatch = watch({
       endpoint,
-      request: { fromVersion: view.version, withDocument: true },
+      request: {
+        fromVersion: told.version,
+        fromDigest: this.digestToName(told),
+        withDocument: true,
+        withChanges: true,
+      },
       headers: { [clusterHeader]: identityOf(view.topology) },
       after: (ms, fire) => clock.after(ms, fire),
       holdsProcess: true,
       onEvent: (event) => {
         try {
-          this.take(event);
+          told = this.read(told, event);
+          this.take(told);
           this.troubles.delete(endpoint);
         } catch (error) {
           this.endWatch();
@@ -144,13 +156,27 @@ export class TopologyFeed {
     return sources[this.turn++ % Math.max(1, sources.length)];
   }
 
-  /** Throws for a document that is none: of another version of this program, or damaged. */
-  private take({ topology }: WatchEvent): void {
+  /** Returns 0 to get the whole topology. */
+  private digestToName(known: Topology): number {
+    return known.version === 0 || known === this.unfit ? 0 : digestOf(known);
+  }
+
+  /** Returns what an event makes of `known`. Throws for a document or patch that is damaged or does not fit. */
+  private read(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
+    if (topology) return parseTopology(topology.document);
+    try {
+      return patches.reduce(patched, known);
+    } catch (error) {
+      this.unfit = known;
+      throw error;
+    }
+  }
+
+  private take(document: Topology): void {
     const { view, clusterId, onTopology } = this.options;
-    if (!topology || topology.version <= view.version) return;
+    if (document.version <= view.version) return;
     // An address that was a node's may be one of another cluster by now.
-    if (topology.clusterId !== clusterId) return;
-    const document = parseTopology(topology.document);
+    if (document.clusterId !== clusterId) return;
     // Or of a younger one with the same name.
     if (view.version > 0 && document.birth !== view.topology.birth) return;
     if (view.version > 0 || this.isOwnDirectory(document)) onTopology(document);
@@ -191,10 +217,14 @@ export class TopologyFeed {
   /** True: one of a few others knew more. */
   private async ask(): Promise<boolean> {
     const { view, link } = this.options;
-    const before = view.version;
+    const known = view.topology;
+    const before = known.version;
     for (const address of this.others()) {
       try {
-        this.take({ topology: await link.topology(address, before) });
+        const topology = await link.topology(address, before, this.digestToName(known));
+        const { version, patches = [] } = topology;
+        if (version > view.version)
+          this.take(this.read(known, patches.length > 0 ? { patches } : { topology }));
       } catch {
         // That node does not answer, or says no more than we can read: the next one is asked.
       }

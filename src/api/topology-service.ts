@@ -3,15 +3,18 @@
  * the watcher has not heard them. It is this node's own knowledge: no quorum is asked.
  *
  * A watcher that reads slowly has one event under way and nothing queued: the next event is made when
- * it has room, of what is newest then.
+ * it has room, of what is newest then. It brings changes if the watcher takes them and this node still has
+ * all that the watcher lacks. Otherwise it brings the whole topology.
  */
 import { codecOf } from '../../proto/definitions.js';
-import type { WatchEvent, WatchRequest } from '../../proto/messages.js';
+import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
+import { digestOf } from '../meta/topology-patch.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { routingReply, topologyReply } from './admin-service.js';
 import type { ReplySink } from './endpoints/grpc-server.js';
+import { TopologyHistory } from './topology-history.js';
 
 const heartbeatMs = 2000;
 /** Between two looks at who leads. */
@@ -39,7 +42,9 @@ export interface TopologyServiceOptions {
 interface Watcher {
   readonly sink: ReplySink<Uint8Array>;
   readonly withDocument: boolean;
+  readonly withChanges: boolean;
   version: number;
+  digest: number;
   /** Leaders that changed later are news. */
   change: number;
   /** Ends its wait; undefined while it does not wait. */
@@ -49,6 +54,7 @@ interface Watcher {
 export class TopologyService {
   private readonly options: TopologyServiceOptions;
   private readonly watchers = new Set<Watcher>();
+  private readonly history = new TopologyHistory();
   private readonly leaders = new Map<number, KnownLeader & { readonly change: number }>();
   /** Counts changes of leaders. */
   private change = 0;
@@ -64,11 +70,18 @@ export class TopologyService {
 
   constructor(options: TopologyServiceOptions) {
     this.options = options;
+    this.history.follow(options.topology());
   }
 
-  /** The topology is another one. */
+  /** Must be called at once after each change of the topology. */
   onTopology(): void {
+    this.history.follow(this.options.topology());
     this.wakeAll();
+  }
+
+  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  patchesSince(version: number, digest: number): string[] | undefined {
+    return this.history.since(version, digest)?.map(({ patch }) => patch);
   }
 
   /** Until the watcher leaves. Rejects with KvError when there are too many. */
@@ -77,8 +90,16 @@ export class TopologyService {
     if (this.watchers.size >= watchersMax) throw tooMany(watchersMax);
     const version = request.fromVersion ?? 0;
     onMapVersion(version);
-    const withDocument = request.withDocument === true;
-    const watcher: Watcher = { sink, withDocument, version, change: 0, wake: undefined };
+    const { withDocument = false, withChanges = false, fromDigest: digest = 0 } = request;
+    const watcher: Watcher = {
+      sink,
+      withDocument,
+      withChanges,
+      version,
+      digest,
+      change: 0,
+      wake: undefined,
+    };
     this.findLeaders();
     this.watchers.add(watcher);
     this.stopLooking ??= clock.every(lookEveryMs, () => {
@@ -140,16 +161,30 @@ export class TopologyService {
   }
 
   private eventFor(watcher: Watcher): Uint8Array {
-    const { version } = this.options.topology();
-    const leaders = [...this.leaders.values()]
-      .filter(({ change }) => change > watcher.change)
-      .map(({ shard, node, term }) => ({ shardId: shard, nodeId: node, term }));
-    const rest = eventCodec.encode({ leaders, version, heartbeatMs });
+    const topology = this.options.topology();
+    const { version } = topology;
+    const rest = { leaders: this.leadersSince(watcher.change), version, heartbeatMs };
     watcher.change = this.change;
-    if (version <= watcher.version) return rest;
+    if (version <= watcher.version) return eventCodec.encode(rest);
+    const news = this.newsFor(watcher);
+    const digest = digestOf(topology);
     watcher.version = version;
-    // Two encoded messages one after the other are one with the fields of both.
-    return Buffer.concat([this.topologyBytes(watcher.withDocument), rest]);
+    watcher.digest = digest;
+    // Encoded messages one after the other are one with the fields of all.
+    return Buffer.concat([...news, eventCodec.encode({ ...rest, digest })]);
+  }
+
+  private leadersSince(known: number): ShardLeader[] {
+    if (known === this.change) return [];
+    return [...this.leaders.values()]
+      .filter(({ change }) => change > known)
+      .map(({ shard, node, term }) => ({ shardId: shard, nodeId: node, term }));
+  }
+
+  private newsFor({ withChanges, withDocument, version, digest }: Watcher): readonly Uint8Array[] {
+    const steps = withChanges ? this.history.since(version, digest) : undefined;
+    if (steps === undefined) return [this.topologyBytes(withDocument)];
+    return steps.map((step) => (withDocument ? step.forNodes : step.forClients));
   }
 
   private topologyBytes(withDocument: boolean): Uint8Array {

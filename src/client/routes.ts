@@ -5,14 +5,16 @@
 import type {
   NodeInfo,
   PinInfo,
+  ShardInfo,
   ShardLeader,
-  SlotRangeInfo,
+  TopologyChange,
   TopologyReply,
 } from '../../proto/messages.js';
 import type { ErrorCode, KvError } from '../errors.js';
 import { isPin, Pins } from '../slots/pins.js';
-import { anySlot, slotCount, slotNamed, slotOf, type Slot } from '../slots/slot.js';
+import { anySlot, slotNamed, slotOf, type Slot } from '../slots/slot.js';
 import { namesAnother } from './attempts.js';
+import { SlotRanges } from './slot-ranges.js';
 
 /**
  * An address that could not be reached is left alone for so long, unless there is no other. Longer
@@ -57,14 +59,16 @@ export class Routes {
   private readonly leaders = new Map<number, string>();
   /** Term of the newest leader that a node reported, by shard. */
   private readonly terms = new Map<number, number>();
-  private topology: TopologyReply | undefined;
-  private ranges: readonly SlotRangeInfo[] = [];
+  private topology: Pick<TopologyReply, 'clusterId' | 'version'> | undefined;
+  private readonly nodes = new Map<number, NodeInfo>();
+  private readonly shards = new Map<number, ShardInfo>();
+  private ranges = new SlotRanges([]);
   private pins = new Pins([]);
-  private pinOwners: ReadonlyMap<Slot, Owner> = new Map();
+  private pinOwners: ReadonlyMap<Slot, PinInfo> = new Map();
   /** Client addresses of the nodes that are in the cluster. */
   private addresses: ReadonlyMap<number, string> = new Map();
   /** Addresses of the nodes with a replica of a shard, the one that is to lead it first. */
-  private replicas = new Map<number, readonly string[]>();
+  private readonly replicas = new Map<number, readonly string[]>();
   /** Owners that nodes named with a higher epoch than the map's (rule D31). */
   private readonly ahead = new Map<Slot, Owner>();
 
@@ -155,16 +159,71 @@ export class Routes {
     else if (this.topology.clusterId !== clusterId || !this.isSame(topology)) return;
     // First: a topology that cannot be read throws here, and is not taken in part.
     this.usePins(topology.pins);
-    this.topology = topology;
-    this.cluster ||= topology.identity ?? '';
-    this.ranges = slots;
+    this.ranges = new SlotRanges(slots);
+    this.nodes.clear();
+    this.shards.clear();
+    this.replicas.clear();
+    this.useNodes(nodes, []);
+    for (const shard of shards) this.useShard(shard);
+    this.useHead(topology);
+  }
+
+  /** Takes a change of the known topology. Throws, and takes nothing, if it is a change of another one. */
+  useChange(change: TopologyChange): void {
+    const { fromVersion, changed, removedNodes, removedShards, removedPins } = change;
+    if (!changed || changed.clusterId !== this.topology?.clusterId || !this.isSame(changed))
+      throw new Error('the change is not for the topology of this cluster');
+    if (fromVersion !== this.mapVersion || changed.version <= fromVersion)
+      throw new Error(
+        `the change from version ${fromVersion} to ${changed.version} does not follow version ${this.mapVersion}`,
+      );
+    const stalePins = new Set([...removedPins, ...changed.pins.map(({ slot }) => slot)]);
+    if (stalePins.size > 0) {
+      const kept = [...this.pinOwners.values()].filter(({ slot }) => !stalePins.has(slot));
+      this.usePins([...kept, ...changed.pins]);
+    }
+    this.ranges.replace(changed.slots);
+    if (changed.nodes.length + removedNodes.length > 0) this.useNodes(changed.nodes, removedNodes);
+    for (const shard of removedShards) {
+      this.shards.delete(shard);
+      this.replicas.delete(shard);
+    }
+    for (const shard of changed.shards) this.useShard(shard);
+    this.useHead(changed);
+  }
+
+  /** Takes the version of the new map, and drops the hints that it makes needless. */
+  private useHead({ clusterId, version, identity = '' }: TopologyReply): void {
+    this.topology = { clusterId, version };
+    this.cluster ||= identity;
+    for (const [slot, { epoch }] of this.ahead) {
+      const isGone = isPin(slot) && !this.pinOwners.has(slot);
+      if (isGone || (this.ownerOf(slot)?.epoch ?? 0) >= epoch) this.ahead.delete(slot);
+    }
+  }
+
+  private useNodes(changed: readonly NodeInfo[], removed: readonly number[]): void {
+    for (const node of removed) this.nodes.delete(node);
+    for (const node of changed) this.nodes.set(node.nodeId, node);
+    const nodes = [...this.nodes.values()];
     const present = nodes.filter(({ state }) => state !== 'removed');
+    const before = this.addresses;
     this.addresses = new Map(present.map((node) => [node.nodeId, node.clientAddress]));
-    const addressOf = (node: number): string[] => [this.addresses.get(node) ?? []].flat();
-    this.replicas = new Map(shards.map((each) => [each.shardId, each.nodes.flatMap(addressOf)]));
-    for (const [slot, { epoch }] of this.ahead)
-      if ((this.ownerOf(slot)?.epoch ?? 0) >= epoch) this.ahead.delete(slot);
     this.follow(nodes);
+    const named = [...removed, ...changed.map(({ nodeId }) => nodeId)];
+    const moved = new Set(named.filter((node) => before.get(node) !== this.addresses.get(node)));
+    if (moved.size === 0) return;
+    for (const shard of this.shards.values())
+      if (shard.nodes.some((node) => moved.has(node))) this.useShard(shard);
+  }
+
+  private useShard(shard: ShardInfo): void {
+    const addresses = shard.nodes.map((node) => this.addresses.get(node));
+    this.shards.set(shard.shardId, shard);
+    this.replicas.set(
+      shard.shardId,
+      addresses.filter((address) => address !== undefined),
+    );
   }
 
   /** While a cluster is upgraded some of its nodes do not tell yet what they call it. */
@@ -173,19 +232,14 @@ export class Routes {
   }
 
   private usePins(pins: readonly PinInfo[]): void {
-    const placed = pins.map(({ prefix, ...pin }) => ({
-      ...pin,
-      slot: anySlot(pin.slot),
-      isPrefix: prefix,
-    }));
-    this.pins = new Pins(placed);
-    this.pinOwners = new Map(placed.map((pin) => [pin.slot, pin]));
-    for (const slot of this.ahead.keys())
-      if (isPin(slot) && !this.pinOwners.has(slot)) this.ahead.delete(slot);
+    this.pins = new Pins(
+      pins.map(({ slot, key, prefix }) => ({ slot: anySlot(slot), key, isPrefix: prefix })),
+    );
+    this.pinOwners = new Map(pins.map((pin) => [anySlot(pin.slot), pin]));
   }
 
   private ownerOf(slot: Slot): Owner | undefined {
-    return isPin(slot) ? this.pinOwners.get(slot) : this.rangeOf(slot);
+    return isPin(slot) ? this.pinOwners.get(slot) : this.ranges.of(slot);
   }
 
   /** What a node knows of leaders: a later term replaces an earlier one. */
@@ -221,17 +275,6 @@ export class Routes {
       if (!this.avoids(address)) return address;
     }
     return undefined;
-  }
-
-  private rangeOf(slot: Slot): SlotRangeInfo | undefined {
-    let low = 0;
-    let high = this.ranges.length - 1;
-    while (low < high) {
-      const middle = (low + high + 1) >> 1;
-      if ((this.ranges[middle]?.first ?? slotCount) <= slot) low = middle;
-      else high = middle - 1;
-    }
-    return this.ranges[low];
   }
 
   /** False: the hint is older than what is known of the slot, and so is everything else it says. */

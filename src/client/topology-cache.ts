@@ -20,6 +20,8 @@ export class TopologyCache {
   private readonly routes: Routes;
   private readonly connections: Connections;
   private endpoint = '';
+  /** Digest of the known topology, by which the next node can go on with changes. 0: it sends the whole. */
+  private digest = 0;
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<NodeJS.Timeout>();
   private againMs = againMsMin;
@@ -70,7 +72,7 @@ export class TopologyCache {
     this.endpoint = endpoint;
     this.stopWatch = watchTopology({
       endpoint,
-      request: { fromVersion: routes.mapVersion },
+      request: { fromVersion: routes.mapVersion, fromDigest: this.digest, withChanges: true },
       headers: this.connections.headers,
       dial: this.connections.dial,
       after: (ms, fire) => this.after(ms, fire),
@@ -87,14 +89,20 @@ export class TopologyCache {
     });
   }
 
-  private take({ topology, leaders = [] }: WatchEvent): void {
-    this.againMs = againMsMin;
-    if (topology && topology.version > this.routes.mapVersion) {
+  private take({ topology, changes = [], digest = 0, leaders = [] }: WatchEvent): void {
+    const { routes } = this;
+    const before = routes.mapVersion;
+    if (topology) routes.useTopology(topology);
+    // A change that does not fit throws and ends the watch. The next one then asks for the whole.
+    if (changes.length > 0) this.digest = 0;
+    for (const change of changes) routes.useChange(change);
+    if (routes.mapVersion > before) {
+      this.digest = digest;
       this.moveMs = moveMsMin;
       this.nextMoveMs = 0;
-      this.routes.useTopology(topology);
     }
-    this.routes.useLeaders(leaders);
+    routes.useLeaders(leaders);
+    this.againMs = againMsMin;
   }
 
   private after(ms: number, fire: () => void): () => void {

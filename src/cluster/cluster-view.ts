@@ -11,6 +11,7 @@ import {
   type ShardRecord,
   type Topology,
 } from '../meta/topology.js';
+import { editsBetween, insertedBy } from '../meta/list-edits.js';
 import { ruleOf } from '../meta/pins.js';
 import { isPin, Pins, segmentAt } from '../slots/pins.js';
 import { rangeOf, type SlotMap } from '../slots/slot-map.js';
@@ -48,16 +49,20 @@ export class ClusterView {
   /** Takes a newer topology; an older one is ignored. */
   update(topology: Topology): void {
     if (topology.version <= this.topology.version) return;
+    const before = this.topology;
     this.topology = topology;
     this.map = slotMapOf(topology);
-    this.pins = new Pins(topology.pins.map(ruleOf));
-    this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
+    if (topology.pins !== before.pins) {
+      this.pins = new Pins(topology.pins.map(ruleOf));
+      this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
+    }
     for (const [slot, owner] of this.ahead) {
       // A pin that was removed from the map has no owner.
       const isGone = isPin(slot) && slot < topology.next.pin && !this.pinOwners.has(slot);
       if (isGone || owner.epoch <= (this.mapped(slot)?.epoch ?? 0)) this.ahead.delete(slot);
     }
-    for (const shard of topology.shards) this.remotes.get(shard.id)?.follow(shard);
+    for (const shard of insertedBy(editsBetween(before.shards, topology.shards, ({ id }) => id)))
+      this.remotes.get(shard.id)?.follow(shard);
     this.onUpdate();
   }
 

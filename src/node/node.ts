@@ -253,6 +253,7 @@ export class QuorateNode {
       leaderCalls: this.leaderCalls,
       node: () => status.node(),
       topology: () => view.topology,
+      patchesSince: (version, digest) => this.topologies.patchesSince(version, digest),
       rights: () => rights.current,
       initCluster: (request, forwarded) => entry.init(request, forwarded),
       join: (request, forwarded) => entry.join(request, forwarded),

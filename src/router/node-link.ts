@@ -44,8 +44,8 @@ export class NodeLink {
   }
 
   /** Without a document when the version there is `knownVersion`. */
-  topology(address: string, knownVersion = 0): Promise<TopologyReply> {
-    return this.call(address, rpc.getTopology, { knownVersion });
+  topology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
+    return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
   }
 
   async rights(address: string): Promise<Rights> {

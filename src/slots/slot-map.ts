@@ -58,7 +58,9 @@ export function overlaid(
       append(part);
       first = part.last + 1;
     }
-    if (first <= range.last) append({ ...range, first });
+    // An untouched range stays the same object, so that two maps are compared quickly.
+    if (first === range.first) append(range);
+    else if (first <= range.last) append({ ...range, first });
   }
   return after;
 }

@@ -1,0 +1,107 @@
+/** What one change of a topology costs its sender, a node and a client, sent as a change and sent whole. */
+import { codecOf } from '../../proto/definitions.js';
+import type { WatchEvent } from '../../proto/messages.js';
+import { routingReply, topologyReply } from '../../src/api/admin-service.js';
+import { TopologyHistory } from '../../src/api/topology-history.js';
+import { Routes } from '../../src/client/routes.js';
+import { ClusterView } from '../../src/cluster/cluster-view.js';
+import { withShard } from '../../src/meta/effect.js';
+import { digestOf, patched } from '../../src/meta/topology-patch.js';
+import { parseTopology, type Topology } from '../../src/meta/topology.js';
+import { overlaid } from '../../src/slots/slot-map.js';
+import { slot } from '../../src/slots/slot.js';
+
+export const changeColumns = [
+  'sent as',
+  'to a node B',
+  'to a client B',
+  'sender ms',
+  'node ms',
+  'client ms',
+];
+
+const rounds = { change: 61, whole: 7 } as const;
+type Form = keyof typeof rounds;
+
+const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+
+/** Moves one slot and changes one shard, so that both long lists change. */
+function changed(topology: Topology, round: number): Topology {
+  const { version, shards, slots } = topology;
+  const shard = shards[round];
+  if (shard === undefined) throw new RangeError(`too few shards for round ${round}`);
+  const moved = { first: 8000 + round, last: 8000 + round, shard: shard.id, epoch: 3 };
+  return {
+    ...withShard(topology, { ...shard, replicas: shard.replicas.toReversed() }),
+    version: version + 1,
+    slots: overlaid(slots, [moved]),
+  };
+}
+
+class Sender {
+  private readonly history = new TopologyHistory();
+
+  /** Returns the events for nodes and for clients. */
+  send(form: Form, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
+    this.history.follow(before);
+    this.history.follow(after);
+    if (form === 'whole')
+      return [
+        eventCodec.encode({ topology: topologyReply(after) }),
+        eventCodec.encode({ topology: routingReply(after) }),
+      ];
+    const [step] = this.history.since(before.version, digestOf(before)) ?? [];
+    if (step === undefined) throw new Error(`no change from version ${before.version} was kept`);
+    return [step.forNodes, step.forClients];
+  }
+}
+
+/** Includes what a node does for its own watchers, and the first request by the new map. */
+function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
+  const { topology, patches = [] } = eventCodec.decode(bytes);
+  view.update(topology ? parseTopology(topology.document) : patches.reduce(patched, view.topology));
+  history.follow(view.topology);
+  view.shardOf(slot(0));
+}
+
+function readAtClient(routes: Routes, bytes: Uint8Array): void {
+  const { topology, changes = [] } = eventCodec.decode(bytes);
+  if (topology) routes.useTopology(topology);
+  for (const change of changes) routes.useChange(change);
+}
+
+function median(times: readonly number[]): string {
+  return (times.toSorted((a, b) => a - b)[times.length >> 1] ?? NaN).toFixed(2);
+}
+
+/** Returns a row for `changeColumns`. */
+export function costsOfChange(first: Topology, form: Form): readonly string[] {
+  const [sender, view, history, routes] = [
+    new Sender(),
+    new ClusterView(),
+    new TopologyHistory(),
+    new Routes(['seed:1']),
+  ];
+  view.update(parseTopology(JSON.stringify(first)));
+  routes.useTopology(routingReply(first));
+  const ms: Record<'sender' | 'node' | 'client', number[]> = { sender: [], node: [], client: [] };
+  let topology = first;
+  let bytes: readonly number[] = [];
+  for (let round = 0; round < rounds[form]; round++) {
+    const before = topology;
+    topology = changed(before, round);
+    const started = performance.now();
+    const [forNode, forClient] = sender.send(form, before, topology);
+    const sent = performance.now();
+    readAtNode(view, history, forNode);
+    const read = performance.now();
+    readAtClient(routes, forClient);
+    ms.client.push(performance.now() - read);
+    ms.node.push(read - sent);
+    ms.sender.push(sent - started);
+    bytes = [forNode.byteLength, forClient.byteLength];
+  }
+  if (digestOf(view.topology) !== digestOf(topology) || routes.mapVersion !== topology.version)
+    throw new Error(`the node or the client did not reach version ${topology.version}`);
+  return [form, ...bytes.map(String), median(ms.sender), median(ms.node), median(ms.client)];
+}

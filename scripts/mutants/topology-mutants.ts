@@ -1,0 +1,31 @@
+/** Bugs in how nodes and clients learn changes of the topology. */
+import { tests, type Mutant } from './mutant.js';
+
+const scenarios = tests('api/topology-changes');
+
+export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'changes-by-version-alone',
+    breaks: 'A watcher gets changes of another topology with the same version (D07)',
+    file: 'src/api/topology-history.ts',
+    find: 'this.steps[at]?.fromDigest === digest',
+    replace: 'at >= 0 && digest !== 0',
+    checks: [scenarios],
+  },
+  {
+    name: 'changes-to-an-old-watcher',
+    breaks: 'An old watcher gets changes, which it cannot read',
+    file: 'src/api/topology-service.ts',
+    find: 'withChanges ? this.history.since(version, digest) : undefined',
+    replace: 'this.history.since(version, digest)',
+    checks: [scenarios],
+  },
+  {
+    name: 'moved-node-keeps-its-address',
+    breaks: 'A client looks for unchanged shards at the old address of a node',
+    file: 'src/client/routes.ts',
+    find: 'if (moved.size === 0) return;',
+    replace: 'if (moved.size >= 0) return;',
+    checks: [tests('api/topology-changes.property')],
+  },
+];

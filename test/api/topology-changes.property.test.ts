@@ -1,0 +1,156 @@
+import { deepStrictEqual } from 'node:assert';
+import { expect } from 'chai';
+import fc from 'fast-check';
+import type { WatchEvent } from '../../proto/messages.js';
+import { routingReply } from '../../src/api/admin-service.js';
+import { Routes } from '../../src/client/routes.js';
+import type { MetaCommand } from '../../src/meta/commands.js';
+import { edited, editsBetween } from '../../src/meta/list-edits.js';
+import { keyOfPin } from '../../src/meta/pins.js';
+import { digestOf } from '../../src/meta/topology-patch.js';
+import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
+import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { rangeOf } from '../../src/slots/slot-map.js';
+import { anySlot } from '../../src/slots/slot.js';
+import { after, apply, directoryOf } from '../meta/clusters.js';
+import { command, first, migrating, pinning } from '../meta/random-commands.js';
+import { Follower, Source } from './topology-stage.js';
+
+const moving = fc
+  .tuple(fc.integer({ min: 1, max: 4 }), fc.nat(99))
+  .map(([node, host]): MetaCommand => ({
+    kind: 'moveNode',
+    directoryId: directoryOf(node),
+    peerAddress: `moved-${host}:7401`,
+    clientAddress: `moved-${host}:7400`,
+  }));
+/** Random migration commands seldom fit one another. A handover makes those that move slots. */
+interface Handover {
+  readonly kind: 'handover';
+  readonly from: number;
+  readonly more: number;
+  readonly target: number;
+}
+type Action = MetaCommand | Handover;
+const handover: fc.Arbitrary<Handover> = fc.record({
+  kind: fc.constant('handover'),
+  from: fc.oneof(fc.nat(12), fc.integer({ min: 16_376, max: 16_383 })),
+  more: fc.nat(3),
+  target: fc.integer({ min: 1, max: 3 }),
+});
+const anyCommand = fc.oneof(
+  moving,
+  { arbitrary: handover, weight: 10 },
+  ...[command, migrating, pinning].map((arbitrary) => ({ arbitrary, weight: 10 })),
+);
+/** Events, each of several topologies, each after a batch of commands. */
+const events = fc.array(
+  fc.array(fc.array(anyCommand, { maxLength: 5 }), { minLength: 1, maxLength: 3 }),
+  { minLength: 25, maxLength: 30 },
+);
+
+function act(topology: Topology, action: Action): Topology {
+  if (action.kind !== 'handover') return apply(topology, action).topology;
+  const { from, more, target } = action;
+  const { shard: source, last } = rangeOf({ version: 1, ranges: topology.slots }, anySlot(from));
+  const slots = [{ first: from, last: Math.min(last, from + more) }];
+  const id = topology.next.migration;
+  const started = act(topology, {
+    kind: 'startMigrations',
+    moves: [{ slots, source, target }],
+    nowMs: 1,
+  });
+  return act(started, { kind: 'moveSlots', id, slots, keys: 1, bytes: 1, freezeMs: 1, nowMs: 2 });
+}
+
+/** The topology as a node has it after a restart: other objects, with another order of fields. */
+function reloaded(topology: Topology): Topology {
+  const pieces = [...changedPieces(noCluster, topology)].map(
+    ([name, text = '']) => [name, text] as const,
+  );
+  return joinPieces(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)));
+}
+
+/** What a client does with the borders of all ranges and with all pins of these topologies. */
+function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
+  const pins = topologies.flatMap((each) => each.pins);
+  const borders = topologies.flatMap(({ slots }) =>
+    slots.flatMap((range) => [range.first, range.last]),
+  );
+  const inTurn = (next: () => string): string[] =>
+    [...new Set(Array.from({ length: 20 }, next))].sort();
+  return {
+    version: routes.mapVersion,
+    endpoints: inTurn(() => routes.nextEndpoint()),
+    keys: pins.map((pin) => routes.slotOf(keyOfPin(pin))),
+    slots: [...new Set([...borders, ...pins.map(({ slot }) => slot)])]
+      .map(anySlot)
+      .map((slot) => [
+        routes.shardOf(slot),
+        routes.endpointOf(slot),
+        inTurn(() => routes.nextEndpoint(slot)),
+      ]),
+  };
+}
+
+/** Compares a node and a client with the whole topology after each event. Notes which lists had news. */
+async function play(init: MetaCommand, history: Action[][][], seen: Set<string>): Promise<void> {
+  let topology = after(noCluster, init);
+  const [source, node, routes] = [
+    new Source(topology),
+    new Follower(reloaded(topology)),
+    new Routes(['seed:1']),
+  ];
+  const received: WatchEvent[] = [];
+  source.watch({ withChanges: true }, (event) => received.push(event));
+  await node.watch(source);
+  for (const batches of history) {
+    const before = topology;
+    await source.take(...batches.map((batch) => (topology = batch.reduce(act, topology))));
+    for (const event of received.splice(0)) {
+      if (event.topology) routes.useTopology(event.topology);
+      for (const change of event.changes ?? []) {
+        routes.useChange(change);
+        for (const [name, list] of Object.entries({ ...change, ...change.changed }))
+          if (Array.isArray(list) && list.length > 0) seen.add(name);
+      }
+    }
+    deepStrictEqual(node.view.topology, topology);
+    const whole = new Routes(['seed:1']);
+    whole.useTopology(routingReply(topology));
+    deepStrictEqual(waysOf(routes, [before, topology]), waysOf(whole, [before, topology]));
+  }
+  expect(digestOf(node.view.topology)).to.equal(digestOf(reloaded(topology)));
+}
+
+describe('any changes of the topology', () => {
+  it('give nodes and clients the same as the whole topology does', async () => {
+    const seen = new Set<string>();
+    const property = fc.asyncProperty(first, events, (init, history) => play(init, history, seen));
+    // With a fixed seed first, so that the cases that occur do not depend on chance.
+    await fc.assert(property, { numRuns: 30, seed: 1 });
+    expect([...seen]).to.include.members([
+      'nodes',
+      'shards',
+      'slots',
+      'pins',
+      'removedShards',
+      'removedPins',
+    ]);
+    await fc.assert(property, { numRuns: 20 });
+  });
+
+  it('are right for lists in any order', () => {
+    const list = fc.array(fc.record({ id: fc.nat(5), value: fc.nat(1) }));
+    fc.assert(
+      fc.property(list, list, (before, now) => {
+        expect(
+          edited(
+            before,
+            editsBetween(before, now, ({ id }) => id),
+          ),
+        ).to.deep.equal(now);
+      }),
+    );
+  });
+});
