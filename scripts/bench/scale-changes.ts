@@ -70,6 +70,12 @@ function readAtClient(routes: Routes, bytes: Uint8Array): void {
   for (const change of changes) routes.useChange(change);
 }
 
+/** Reads the CPU time of this process, which other programs disturb less than the clock. */
+function cpuMs(): number {
+  const { user, system } = process.cpuUsage();
+  return (user + system) / 1000;
+}
+
 function median(times: readonly number[]): string {
   return (times.toSorted((a, b) => a - b)[times.length >> 1] ?? NaN).toFixed(2);
 }
@@ -90,13 +96,13 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
   for (let round = 0; round < rounds[form]; round++) {
     const before = topology;
     topology = changed(before, round);
-    const started = performance.now();
+    const started = cpuMs();
     const [forNode, forClient] = sender.send(form, before, topology);
-    const sent = performance.now();
+    const sent = cpuMs();
     readAtNode(view, history, forNode);
-    const read = performance.now();
+    const read = cpuMs();
     readAtClient(routes, forClient);
-    ms.client.push(performance.now() - read);
+    ms.client.push(cpuMs() - read);
     ms.node.push(read - sent);
     ms.sender.push(sent - started);
     bytes = [forNode.byteLength, forClient.byteLength];
