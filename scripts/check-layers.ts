@@ -23,6 +23,7 @@ const floors: readonly (readonly string[])[] = [
   ['src/api/endpoints'],
   ['src/api', 'src/resp'],
   ['src/node'],
+  ['src/instances'],
   ['src/main.ts'],
 ];
 

@@ -15,9 +15,11 @@ import {
 import { CertificateError } from './auth/credentials.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './errors.js';
+import { answerSupervisor, followSupervisor, optionsFromSupervisor } from './instances/channel.js';
+import { planInstances, runInstances } from './instances/service.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
-import { QuorateNode } from './node/node.js';
+import type { QuorateNode } from './node/node.js';
 
 /** Exit codes of a server: 1 for a failure while it runs, 2 for wrong options or a wrong place. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -28,7 +30,8 @@ const kebab = (name: string): string =>
 function parseArguments(args: readonly string[]): { config: Config; print: boolean } {
   const command = new Command('quorate server')
     .description(
-      'Runs one node. Every option can also be set in the environment or in a TOML file.',
+      'Runs one node, or with --instances N (or auto: one for each core) several as one service. ' +
+        'Every option can also be set in the environment or in a TOML file.',
     )
     .option(
       '--config <file>',
@@ -51,9 +54,10 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
 
 /** Runs a node until it is told to stop, or fails; then the process ends. Resolves when no node was to run. */
 export async function runServer(args: readonly string[]): Promise<void> {
-  let parsed;
+  let parsed, plan;
   try {
     parsed = parseArguments(args);
+    plan = planInstances(parsed.config);
   } catch (error) {
     if (error instanceof ConfigInvalid) process.stderr.write(`${error.message}\n`);
     else if (!(error instanceof CommanderError)) throw error;
@@ -66,8 +70,10 @@ export async function runServer(args: readonly string[]): Promise<void> {
     process.stdout.write(`${JSON.stringify(parsed.config, undefined, 2)}\n`);
     return;
   }
-  let { nodeId } = parsed.config;
-  const log = openLog({ level: parsed.config.logLevel, node: () => nodeId });
+  const { config } = parsed;
+  // A supervisor is no node.
+  let nodeId = plan === undefined ? config.nodeId : 0;
+  const log = openLog({ level: config.logLevel, node: () => nodeId });
   stopOnBugs(log);
   const variables = strangeVariables(process.env);
   if (variables.length > 0)
@@ -76,18 +82,44 @@ export async function runServer(args: readonly string[]): Promise<void> {
       { variables },
       'these variables are no options and do nothing: check their spelling',
     );
-  await serve(parsed.config, log, (id) => {
+  if (plan !== undefined) {
+    const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };
+    const isClean = await runInstances(options).catch((error: unknown) => stopAtOnce(log, error));
+    process.exit(isClean === true ? 0 : exitCode.failed);
+  }
+  await serve(config, log, untilSignal, (id) => {
     nodeId = id;
+  });
+}
+
+/** Runs a node that a supervisor has started. */
+async function runInstance(config: Config): Promise<void> {
+  let { nodeId } = config;
+  const log = openLog({ level: config.logLevel, node: () => nodeId });
+  stopOnBugs(log);
+  followSupervisor(systemClock, log);
+  await serve(config, log, answerSupervisor, (id) => {
+    nodeId = id;
+  });
+}
+
+function untilSignal(): Promise<void> {
+  return new Promise((resolve) => {
+    process.once('SIGTERM', resolve);
+    process.once('SIGINT', resolve);
   });
 }
 
 async function serve(
   config: Config,
   log: Log,
+  untilStop: (node: QuorateNode, log: Log) => Promise<void>,
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   let node: QuorateNode;
   try {
+    // Loaded only here: a supervisor needs neither RocksDB nor the services.
+    const { QuorateNode } = await import('./node/node.js');
     node = await QuorateNode.open({
       config,
       log,
@@ -99,10 +131,7 @@ async function serve(
     stopAtOnce(log, error);
     return;
   }
-  await new Promise<void>((resolve) => {
-    process.once('SIGTERM', resolve);
-    process.once('SIGINT', resolve);
-  });
+  await untilStop(node, log);
   log('info', {}, 'stopping: handing leadership over');
   await node.close();
   log('info', {}, 'stopped');
@@ -142,5 +171,6 @@ function stopOnBugs(log: Log): void {
 
 // Run as a program (not imported by the command line).
 if (process.argv[1] !== undefined && import.meta.filename === realpathSync(process.argv[1])) {
-  await runServer(process.argv.slice(2));
+  const given = optionsFromSupervisor();
+  await (given === undefined ? runServer(process.argv.slice(2)) : runInstance(given));
 }

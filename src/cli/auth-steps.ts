@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { hashOf } from '../auth/access.js';
 import { identityIn } from '../auth/identity.js';
 import type { QuorateClient } from '../client/index.js';
+import { isFurtherInstance } from '../config/instance-label.js';
 
 const dayMs = 86_400_000;
 const firstTokenDays = 365;
@@ -37,7 +38,10 @@ export async function nodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
   const { nodes } = await client.topology();
-  const present = nodes.filter(({ state }) => state !== 'removed');
+  // Instance 1 answers for its host. Right after `cluster init` the others have joined, but may not listen yet.
+  const present = nodes.filter(
+    ({ state, labels }) => state !== 'removed' && !isFurtherInstance(labels),
+  );
   const modes = await Promise.all(
     present.map(async ({ nodeId, clientAddress }) => {
       const { tls } = await client.status(clientAddress);

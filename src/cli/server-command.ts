@@ -1,9 +1,9 @@
-/** `quorate server`: one node in this process; the same options as src/main.ts. */
+/** `quorate server`: one node, or the instances of a host; the same options as src/main.ts. */
 import { Command } from 'commander';
 
 export function serverCommand(): Command {
   return new Command('server')
-    .description('run one node (options: quorate server --help)')
+    .description('run one node, or one for each core (options: quorate server --help)')
     .allowUnknownOption()
     .allowExcessArguments()
     .helpOption(false)

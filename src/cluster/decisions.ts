@@ -28,6 +28,7 @@ import {
   type ShardRecord,
   type Topology,
 } from '../meta/topology.js';
+import { balancesInstances, instanceMoves } from './instance-spreading.js';
 import { nextMetadata, type MetadataFacts } from './metadata-members.js';
 import { decideReshapes } from './shard-reshapes.js';
 import { isAtRest, leaderMoves, nextReplicaMove, type ReplicaMove } from './spreading.js';
@@ -82,6 +83,7 @@ export function decide(situation: Situation): readonly MetaCommand[] {
     if (operation.state === 'running' && operation.kind === 'drainNode')
       decideDrain(plan, operation);
   decideReshapes(plan);
+  decideInstances(plan);
   decideSpreading(plan);
   return plan.commands;
 }
@@ -89,7 +91,9 @@ export function decide(situation: Situation): readonly MetaCommand[] {
 /** Finds the groups whose reports are needed for a decision: usually none. */
 export function groupsInQuestion(facts: ClusterFacts): readonly GroupId[] {
   const isMetadata = wantedMetadata(facts) !== undefined;
-  return [...(isMetadata ? [metadataGroup] : []), ...shardsInQuestion(facts)];
+  const choices = instanceMoves(facts.topology).map(({ shard }) => shard);
+  const shards = new Set([...shardsInQuestion(facts), ...choices]);
+  return [...(isMetadata ? [metadataGroup] : []), ...shards];
 }
 
 function shardsInQuestion(facts: ClusterFacts): readonly GroupId[] {
@@ -456,6 +460,21 @@ function leftOf(plan: Plan, node: NodeId, left: readonly ShardRecord[]): string 
 }
 
 // ---- balancing of replicas and leaders
+
+/** Balances the instances of each host, then all leaders. A host that is stopping gets no new move. */
+function decideInstances(plan: Plan): void {
+  if (!balancesInstances(plan.placeable)) return;
+  const { wallMs: nowMs } = plan.situation;
+  for (;;) {
+    const moves = instanceMoves(plan.topology);
+    if (moves.length === 0 && runningReplacements(plan.topology).length === 0)
+      plan.run({ kind: 'setLeaders', leaders: leaderMoves(plan.topology) });
+    const move = moves.find((each) => each.hasRoom && isReady(plan, each));
+    if (move === undefined) return;
+    const { shard, from, to } = move;
+    if (!plan.run({ kind: 'replaceReplica', shard, from, to, nowMs })) return;
+  }
+}
 
 /** Balances replicas, then leaders, while there is nothing more urgent to do. */
 function decideSpreading(plan: Plan): void {

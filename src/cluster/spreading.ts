@@ -30,7 +30,7 @@ export interface LeaderMove {
   readonly node: NodeId;
 }
 
-interface Load {
+export interface Load {
   readonly node: NodeRecord;
   replicas: number;
   leads: number;
@@ -39,21 +39,30 @@ interface Load {
 /** A topology is a value: a thousand shards are not counted again each second. */
 const replicaMoves = new WeakMap<Topology, ReplicaMove | 'none'>();
 
-/**
- * Nothing is lost, leaving or under way, and all nodes have been up for `spreadAfterMs`. Not below level 4,
- * where the settings that limit the spreading cannot be changed.
- */
+/** Tells whether one more replica may move: the cluster is whole, and all nodes have been up for `spreadAfterMs`. */
 export function isAtRest(topology: Topology, wallMs: number): boolean {
-  const { level, nodes, operations, settings, shards } = topology;
+  const { nodes, operations, settings } = topology;
   const restMs = settingOf(settings, 'spreadAfterMs');
   const moves = operations.filter(({ state }) => state === 'running');
   return (
-    level >= 4 &&
+    isWhole(topology) &&
     nodes.every(
-      ({ state, stateSinceMs }) =>
-        state === 'removed' || (state === 'up' && wallMs - stateSinceMs >= restMs),
+      ({ state, stateSinceMs }) => state === 'removed' || wallMs - stateSinceMs >= restMs,
     ) &&
-    moves.length < settingOf(settings, 'spreadMax') &&
+    moves.length < settingOf(settings, 'spreadMax')
+  );
+}
+
+/**
+ * Tells whether nothing is lost, leaving or under way, except replicas that move. Never below level 4, where the
+ * settings that limit the spreading cannot be changed.
+ */
+export function isWhole(topology: Topology): boolean {
+  const { level, nodes, operations, shards } = topology;
+  const moves = operations.filter(({ state }) => state === 'running');
+  return (
+    level >= 4 &&
+    nodes.every(({ state }) => state === 'removed' || state === 'up') &&
     moves.every(({ replacement }) => replacement !== undefined) &&
     openMigrations(topology).every(({ state }) => state === 'paused') &&
     shards.every(({ replicas, replication }) => replicas.length >= replication)
@@ -96,7 +105,7 @@ function findReplicaMove(topology: Topology): ReplicaMove | undefined {
   return undefined;
 }
 
-function loadsOf({ nodes, shards }: Topology): readonly Load[] {
+export function loadsOf({ nodes, shards }: Topology): readonly Load[] {
   const loads = new Map(
     nodes
       .filter(({ state }) => state === 'up')
@@ -113,7 +122,7 @@ function loadsOf({ nodes, shards }: Topology): readonly Load[] {
   return [...loads.values()];
 }
 
-function share({ node, replicas }: Load, step: number): number {
+export function share({ node, replicas }: Load, step: number): number {
   return (replicas + step) / node.weight;
 }
 

@@ -6,6 +6,9 @@ export interface Address {
   readonly port: number;
 }
 
+/** Distance from the client port down to the default Redis port: 7400 and 7379. */
+export const redisPortDistance = 21;
+
 /** Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400"; undefined when it is none of these. */
 export function parseAddress(text: string): Address | undefined {
   const match = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]\s]+)):(\d{1,5})$/.exec(text);

@@ -43,6 +43,19 @@ const flag = z.unknown().transform((value, context) => {
   return z.NEVER;
 });
 
+/** As many as a cluster can have nodes. */
+const instancesMax = 256;
+
+const instanceCount = z.unknown().transform((value, context): number | 'auto' => {
+  const count = value === 'auto' ? value : integer(1, instancesMax).safeParse(value).data;
+  if (count !== undefined) return count;
+  context.addIssue({
+    code: 'custom',
+    message: `must be auto or an integer from 1 to ${instancesMax}, got ${show(value)}`,
+  });
+  return z.NEVER;
+});
+
 const address = z.unknown().transform((value, context) => {
   const parsed = typeof value === 'string' ? parseAddress(value) : undefined;
   if (parsed !== undefined) return parsed;
@@ -141,6 +154,8 @@ const schema = z
     /** 0: the cluster gives it one (`join`). */
     nodeId: integer(0, 0xffff_ffff).default(0),
     dataDirectory: text(/./, 'must name a directory'),
+    /** Number of nodes that run as one service (src/instances); absent: one node, in this process. */
+    instances: instanceCount.optional(),
     clientAddress: address.default({ host: '127.0.0.1', port: 7400 }),
     peerAddress: address.default({ host: '127.0.0.1', port: 7401 }),
     /** Where the client and peer ports listen, e.g. 0.0.0.0; empty: at the host of their addresses. */

@@ -11,7 +11,7 @@ import { z } from 'zod';
 import { makeDirectoryDurably, renameDurably, writeFileDurably } from './durable-file.js';
 import { messageOf } from '../errors.js';
 
-const fileName = 'identity.json';
+export const identityFile = 'identity.json';
 /** Ends the name of an identity that must not be used any more. */
 const givenUp = '.given-up';
 const directoryIdBytes = 16;
@@ -58,7 +58,7 @@ export class Identity {
    */
   static open(options: IdentityOptions & { readonly nodeId: number }): Identity {
     const { directory, clusterId, nodeId, hasData = false } = options;
-    const path = join(directory, fileName);
+    const path = join(directory, identityFile);
     if (!existsSync(path)) {
       if (hasData || hasRaftLog(directory)) throw lostIdentity(path);
       const directoryId = randomBytes(directoryIdBytes).toString('hex');
@@ -75,7 +75,7 @@ export class Identity {
    * again (rule D40). Throws IdentityMismatch for a directory of another cluster.
    */
   static openToJoin(options: IdentityOptions): Identity {
-    const path = join(options.directory, fileName);
+    const path = join(options.directory, identityFile);
     const nodeId = existsSync(path) ? parse(path).nodeId : 0;
     return Identity.open({ ...options, nodeId });
   }
@@ -85,21 +85,27 @@ export class Identity {
    * belongs to no node. `nodeId`: 0 for a node that gets its id from the cluster.
    */
   static checkOwner(options: IdentityOptions & { readonly nodeId: number }): void {
-    const path = join(options.directory, fileName);
+    const path = join(options.directory, identityFile);
     if (!existsSync(path)) return;
     ownFields(path, { ...options, nodeId: options.nodeId || parse(path).nodeId });
   }
 
   /** Reads whose directory this is; creates nothing. Throws IdentityMismatch if it belongs to no node. */
   static read(directory: string): { readonly clusterId: string; readonly nodeId: number } {
-    const path = join(directory, fileName);
+    const path = join(directory, identityFile);
     if (!existsSync(path)) {
       throw new IdentityMismatch(
-        `${directory} is not the data directory of a node: no ${fileName}`,
+        `${directory} is not the data directory of a node: no ${identityFile}`,
       );
     }
     const { clusterId, nodeId } = parse(path);
     return { clusterId, nodeId };
+  }
+
+  /** Reads the id of a directory, in hexadecimal; undefined: it has none. Throws IdentityMismatch for damage. */
+  static directoryIdOf(directory: string): string | undefined {
+    const path = join(directory, identityFile);
+    return existsSync(path) ? parse(path).directoryId : undefined;
   }
 
   /** 0: the cluster has not been asked yet. */

@@ -22,6 +22,7 @@ import { OwnAddress } from '../cluster/own-address.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
 import { RecoveredGroups } from '../cluster/recovered-groups.js';
 import { formatAddress } from '../config/address.js';
+import type { Topology } from '../meta/topology.js';
 import type { FoundationOptions } from './foundations.js';
 import { openParts, type NodeParts } from './node-parts.js';
 import { NodeStatus, type FiguresOf } from './node-status.js';
@@ -107,6 +108,19 @@ export class QuorateNode {
     const [clients, peers] = [config.clientAddress, config.peerAddress].map(formatAddress);
     log('info', { clients, peers }, 'serving');
     return node;
+  }
+
+  get id(): number {
+    return this.parts.foundations.node;
+  }
+
+  get topology(): Topology {
+    return this.parts.view.topology;
+  }
+
+  /** Runs a command of the metadata group in this node's name. Rejects with KvError. */
+  async changeCluster(command: object): Promise<void> {
+    await this.metadataCalls.changeText(JSON.stringify(command), false);
   }
 
   /** Hands leadership over, lets calls end, and closes everything in order. */

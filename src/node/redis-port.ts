@@ -3,7 +3,7 @@
  * plain one, which forwards everything, only where the operator wants it.
  */
 import { KiB, MiB } from '../bytes.js';
-import { formatAddress, parseAddress, type Address } from '../config/address.js';
+import { formatAddress, parseAddress, redisPortDistance, type Address } from '../config/address.js';
 import { packageVersion } from '../config/package-version.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology.js';
@@ -31,8 +31,6 @@ const unfinishedBytesMax = 256 * MiB;
 const wordsBytes = 64 * KiB;
 /** Its commands write codes of this cluster level. */
 const levelMin = 4;
-/** From the client port down to the default Redis port: 7379 for 7400. */
-const portDistance = 21;
 /** Redis' own default. */
 const connectionsMax = 10_000;
 /** From the client port up to that of /metrics, unless told otherwise. */
@@ -164,7 +162,7 @@ export class RedisPorts {
   private defaultAddress(): Address {
     const { config, view } = this.options.parts;
     const { host, port } = config.clientAddress;
-    const address = { host, port: port - portDistance };
+    const address = { host, port: port - redisPortDistance };
     const text = formatAddress(address);
     const owner = view.topology.nodes.find(({ clientAddress, peerAddress }) => {
       const other = parseAddress(clientAddress);

@@ -35,7 +35,12 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     unaryDoor: 'grpc',
     logLevel: 'warn',
   },
-  { clusterId: 'prod', dataDirectory: 'elsewhere', join: '10.0.0.1:7500,10.0.0.2:7500' },
+  {
+    clusterId: 'prod',
+    dataDirectory: 'elsewhere',
+    instances: 4,
+    join: '10.0.0.1:7500,10.0.0.2:7500',
+  },
 ];
 
 /** Run in this order on a new cluster of two nodes with two shards, each with `-o json`. */

@@ -1,0 +1,103 @@
+/**
+ * The options of each instance of a host. Instance 1 is the node that the options describe, with or without
+ * `--instances`, so a single node grows without moving a file. The others join its cluster. Pure.
+ */
+import { join } from 'node:path';
+import { formatAddress, redisPortDistance, type Address } from '../config/address.js';
+import type { Config } from '../config/config.js';
+
+/**
+ * Distance between the ports of two instances. By default client, peer and HTTP port are neighbours, and the Redis
+ * port is 21 lower: divided by 4 they leave four different remainders, so they never meet.
+ */
+const portStep = 4;
+const portMax = 65_535;
+const everyInterface = new Set(['0.0.0.0', '::']);
+
+export interface InstancePort extends Address {
+  readonly instance: number;
+  readonly option: keyof Config;
+  /** False for the default Redis port: a node starts without it. */
+  readonly isNeeded: boolean;
+}
+
+export function folderOf(dataDirectory: string, instance: number): string {
+  return instance === 1 ? dataDirectory : join(dataDirectory, `instance-${instance}`);
+}
+
+export function configOf(host: Config, instance: number): Config {
+  if (instance === 1) return host;
+  const shift = (address: Address): Address =>
+    address.port === 0 ? address : { ...address, port: address.port + portStep * (instance - 1) };
+  const { redisAddress, redisAnnounce, redisPlainAddress } = host;
+  const known = [host.clientAddress, ...host.initialCluster.map(({ client }) => client)];
+  return {
+    ...host,
+    nodeId: 0,
+    initialCluster: [],
+    join: [...new Set([...known.map(formatAddress), ...host.join])],
+    dataDirectory: folderOf(host.dataDirectory, instance),
+    clientAddress: shift(host.clientAddress),
+    peerAddress: shift(host.peerAddress),
+    httpAddress: shift(host.httpAddress),
+    redisAddress: typeof redisAddress === 'object' ? shift(redisAddress) : redisAddress,
+    redisAnnounce: redisAnnounce && shift(redisAnnounce),
+    redisPlainAddress: redisPlainAddress && shift(redisPlainAddress),
+  };
+}
+
+/** Lists where an instance listens. */
+export function portsOf(host: Config, instance: number): readonly InstancePort[] {
+  const config = configOf(host, instance);
+  const { clientAddress: client, listenHost } = config;
+  const redis = { ...client, port: client.port - redisPortDistance };
+  return (
+    ['clientAddress', 'peerAddress', 'httpAddress', 'redisAddress', 'redisPlainAddress'] as const
+  ).flatMap((option) => {
+    const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
+    if (address === 'off' || address.port <= 0) return [];
+    const at = listenHost === '' || option === 'httpAddress' ? address.host : listenHost;
+    return { instance, option, host: at, port: address.port, isNeeded: address !== redis };
+  });
+}
+
+/** Names what keeps these instances from running side by side. */
+export function layoutProblems(host: Config, instances: readonly number[]): readonly string[] {
+  if (instances.length === 1) return [];
+  const ports = instances.flatMap((instance) => portsOf(host, instance));
+  return [otherAnnouncement(host), portProblem(ports)].filter((each) => each !== undefined);
+}
+
+/** Refuses a first node that listens elsewhere than it announces: a node that joins has one address for both. */
+function otherAnnouncement(host: Config): string | undefined {
+  const member = host.initialCluster.find(({ node }) => node === host.nodeId);
+  if (member === undefined) return undefined;
+  const listed = [member.peer, member.client].map(formatAddress).join('/');
+  const own = [host.peerAddress, host.clientAddress].map(formatAddress).join('/');
+  if (listed === own) return undefined;
+  return (
+    `instances: initialCluster has this node at ${listed}, but peerAddress and clientAddress are ${own}: ` +
+    'make them equal, and use listenHost to listen on other interfaces'
+  );
+}
+
+function portProblem(ports: readonly InstancePort[]): string | undefined {
+  const name = ({ option, instance }: InstancePort): string => `${option} of instance ${instance}`;
+  const rule = `each instance adds ${portStep} to every port`;
+  for (const [at, own] of ports.entries()) {
+    if (own.port > portMax)
+      return `instances: ${name(own)} would have port ${own.port}, as ${rule}: choose a lower port`;
+    const other = ports.slice(0, at).find((each) => overlap(each, own));
+    if (other !== undefined)
+      return (
+        `instances: ${name(own)} and ${name(other)} would share port ${own.port}, as ${rule}: ` +
+        'use ports like 7400 (client), 7401 (peer) and 7402 (HTTP), or ports further apart'
+      );
+  }
+  return undefined;
+}
+
+function overlap(a: Address, b: Address): boolean {
+  if (a.port !== b.port) return false;
+  return a.host === b.host || everyInterface.has(a.host) || everyInterface.has(b.host);
+}

@@ -1,0 +1,52 @@
+/** `quorate server --instances`: checks the options, then supervises the instances until a signal stops them. */
+import { ConfigInvalid, type Config } from '../config/config.js';
+import { stopSignals } from './channel.js';
+import { storedInstances } from './folders.js';
+import { layoutProblems, portsOf } from './layout.js';
+import { checkPorts, fittingCount, machineResources, wantedCount } from './resources.js';
+import { Supervisor, type SupervisorOptions } from './supervisor.js';
+
+export type InstancePlan = Pick<SupervisorOptions, 'count' | 'instances'>;
+
+/** Finds the instances to run; undefined: one node in this process. Throws ConfigInvalid. */
+export function planInstances(config: Config): InstancePlan | undefined {
+  const stored = storedInstances(config.dataDirectory);
+  if (config.instances === undefined) {
+    if (stored.length === 0) return undefined;
+    // A forgotten option must neither leave nodes down nor move their data.
+    throw new ConfigInvalid([
+      `instances: is missing, but ${config.dataDirectory} has several: keep them with ` +
+        `--instances ${stored.at(-1)}, or move their data to other nodes with --instances 1`,
+    ]);
+  }
+  const count = wantedCount(config, machineResources());
+  const wanted = Array.from({ length: count }, (_, at) => at + 1);
+  const instances = [...new Set([...wanted, ...stored])];
+  const problems = layoutProblems(config, instances);
+  if (problems.length > 0) throw new ConfigInvalid(problems);
+  return { count, instances };
+}
+
+/** Resolves when all instances have ended: with true if none of them has failed. */
+export async function runInstances(options: SupervisorOptions): Promise<boolean> {
+  const { config, count, instances, log } = options;
+  const resources = machineResources();
+  const fitting = fittingCount(config, resources);
+  log('info', { instances: count, ...resources }, 'starting the instances of this host');
+  if (count > fitting)
+    log(
+      'warn',
+      {},
+      `this machine has cores and memory for ${fitting} of ${count} instances: lower --instances, or ` +
+        '--engine-memory-mib, which each of them takes',
+    );
+  await checkPorts(instances.flatMap((instance) => portsOf(config, instance)));
+  const supervisor = new Supervisor(options);
+  const signalled = new Promise((resolve) => {
+    for (const signal of stopSignals) process.on(signal, resolve);
+  });
+  await Promise.race([signalled, supervisor.run()]);
+  const isClean = await supervisor.stop();
+  log('info', {}, 'all instances have stopped');
+  return isClean;
+}

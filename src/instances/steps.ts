@@ -1,0 +1,80 @@
+/**
+ * Decides the next step for one instance from the topology and its folder. Pure, and without memory: a supervisor
+ * that was killed continues wherever the last one stopped.
+ */
+import { instanceLabel } from '../config/instance-label.js';
+import { runningDrain } from '../meta/operations.js';
+import type { NodeRecord, Topology } from '../meta/topology.js';
+
+export type Labels = NodeRecord['labels'];
+
+export interface InstanceFacts {
+  readonly topology: Topology;
+  readonly instance: number;
+  /** Wanted number of instances. */
+  readonly count: number;
+  /** Its node; undefined: it has not joined. */
+  readonly node: NodeRecord | undefined;
+  /** Node of instance 1, whose `host` label counts for all. */
+  readonly first: NodeRecord;
+  /** Labels from the options. */
+  readonly labels: Labels;
+  /** True if a supervisor has begun to drain it. */
+  readonly isLeaving: boolean;
+}
+
+export type Step =
+  | { readonly kind: 'none' | 'join' | 'delete' }
+  | { readonly kind: 'label'; readonly node: number; readonly labels: Labels }
+  | { readonly kind: 'drain' | 'undrain' | 'remove'; readonly node: number }
+  | { readonly kind: 'wait' | 'stop'; readonly reason: string };
+
+export function nextStep(facts: InstanceFacts): Step {
+  const { instance, count, node, first, isLeaving } = facts;
+  if (node === undefined) return joinStep(facts);
+  if (node.state === 'removed') {
+    if (instance > count || isLeaving) return { kind: 'delete' };
+    const reason = `node ${node.id} was removed from the cluster: delete its files to make it a new node`;
+    return { kind: instance === 1 ? 'wait' : 'stop', reason };
+  }
+  if (instance > count) return leaveStep(facts.topology, node);
+  if (isLeaving) return { kind: 'undrain', node: node.id };
+  const host =
+    first.labels['host'] ?? node.labels['host'] ?? facts.labels['host'] ?? `node-${first.id}`;
+  if (node.labels['host'] === host && node.labels[instanceLabel] === String(instance))
+    return { kind: 'none' };
+  const labels = { ...facts.labels, ...node.labels, host, [instanceLabel]: String(instance) };
+  return { kind: 'label', node: node.id, labels };
+}
+
+/** Waits for the label of instance 1: without it the cluster would count this machine as two hosts. */
+function joinStep({ first }: InstanceFacts): Step {
+  if (first.labels['host'] === undefined || first.state === 'removed') return { kind: 'none' };
+  return { kind: 'join' };
+}
+
+function leaveStep(topology: Topology, { id, state }: NodeRecord): Step {
+  if (state !== 'draining') return { kind: 'drain', node: id };
+  const drain = runningDrain(topology, id);
+  if (drain === undefined) return { kind: 'remove', node: id };
+  const away = topology.nodes.filter((node) => node.state === 'suspect' || node.state === 'down');
+  const parts = [`node ${id} serves until its replicas have moved`, drain.progress];
+  if (away.length > 0)
+    parts.push(
+      'a replica moves only while the others of its shard are up: start or replace node ' +
+        away.map((node) => node.id).join(', '),
+    );
+  return { kind: 'wait', reason: parts.filter((part) => part !== '').join('; ') };
+}
+
+/** Lists the running replacements between two of these nodes. */
+export function movesAmong(
+  { operations }: Topology,
+  nodes: readonly number[],
+): readonly { readonly id: number; readonly to: number }[] {
+  return operations.flatMap(({ id, state, replacement }) => {
+    if (state !== 'running' || replacement === undefined) return [];
+    const { from, to } = replacement;
+    return nodes.includes(from.node) && nodes.includes(to.node) ? { id, to: to.node } : [];
+  });
+}

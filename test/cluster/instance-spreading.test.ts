@@ -1,0 +1,55 @@
+import { expect } from 'chai';
+import { decide, groupsInQuestion } from '../../src/cluster/decisions.js';
+import { nextReplicaMove } from '../../src/cluster/spreading.js';
+import type { Topology } from '../../src/meta/topology.js';
+import { after, clusterOf, joinOf } from '../meta/clusters.js';
+import { decided, setting, situationOf } from './decision-cases.js';
+
+/** Makes a cluster of three hosts whose further instances have just joined. */
+function hostsOf(instances: number, shards: number, label = 'host-instance'): Topology {
+  let topology = clusterOf(3, { shards, level: 4 });
+  for (let node = 1; node <= 3 * instances; node++) {
+    const labels = { host: `h${node % 3}`, [label]: String(Math.ceil(node / 3)) };
+    topology = after(
+      topology,
+      node <= 3 ? { kind: 'setLabels', node, labels } : joinOf(node, { labels }),
+    );
+  }
+  return topology;
+}
+
+describe('the balancing of instances', () => {
+  it('gives each of 3 x 16 instances three replicas and a leader, without waiting for spreadAfterMs', () => {
+    let topology = hostsOf(16, 48);
+    for (let round = 0; round < 50; round++) {
+      const situation = situationOf({ topology });
+      const asked = groupsInQuestion(situation);
+      const reports = new Map([...situation.reports].filter(([id]) => asked.includes(id)));
+      topology = after(topology, ...decide({ ...situation, reports }));
+    }
+    for (const { id } of topology.nodes) {
+      const places = topology.shards.map(({ replicas }) =>
+        replicas.findIndex(({ node }) => node === id),
+      );
+      expect(places.filter((at) => at >= 0)).to.have.length(3);
+      expect(places.filter((at) => at === 0)).to.have.length(1);
+    }
+    expect(topology.next.operation - 1, 'no replica moves twice').to.equal(3 * 45);
+    expect(nextReplicaMove(topology)).to.equal(undefined);
+  });
+
+  it('moves spreadMax replicas at a time on each host', () => {
+    const topology = hostsOf(4, 12);
+    expect(decided({ topology })).to.have.length(3);
+    expect(decided({ topology: after(topology, setting('spreadMax', 2)) })).to.have.length(6);
+    expect(decided({ topology: after(topology, setting('spreadMax', 0)) })).to.have.length(0);
+  });
+
+  it('waits while a node is not connected', () => {
+    expect(decided({ topology: hostsOf(4, 12), silent: { 12: 1 } })).to.deep.equal([]);
+  });
+
+  it('leaves nodes alone that only share a host label', () => {
+    expect(decided({ topology: hostsOf(4, 12, 'rack') })).to.deep.equal([]);
+  });
+});

@@ -1,0 +1,55 @@
+import { expect } from 'chai';
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
+import { Identity } from '../../src/config/identity.js';
+import {
+  deleteFolder,
+  inheritedHost,
+  nodeIn,
+  storedInstances,
+} from '../../src/instances/folders.js';
+import { after, clusterOf, joinOf } from '../meta/clusters.js';
+
+describe('the folders of instances', () => {
+  let root = '';
+  beforeEach(() => {
+    root = mkdtempSync(join(tmpdir(), 'quorate-folders-'));
+  });
+  afterEach(() => {
+    rmSync(root, { recursive: true });
+  });
+
+  function nodeFolder(name: string, nodeId: number): string {
+    const directory = join(root, name);
+    mkdirSync(join(directory, 'state'), { recursive: true });
+    Identity.open({ directory, clusterId: 'test', nodeId });
+    return directory;
+  }
+
+  it('count while they have a node, and a link to another disk outlasts it', async () => {
+    nodeFolder('instance-10', 4);
+    nodeFolder('instance-3.copy', 5);
+    symlinkSync(nodeFolder('disk', 6), join(root, 'instance-2'));
+    expect(storedInstances(root)).to.deep.equal([2, 10]);
+    for (const name of ['instance-2', 'instance-10']) await deleteFolder(join(root, name));
+    expect(storedInstances(root)).to.deep.equal([]);
+    expect(readdirSync(root)).to.have.members(['disk', 'instance-2', 'instance-3.copy']);
+    expect(readdirSync(join(root, 'disk'))).to.deep.equal([]);
+  });
+
+  it('never take a node of the same id in another directory for their own', () => {
+    expect(nodeIn(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
+  });
+
+  it('give a new instance 1 the host label of the others', () => {
+    const folder = nodeFolder('instance-2', 4);
+    const directoryId = Identity.directoryIdOf(folder) ?? '';
+    writeTopologyCache(
+      folder,
+      after(clusterOf(3), joinOf(4, { directoryId, labels: { host: 'a' } })),
+    );
+    expect(inheritedHost(root)).to.equal('a');
+  });
+});

@@ -1,0 +1,79 @@
+import { expect } from 'chai';
+import { loadConfig, type Config } from '../../src/config/config.js';
+import { configOf, layoutProblems, portsOf } from '../../src/instances/layout.js';
+import { coresOfQuota, wantedCount } from '../../src/instances/resources.js';
+
+function hostWith(flags: Record<string, unknown> = {}): Config {
+  const cluster = 'initialCluster' in flags ? { nodeId: 1 } : { join: 'other:7400' };
+  const all = { clusterId: 'test', dataDirectory: 'd', ...cluster, ...flags };
+  return loadConfig({ flags: all, environment: {}, file: undefined });
+}
+
+const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) => at + 1);
+
+describe('the options of instances', () => {
+  it('give 256 instances four different ports each', () => {
+    const host = hostWith();
+    const ports = upTo(256).flatMap((instance) => portsOf(host, instance).map(({ port }) => port));
+    expect(ports.slice(0, 8)).to.deep.equal([7400, 7401, 7402, 7379, 7404, 7405, 7406, 7383]);
+    expect(new Set(ports).size).to.equal(1024);
+    expect(layoutProblems(host, upTo(256))).to.deep.equal([]);
+  });
+
+  it('make the further instances of a first node join, and shift every address', () => {
+    const host = hostWith({
+      initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=b:7401/b:7400',
+      httpAddress: 'a:0',
+      redisAddress: 'a:6000',
+      redisAnnounce: 'outside:16000',
+      redisPlainAddress: 'a:6001',
+    });
+    expect(configOf(host, 1)).to.equal(host);
+    expect(configOf(host, 3)).to.deep.include({
+      nodeId: 0,
+      initialCluster: [],
+      join: ['127.0.0.1:7400', 'b:7400'],
+      dataDirectory: 'd/instance-3',
+      httpAddress: { host: 'a', port: 0 },
+      redisAddress: { host: 'a', port: 6008 },
+      redisAnnounce: { host: 'outside', port: 16008 },
+      redisPlainAddress: { host: 'a', port: 6009 },
+    });
+  });
+
+  const refusals = [
+    [
+      { peerAddress: '127.0.0.1:7500' },
+      26,
+      'clientAddress of instance 26 and peerAddress of instance 1',
+    ],
+    [
+      { httpAddress: '0.0.0.0:7383' },
+      2,
+      'redisAddress of instance 2 and httpAddress of instance 1',
+    ],
+    [{ peerAddress: 'b:7404', listenHost: '::' }, 2, 'would share port 7404'],
+    [{ httpAddress: 'a:65530' }, 3, 'would have port 65538'],
+    [{ initialCluster: '1=a:7401/a:7400' }, 2, 'make them equal'],
+  ] as const;
+  for (const [flags, count, text] of refusals)
+    it(`refuse ${JSON.stringify(flags)} from ${count} instances on`, () => {
+      expect(layoutProblems(hostWith(flags), upTo(count - 1))).to.deep.equal([]);
+      expect(layoutProblems(hostWith(flags), upTo(count)).join()).to.include(text);
+    });
+
+  it('refuse a number that is none, or out of range', () => {
+    for (const instances of ['0', '257', '1.5', 'all', '', true])
+      expect(() => hostWith({ instances })).to.throw('must be auto or an integer from 1 to 256');
+  });
+
+  it('take cores, memory and the quota of a container into account for auto', () => {
+    const auto = (cores: number, memoryMib: number): number =>
+      wantedCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
+    expect([auto(16, 65_536), auto(16, 2048), auto(16, 100), auto(192, 1e6)]).to.deep.equal([
+      16, 4, 1, 64,
+    ]);
+    const quotas = ['250000 100000\n', '50000 100000\n', 'max 100000\n'];
+    expect(quotas.map(coresOfQuota)).to.deep.equal([2, 1, Infinity]);
+  });
+});

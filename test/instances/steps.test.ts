@@ -1,0 +1,83 @@
+import { expect } from 'chai';
+import { movesAmong, nextStep, type InstanceFacts, type Step } from '../../src/instances/steps.js';
+import { nodeOf, type Topology } from '../../src/meta/topology.js';
+import { down, drain, replace } from '../cluster/decision-cases.js';
+import { after, clusterOf, joinOf } from '../meta/clusters.js';
+
+const labelsOf = (instance: number, host = 'a'): Record<string, string> => ({
+  host,
+  'host-instance': String(instance),
+});
+const labelled = after(clusterOf(3), { kind: 'setLabels', node: 1, labels: labelsOf(1) });
+const joined = after(labelled, joinOf(4, { labels: labelsOf(2) }));
+const draining = after(joined, drain(4));
+
+/** Decides for a host whose instances are the nodes 1 and 4; by default for the second. */
+function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): Step {
+  const first = nodeOf(topology, 1);
+  if (first === undefined) throw new Error('no node 1');
+  const node = facts.instance === 1 ? first : nodeOf(topology, 4);
+  return nextStep({
+    topology,
+    first,
+    node,
+    instance: 2,
+    count: 2,
+    labels: {},
+    isLeaving: false,
+    ...facts,
+  });
+}
+
+describe('the next step of an instance', () => {
+  it('labels instance 1 before another one joins', () => {
+    expect(stepOf(clusterOf(3)).kind).to.equal('none');
+    expect(stepOf(clusterOf(3), { instance: 1 })).to.deep.include({
+      labels: labelsOf(1, 'node-1'),
+    });
+    expect(stepOf(clusterOf(3), { instance: 1, labels: { host: 'a' } })).to.deep.include({
+      labels: labelsOf(1),
+    });
+    expect(stepOf(labelled).kind).to.equal('join');
+  });
+
+  it('follows the host label that instance 1 has in the cluster', () => {
+    expect(stepOf(joined, { labels: { host: 'b' } }).kind).to.equal('none');
+    const renamed = after(joined, { kind: 'setLabels', node: 1, labels: labelsOf(1, 'b') });
+    expect(stepOf(renamed)).to.deep.equal({ kind: 'label', node: 4, labels: labelsOf(2, 'b') });
+  });
+
+  it('deletes a surplus instance only after its drain and its removal', () => {
+    const empty = after(draining, {
+      kind: 'endOperation',
+      id: 1,
+      state: 'done',
+      progress: '',
+      nowMs: 4000,
+    });
+    const removed = after(empty, { kind: 'removeNode', node: 4, force: false, nowMs: 4000 });
+    const kinds = [labelled, joined, draining, empty, removed].map(
+      (each) => stepOf(each, { count: 1 }).kind,
+    );
+    expect(kinds).to.deep.equal(['join', 'drain', 'wait', 'remove', 'delete']);
+    expect(stepOf(removed, { isLeaving: true }).kind, 'raised too late').to.equal('delete');
+    expect(stepOf(removed).kind, 'removed by an operator').to.equal('stop');
+  });
+
+  it('takes its own drain back, but not that of an operator', () => {
+    expect(stepOf(draining, { isLeaving: true }).kind).to.equal('undrain');
+    expect(stepOf(draining).kind).to.equal('none');
+  });
+
+  it('names the nodes that a drain waits for', () => {
+    expect(stepOf(after(draining, down(3)), { count: 1 }))
+      .to.have.property('reason')
+      .that.includes('start or replace node 3');
+  });
+
+  it('delays a stop only for moves within the host', () => {
+    const moving = after(joined, replace(1, 4));
+    expect(movesAmong(moving, [1, 4])).to.deep.equal([{ id: 1, to: 4 }]);
+    expect(movesAmong(moving, [2, 4])).to.deep.equal([]);
+  });
+});
