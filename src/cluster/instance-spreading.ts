@@ -5,7 +5,14 @@
  */
 import { instanceLabel } from '../config/instance-label.js';
 import { settingOf } from '../meta/settings.js';
-import { hostOf, type NodeRecord, type Topology } from '../meta/topology.js';
+import {
+  hostOf,
+  nodeOf,
+  shardRecordOf,
+  type NodeRecord,
+  type ShardRecord,
+  type Topology,
+} from '../meta/topology.js';
 import { isWhole, loadsOf, share, type Load, type ReplicaMove } from './spreading.js';
 
 /** Shards that a host may choose from. Each costs a report, and other hosts may take some of them first. */
@@ -33,6 +40,16 @@ export function instanceMoves(topology: Topology): readonly InstanceMove[] {
   return [...hosts].flatMap((host) => {
     const own = loads.filter(({ node }) => hostOf(node) === host);
     return movesOfHost(topology, own);
+  });
+}
+
+/** Lists the shards with a replica that moves between two nodes of one host. */
+export function movingWithinHost(topology: Topology): readonly ShardRecord[] {
+  return topology.operations.flatMap(({ state, replacement }) => {
+    if (state !== 'running' || replacement === undefined) return [];
+    const [from, to] = [replacement.from, replacement.to].map(({ node }) => nodeOf(topology, node));
+    if (from === undefined || to === undefined || hostOf(from) !== hostOf(to)) return [];
+    return shardRecordOf(topology, replacement.shard) ?? [];
   });
 }
 

@@ -33,6 +33,7 @@ import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { goneTo, isServing, type SlotState } from '../shard/moving/slot-state.js';
 import type { SlotOwner } from './cluster-view.js';
+import { movingWithinHost } from './instance-spreading.js';
 import { isSettled, nextStep } from './membership-keeper.js';
 
 export interface LocalShardsOptions {
@@ -94,6 +95,12 @@ const handOverEveryMs = 3000;
 /** Between two looks at whether shards and members are those of the topology, ms. */
 const keepEveryMs = 1000;
 
+/**
+ * The same for a replica that moves within a host. From the promotion of the new one to the removal of the old
+ * one that host has two votes, and a shard of three replicas would stop with it.
+ */
+const hurryEveryMs = 50;
+
 /** Replicas created at once: they share syncs of the Raft log, and the groups that run have turns between. */
 const creationsMax = 64;
 
@@ -117,6 +124,7 @@ export class LocalShards {
   /** Looks in a row at a replica that the topology does not name, and that hears no leader. */
   private readonly unnamed = new Map<ReplicaId, number>();
   private readonly stops: readonly (() => void)[];
+  private stopHurrying: (() => void) | undefined;
   private closed = false;
 
   constructor(options: LocalShardsOptions) {
@@ -191,11 +199,13 @@ export class LocalShards {
   follow(topology: Topology): void {
     this.topology = topology;
     this.align(topology);
+    this.hurry(topology);
   }
 
   close(): void {
     this.closed = true;
     for (const stop of this.stops) stop();
+    this.stopHurrying?.();
     for (const { shard } of this.shards.values()) shard.close();
   }
 
@@ -345,6 +355,19 @@ export class LocalShards {
     }
     if (this.departing(topology).length > 0 || this.arriving(topology).length > 0)
       this.align(topology);
+  }
+
+  private hurry(topology: Topology): void {
+    this.stopHurrying?.();
+    const records = movingWithinHost(topology);
+    if (records.length === 0 || this.closed) return;
+    this.stopHurrying = this.options.clock.every(hurryEveryMs, () => {
+      for (const record of records) {
+        const group = this.replicas.get(record.id);
+        if (group?.isLeader === true && group.generation === (record.generation ?? 0))
+          this.keepMembers(group, record, topology);
+      }
+    });
   }
 
   private keepMembers(

@@ -1,9 +1,10 @@
 import { expect } from 'chai';
 import { decide, groupsInQuestion } from '../../src/cluster/decisions.js';
+import { movingWithinHost } from '../../src/cluster/instance-spreading.js';
 import { nextReplicaMove } from '../../src/cluster/spreading.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
-import { decided, setting, situationOf } from './decision-cases.js';
+import { decided, replace, setting, situationOf } from './decision-cases.js';
 
 /** Makes a cluster of three hosts whose further instances have just joined. */
 function hostsOf(instances: number, shards: number, label = 'host-instance'): Topology {
@@ -43,6 +44,12 @@ describe('the balancing of instances', () => {
     expect(decided({ topology })).to.have.length(3);
     expect(decided({ topology: after(topology, setting('spreadMax', 2)) })).to.have.length(6);
     expect(decided({ topology: after(topology, setting('spreadMax', 0)) })).to.have.length(0);
+  });
+
+  it('hurries only the moves that give one host two voters', () => {
+    const topology = after(hostsOf(2, 2), joinOf(7));
+    expect(movingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id)).to.deep.equal([1]);
+    expect(movingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
   });
 
   it('waits while a node is not connected', () => {

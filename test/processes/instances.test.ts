@@ -65,7 +65,7 @@ describe('quorate server --instances', function () {
     const [host, client] = await founders(3);
     await Promise.all(hosts.map((each) => each.start(2).serves(1)));
     await client.initCluster({ shards: 6, replicas: 3 });
-    await client.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 2 });
+    await client.changeCluster({ kind: 'setSetting', name: 'spreadMax', value: 3 });
     let [written, end] = [0, Infinity];
     const write = async (): Promise<void> => {
       for (; written < end; written++) {
