@@ -9,6 +9,7 @@
  * A decision that needs the members of a shard waits until the shard's leader has reported them.
  */
 import type { GroupId, NodeId, ReplicaId } from '../../raft/index.js';
+import { instanceLabel } from '../config/instance-label.js';
 import { applyCommand } from '../meta/apply-command.js';
 import type { MetaCommand } from '../meta/commands.js';
 import { runningDrain } from '../meta/operations.js';
@@ -283,6 +284,9 @@ function stageOf({ from, to }: Replacement, { voters, learners }: ShardReport): 
 
 // ---- new replacements and additions
 
+/** Time from the stop of a host's first instance to that of its last one, with a margin. */
+const hostStopMs = 10_000;
+
 type Reason = 'lost' | 'draining';
 
 interface Candidate {
@@ -316,7 +320,14 @@ function startReplacements(plan: Plan, reason: Reason): void {
 
 function isLeaving({ situation }: Plan, node: NodeRecord, reason: Reason): boolean {
   const lost = isLost(situation, node);
+  if (!lost && mayBeStopping(situation, node)) return false;
   return reason === 'lost' ? lost : node.state === 'draining' && !lost;
+}
+
+/** Tells whether an instance has only just gone. The rest of its host may follow, and must get no replica now. */
+function mayBeStopping(facts: ClusterFacts, { id, labels }: NodeRecord): boolean {
+  const isAway = facts.seen.get(id)?.connected === false;
+  return instanceLabel in labels && isAway && silenceOf(facts, id) < hostStopMs;
 }
 
 function candidateOf(

@@ -67,14 +67,14 @@ function leaveStep(topology: Topology, { id, state }: NodeRecord): Step {
   return { kind: 'wait', reason: parts.filter((part) => part !== '').join('; ') };
 }
 
-/** Lists the running replacements between two of these nodes. */
-export function movesAmong(
+/** Lists those of the nodes that are receiving a replica from another one of them. */
+export function receiversAmong(
   { operations }: Topology,
   nodes: readonly number[],
-): readonly { readonly id: number; readonly to: number }[] {
-  return operations.flatMap(({ id, state, replacement }) => {
+): readonly number[] {
+  return operations.flatMap(({ state, replacement }) => {
     if (state !== 'running' || replacement === undefined) return [];
     const { from, to } = replacement;
-    return nodes.includes(from.node) && nodes.includes(to.node) ? { id, to: to.node } : [];
+    return nodes.includes(from.node) && nodes.includes(to.node) ? to.node : [];
   });
 }

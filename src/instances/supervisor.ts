@@ -8,11 +8,11 @@ import type { Log } from '../observe/log.js';
 import * as folders from './folders.js';
 import { InstanceProcess } from './instance-process.js';
 import { configOf, folderOf } from './layout.js';
-import { movesAmong, nextStep, type Labels, type Step } from './steps.js';
+import { nextStep, receiversAmong, type Labels, type Step } from './steps.js';
 
 const lookEveryMs = 500;
 /** Longest delay of a stop by replicas that move within the host, and the time between two looks at them. */
-const movesMsMax = 3000;
+const movesMsMax = 5000;
 const movesEveryMs = 50;
 
 export interface SupervisorOptions {
@@ -80,16 +80,18 @@ export class Supervisor {
     const nodes = this.serving.flatMap(({ node }) => node ?? []);
     if (nodes.length < 2) return;
     await this.ask();
-    const moves = movesAmong(this.topology, nodes);
-    // `stop` collects their results.
-    for (const each of this.serving)
-      if (!moves.some(({ to }) => to === each.node)) void each.stop();
-    const ids = new Set(moves.map(({ id }) => id));
+    const others = this.serving.filter((each) => !this.receives(each, nodes));
+    // The cluster begins further moves until it misses an instance. `stop` collects the results.
+    await Promise.all(others.map((each) => each.stop()));
     while (this.serving.length > 0) {
       await this.ask();
-      if (!movesAmong(this.topology, nodes).some(({ id }) => ids.has(id))) return;
+      if (!this.serving.some((each) => this.receives(each, nodes))) return;
       await this.pause(movesEveryMs);
     }
+  }
+
+  private receives({ node }: InstanceProcess, from: readonly number[]): boolean {
+    return receiversAmong(this.topology, from).some((to) => to === node);
   }
 
   private get serving(): readonly InstanceProcess[] {

@@ -4,7 +4,7 @@ import { movingWithinHost } from '../../src/cluster/instance-spreading.js';
 import { nextReplicaMove } from '../../src/cluster/spreading.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
-import { decided, replace, setting, situationOf } from './decision-cases.js';
+import { decided, drain, replace, setting, situationOf } from './decision-cases.js';
 
 /** Makes a cluster of three hosts whose further instances have just joined. */
 function hostsOf(instances: number, shards: number, label = 'host-instance'): Topology {
@@ -50,6 +50,13 @@ describe('the balancing of instances', () => {
     const topology = after(hostsOf(2, 2), joinOf(7));
     expect(movingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id)).to.deep.equal([1]);
     expect(movingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
+  });
+
+  it('pauses the drain of an instance while its host may be stopping', () => {
+    const topology = after(hostsOf(2, 1), drain(1));
+    const moves = (silent: Record<number, number>): boolean =>
+      decided({ topology, silent }).some(({ kind }) => kind === 'replaceReplica');
+    expect([moves({}), moves({ 1: 0 }), moves({ 1: 10_000 })]).to.deep.equal([true, false, true]);
   });
 
   it('waits while a node is not connected', () => {

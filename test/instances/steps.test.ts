@@ -1,5 +1,10 @@
 import { expect } from 'chai';
-import { movesAmong, nextStep, type InstanceFacts, type Step } from '../../src/instances/steps.js';
+import {
+  receiversAmong,
+  nextStep,
+  type InstanceFacts,
+  type Step,
+} from '../../src/instances/steps.js';
 import { nodeOf, type Topology } from '../../src/meta/topology.js';
 import { down, drain, replace } from '../cluster/decision-cases.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
@@ -77,7 +82,7 @@ describe('the next step of an instance', () => {
 
   it('delays a stop only for moves within the host', () => {
     const moving = after(joined, replace(1, 4));
-    expect(movesAmong(moving, [1, 4])).to.deep.equal([{ id: 1, to: 4 }]);
-    expect(movesAmong(moving, [2, 4])).to.deep.equal([]);
+    expect(receiversAmong(moving, [1, 4])).to.deep.equal([4]);
+    expect(receiversAmong(moving, [2, 4])).to.deep.equal([]);
   });
 });
