@@ -81,10 +81,12 @@ export class EchoService {
   readonly hanging = new Map<number, ServerStream>();
   readonly gone: [stream: number, code: number][] = [];
   readonly ended: number[] = [];
+  lastHead: RequestHead | undefined;
 
-  readonly onStream = (stream: ServerStream, { path }: RequestHead): StreamConsumer => {
+  readonly onStream = (stream: ServerStream, head: RequestHead): StreamConsumer => {
+    this.lastHead = head;
     const parts: Buffer[] = [];
-    const [, kind, length] = path.split('/');
+    const [, kind, length] = head.path.split('/');
     // A path may come damaged.
     const size = Math.max(0, Math.min(Math.trunc(Number(length)) || 0, 1_000_000));
     if (kind === 'early') stream.end(okHead);
