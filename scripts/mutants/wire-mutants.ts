@@ -15,6 +15,22 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     checks: [replies],
   },
   {
+    name: 'interleaved-requests-refused',
+    breaks: 'A client that sends many large requests at once is refused',
+    file: 'src/api/endpoints/request-parts.ts',
+    find: 'length < pieceBytes ? length + pieceBytes : 0',
+    replace: 'length + pieceBytes',
+    checks: [tests('api/endpoints-alike')],
+  },
+  {
+    name: 'header-table-over-its-limit',
+    breaks: 'The HPACK table keeps fields that the client has evicted',
+    file: 'src/api/http2/hpack-table.ts',
+    find: 'this.evict(bytes);',
+    replace: 'this.evict(0);',
+    checks: [tests('api/http2/corpus')],
+  },
+  {
     name: 'slow-reader-cut',
     breaks: 'A slow client loses its connection',
     file: 'src/api/endpoints/reply-flow.ts',

@@ -1,6 +1,9 @@
+import { once } from 'node:events';
+import { connect } from 'node:http2';
 import { Client, credentials } from '@grpc/grpc-js';
 import { service as healthService } from 'grpc-health-check';
 import { expect } from 'chai';
+import { defaultHttp2Limits } from '../../src/api/http2/limits.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { bytes, expectEqualReplicas, leaderOf, text, withCluster } from './fixture.js';
 
@@ -45,6 +48,22 @@ async function watchedHealth(address: string): Promise<string> {
   }
 }
 
+/** Tells the endpoints apart: only the lean one announces its limit of header fields. */
+async function isLean(address: string): Promise<boolean> {
+  const session = connect(`http://${address}`);
+  await once(session, 'remoteSettings');
+  const { maxHeaderListSize } = session.remoteSettings;
+  session.destroy();
+  return maxHeaderListSize === defaultHttp2Limits.headerListBytesMax;
+}
+
+describe('a node without the option --http2', () => {
+  it('has the lean endpoint', () =>
+    withCluster({ nodes: 1 }, async ({ cluster }) => {
+      expect(await isLean(cluster.node(1).clientAddress)).to.equal(true);
+    }));
+});
+
 describe('a cluster with --http2 node', function () {
   this.timeout(120_000);
 
@@ -75,6 +94,7 @@ describe('a cluster with --http2 node', function () {
         const leader = await leaderOf(cluster);
         for (const { node, clientAddress } of cluster.nodes) {
           expect((await client.status(clientAddress)).nodeId).to.equal(node);
+          expect(await isLean(clientAddress)).to.equal(false);
           expect(await watchedHealth(clientAddress)).to.equal('SERVING');
           expect(await reflected(clientAddress)).to.contain('quorate.v1.KV');
         }

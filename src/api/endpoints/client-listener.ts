@@ -1,5 +1,5 @@
 /**
- * The client port: one HTTP/2 server, two endpoints behind it. Unary KV calls go the short way, all
+ * The client port of `--http2 node`, and what the lean one shares with it. Unary KV calls go the short way, all
  * else through grpc-js.
  */
 import {
