@@ -189,8 +189,8 @@ export class Leader {
    */
   propose(payload: Uint8Array): ProposeVerdict {
     const { options, term } = this.replica;
-    const bytes = payload.byteLength + 24;
-    if (payload.byteLength > options.entryBytesMax) return refused('tooLarge');
+    const bytes = payload.length + 24;
+    if (payload.length > options.entryBytesMax) return refused('tooLarge');
     if (this.transferTo !== noReplica) return refused('transferring');
     // One is always accepted, or a single large entry could never pass.
     if (this.uncommittedBytes > 0 && this.uncommittedBytes + bytes > options.uncommittedBytesMax) {

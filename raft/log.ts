@@ -37,7 +37,7 @@ export interface LogState {
  * what index, term, kind and length take on disk. So a flood of empty entries is bounded, too.
  */
 export function entryBytes(entry: Entry): number {
-  return entry.data.byteLength + 24;
+  return entry.data.length + 24;
 }
 
 /** Throws RaftInvariantError, and nothing else, when its pointers are asked to do the impossible. */

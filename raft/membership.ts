@@ -159,7 +159,7 @@ export function encodeMembership(membership: Membership): Uint8Array {
 
 /** Throws RangeError on malformed bytes and unknown versions, naming what is wrong. */
 export function decodeMembership(bytes: Uint8Array): Membership {
-  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   if (view.getUint8(0) !== version) throw new RangeError(`membership version ${view.getUint8(0)}`);
   const flags = view.getUint8(1);
   if (flags > 1) throw new RangeError(`membership flags ${flags}`);
@@ -178,7 +178,7 @@ export function decodeMembership(bytes: Uint8Array): Membership {
     id: replicaId(take32()),
     node: nodeId(take32()),
   }));
-  if (at !== bytes.byteLength) throw new RangeError('membership has trailing bytes');
+  if (at !== bytes.length) throw new RangeError('membership has trailing bytes');
   const named = sorted([...incoming, ...outgoing, ...learners, ...learnersNext]);
   if (named.length !== members.length || named.some((id, n) => members[n]?.id !== id)) {
     throw new RangeError('membership names a replica without a node, or a node without a replica');

@@ -7,9 +7,22 @@ export const MiB = 1024 * KiB;
 const initialBytes = 128;
 const nothing = Buffer.alloc(0);
 
+/** Returns the same bytes as a Buffer, without a copy. Most are one already, and a new view costs 0.2 us. */
+export function asBuffer(bytes: Uint8Array): Buffer {
+  return bytes instanceof Buffer
+    ? bytes
+    : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+}
+
 export class ByteWriter {
   private buffer = nothing;
   private length = 0;
+  private readonly expectedBytes: number;
+
+  /** `expectedBytes`: the size of its first buffer. */
+  constructor(expectedBytes = initialBytes) {
+    this.expectedBytes = expectedBytes;
+  }
 
   get size(): number {
     return this.length;
@@ -42,9 +55,9 @@ export class ByteWriter {
   }
 
   raw(bytes: Uint8Array): void {
-    this.reserve(bytes.byteLength);
+    this.reserve(bytes.length);
     this.buffer.set(bytes, this.length);
-    this.length += bytes.byteLength;
+    this.length += bytes.length;
   }
 
   f64(value: number): void {
@@ -54,14 +67,14 @@ export class ByteWriter {
 
   /** Length u32, then the bytes. */
   sized(bytes: Uint8Array): void {
-    this.u32(bytes.byteLength);
+    this.u32(bytes.length);
     this.raw(bytes);
   }
 
   /** Up to 65,535 bytes of UTF-8. */
   text(value: string): void {
     const bytes = Buffer.from(value, 'utf8');
-    this.u16(bytes.byteLength);
+    this.u16(bytes.length);
     this.raw(bytes);
   }
 
@@ -96,9 +109,9 @@ export class ByteWriter {
 
   private reserve(bytes: number): void {
     const needed = this.length + bytes;
-    if (needed <= this.buffer.byteLength) return;
-    const grown = Buffer.allocUnsafe(Math.max(needed, initialBytes, this.buffer.byteLength * 2));
-    grown.set(this.buffer.subarray(0, this.length));
+    if (needed <= this.buffer.length) return;
+    const grown = Buffer.allocUnsafe(Math.max(needed, this.expectedBytes, this.buffer.length * 2));
+    if (this.length > 0) grown.set(this.buffer);
     this.buffer = grown;
   }
 }
@@ -107,13 +120,18 @@ export class ByteWriter {
 export class ByteReader {
   private at = 0;
   private readonly bytes: Buffer;
+  /** The place of `bytes`: `subarray` would ask for it with each view, which then takes twice as long. */
+  private readonly memory: ArrayBufferLike;
+  private readonly offset: number;
 
   constructor(bytes: Uint8Array) {
-    this.bytes = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+    this.bytes = asBuffer(bytes);
+    this.memory = bytes.buffer;
+    this.offset = bytes.byteOffset;
   }
 
   get left(): number {
-    return this.bytes.byteLength - this.at;
+    return this.bytes.length - this.at;
   }
 
   u8(): number {
@@ -170,13 +188,12 @@ export class ByteReader {
 
   /** What was read since a position; an alias. */
   since(position: number): Buffer {
-    return this.bytes.subarray(position, this.at);
+    return Buffer.from(this.memory, this.offset + position, this.at - position);
   }
 
   /** Aliases the bytes that are read. */
   raw(length: number): Buffer {
-    const at = this.step(length);
-    return this.bytes.subarray(at, at + length);
+    return this.since(this.step(length));
   }
 
   text(): string {

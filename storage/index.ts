@@ -8,3 +8,4 @@ export * from './memory-engine.js';
 export * from './replica-meta.js';
 export * from './rocks-engine.js';
 export * from './snapshot-stream.js';
+export * from './key-hash.js';

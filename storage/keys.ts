@@ -91,7 +91,7 @@ export function slotKey(
   subkey?: Uint8Array,
 ): Uint8Array {
   const escaped = escapedLength(userKey);
-  const key = Buffer.allocUnsafe(headBytes + escaped + 2 + (subkey?.byteLength ?? 0));
+  const key = Buffer.allocUnsafe(headBytes + escaped + 2 + (subkey?.length ?? 0));
   writeHead(key, prefix, place, kind);
   let at = writeEscaped(key, headBytes, userKey);
   key[at++] = escape;
@@ -150,9 +150,9 @@ export interface SlotKeyParts extends SlotInstance {
 
 /** Takes a key of `slotKey` apart. The parts may alias it. Throws RangeError for anything else: damage, or a bug. */
 export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
-  const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  if (key.byteLength < headBytes + 2)
-    throw new RangeError(`engine key of ${key.byteLength} bytes is too short`);
+  const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  if (key.length < headBytes + 2)
+    throw new RangeError(`engine key of ${key.length} bytes is too short`);
   const slot = key.readUInt16BE(prefixBytes);
   const instance = key.readUInt32BE(prefixBytes + 2) * 2 ** 32 + key.readUInt32BE(prefixBytes + 6);
   const end = key.indexOf(escape, headBytes);
@@ -162,9 +162,9 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
       ...{ slot, instance, kind: key[headBytes - 1] ?? 0 },
       ...{ userKey: key.subarray(headBytes, end), subkey: key.subarray(end + 2) },
     };
-  const userKey = Buffer.allocUnsafe(key.byteLength - headBytes);
+  const userKey = Buffer.allocUnsafe(key.length - headBytes);
   let length = 0;
-  for (let at = headBytes; at < key.byteLength; at++) {
+  for (let at = headBytes; at < key.length; at++) {
     const byte = key[at] ?? 0;
     if (byte !== escape) {
       userKey[length++] = byte;
@@ -192,7 +192,7 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
  * the whole key apart. Undefined: it has zeros. For keys without a subkey.
  */
 export function plainRest(key: Uint8Array, { byteLength }: Uint8Array): Uint8Array | undefined {
-  const end = key.byteLength - 2;
+  const end = key.length - 2;
   return key.indexOf(escape, byteLength) === end ? key.subarray(byteLength, end) : undefined;
 }
 
@@ -210,14 +210,14 @@ function writeHead(
 }
 
 function escapedLength(userKey: Uint8Array): number {
-  let length = userKey.byteLength;
-  for (let n = 0; n < userKey.byteLength; n++) if (userKey[n] === escape) length++;
+  let length = userKey.length;
+  for (let n = 0; n < userKey.length; n++) if (userKey[n] === escape) length++;
   return length;
 }
 
 function writeEscaped(key: Buffer, from: number, userKey: Uint8Array): number {
   let at = from;
-  for (let n = 0; n < userKey.byteLength; n++) {
+  for (let n = 0; n < userKey.length; n++) {
     const byte = userKey[n] ?? 0;
     key[at++] = byte;
     if (byte === escape) key[at++] = escapedZero;
@@ -228,7 +228,7 @@ function writeEscaped(key: Buffer, from: number, userKey: Uint8Array): number {
 /** The first key behind all keys that begin with `prefix`. */
 export function afterPrefix(prefix: Uint8Array): Uint8Array {
   const end = Buffer.from(prefix);
-  for (let at = end.byteLength - 1; at >= 0; at--) {
+  for (let at = end.length - 1; at >= 0; at--) {
     const byte = end[at] ?? 0;
     if (byte === 0xff) continue;
     end[at] = byte + 1;

@@ -18,7 +18,7 @@ import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Bytes as text of the same order: latin1 keeps each byte as one code unit. */
 const textOf = (key: Uint8Array): string =>
-  Buffer.from(key.buffer, key.byteOffset, key.byteLength).toString('latin1');
+  Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 
 const addedSlack = 1024;
 
@@ -142,7 +142,7 @@ export class MemoryEngine implements Engine {
     let bytes = 0;
     return (await this.getMany(keys)).map((value) => {
       if (bytes > bytesMax) return null;
-      bytes += value?.byteLength ?? 0;
+      bytes += value?.length ?? 0;
       return value;
     });
   }
@@ -301,7 +301,7 @@ class MemoryIterator implements EngineIterator {
     while (this.at < this.pairs.length && page.length < pageLengthMax) {
       const pair = this.pairs[this.at];
       if (pair === undefined) break;
-      bytes += pair.key.byteLength + (keysOnly ? 0 : pair.value.byteLength);
+      bytes += pair.key.length + (keysOnly ? 0 : pair.value.length);
       if (page.length > 0 && bytes > pageBytesMax) break;
       page.push(keysOnly ? { key: pair.key, value: noValue } : pair);
       this.at++;

@@ -17,11 +17,11 @@ export class OperationList implements EngineBatch {
 
   put(key: Uint8Array, value: Uint8Array): void {
     this.operations.push({ key, value });
-    this.bytes += key.byteLength + value.byteLength;
+    this.bytes += key.length + value.length;
   }
 
   delete(key: Uint8Array): void {
     this.operations.push({ key, value: undefined });
-    this.bytes += key.byteLength;
+    this.bytes += key.length;
   }
 }

@@ -66,7 +66,7 @@ export async function readAppliedMark(engine: Engine, prefix: Uint8Array): Promi
 /** Layout: version u8, index u64, term u64, index of the membership u64, membership bytes. */
 function encodeSnapshotMark(snapshot: SnapshotMeta): Uint8Array {
   const membership = encodeMembership(snapshot.membership.membership);
-  const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.byteLength);
+  const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.length);
   bytes[0] = version;
   putUint64(bytes, snapshot.index, 1);
   putUint64(bytes, snapshot.term, 9);

@@ -113,7 +113,7 @@ export class RocksEngine implements Engine {
         const some = keys.slice(values.length, values.length + count);
         for (const value of this.look(some, { highWaterMarkBytes: bytesLeft })) {
           values.push(value);
-          bytesLeft -= value?.byteLength ?? 0;
+          bytesLeft -= value?.length ?? 0;
         }
       }
       while (values.length < keys.length) values.push(null);

@@ -54,23 +54,23 @@ function seal(chunk: Buffer, kind: number, sequence: number): Uint8Array {
   chunk[0] = version;
   chunk[1] = kind;
   chunk.writeUInt32BE(sequence, 2);
-  const end = chunk.byteLength - crcBytes;
+  const end = chunk.length - crcBytes;
   chunk.writeUInt32BE(crc32(chunk.subarray(0, end)), end);
   return chunk;
 }
 
 function encodePairs(sequence: number, pairs: readonly Pair[]): Uint8Array {
   let bytes = headBytes + crcBytes;
-  for (const { key, value } of pairs) bytes += 8 + key.byteLength - prefixBytes + value.byteLength;
+  for (const { key, value } of pairs) bytes += 8 + key.length - prefixBytes + value.length;
   const chunk = Buffer.allocUnsafe(bytes);
   let at = headBytes;
   for (const { key, value } of pairs) {
-    at = chunk.writeUInt32BE(key.byteLength - prefixBytes, at);
+    at = chunk.writeUInt32BE(key.length - prefixBytes, at);
     chunk.set(key.subarray(prefixBytes), at);
-    at += key.byteLength - prefixBytes;
-    at = chunk.writeUInt32BE(value.byteLength, at);
+    at += key.length - prefixBytes;
+    at = chunk.writeUInt32BE(value.length, at);
     chunk.set(value, at);
-    at += value.byteLength;
+    at += value.length;
   }
   return seal(chunk, chunkKind.pairs, sequence);
 }
@@ -88,8 +88,8 @@ type Chunk =
   | { readonly kind: 'end'; readonly count: number };
 
 function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
-  const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
-  const end = chunk.byteLength - crcBytes;
+  const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+  const end = chunk.length - crcBytes;
   if (end < headBytes || crc32(chunk.subarray(0, end)) !== chunk.readUInt32BE(end)) {
     throw new SnapshotDamaged(`snapshot chunk ${sequence}: checksum does not match`);
   }
@@ -111,13 +111,13 @@ function decodePairs(body: Buffer, sequence: number): readonly Pair[] {
   const pairs: Pair[] = [];
   let at = 0;
   const take = (): Buffer => {
-    const length = at + 4 <= body.byteLength ? body.readUInt32BE(at) : Infinity;
-    if (at + 4 + length > body.byteLength)
+    const length = at + 4 <= body.length ? body.readUInt32BE(at) : Infinity;
+    if (at + 4 + length > body.length)
       throw new SnapshotDamaged(`snapshot chunk ${sequence}: a length passes its end`);
     at += 4 + length;
     return body.subarray(at - length, at);
   };
-  while (at < body.byteLength) pairs.push({ key: take(), value: take() });
+  while (at < body.length) pairs.push({ key: take(), value: take() });
   return pairs;
 }
 
@@ -176,8 +176,8 @@ export async function hashReplica(
     for (let page = await view.next(); page.length > 0; page = await view.next()) {
       pairs += page.length;
       for (const { key, value } of page) {
-        lengths.writeUInt32BE(key.byteLength - prefixBytes, 0);
-        lengths.writeUInt32BE(value.byteLength, 4);
+        lengths.writeUInt32BE(key.length - prefixBytes, 0);
+        lengths.writeUInt32BE(value.length, 4);
         hash.update(lengths).update(key.subarray(prefixBytes)).update(value);
       }
       await betweenPages();

@@ -87,7 +87,7 @@ export class BatchService {
       call,
       (reply) => {
         const encoded = replyCodec.encode(reply);
-        const bytes = encoded.byteLength;
+        const bytes = encoded.length;
         if (bytes <= bytesMax) done(undefined, encoded);
         else {
           const results = fitted(reply.results ?? [], { bytes, bytesMax });

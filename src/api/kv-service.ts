@@ -165,7 +165,7 @@ export class KvService {
           const messages = results.map((each) => resultMessage(each, undefined));
           const reply = { header, succeeded, results: messages, revision };
           const encoded = rpc.txn.reply.encode(reply);
-          const bytes = encoded.byteLength;
+          const bytes = encoded.length;
           return bytes <= bytesMax
             ? encoded
             : rpc.txn.reply.encode({ ...reply, results: fitted(messages, { bytes, bytesMax }) });

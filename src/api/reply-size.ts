@@ -23,7 +23,7 @@ export function replyBytesMaxOf(
 /** Bytes of the value that a result brings. */
 export function valueBytesOf(result: OperationResultMessage): number {
   const body = resultOf(result);
-  return (body && recordOf(body))?.value.byteLength ?? 0;
+  return (body && recordOf(body))?.value.length ?? 0;
 }
 
 /**

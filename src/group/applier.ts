@@ -144,7 +144,7 @@ export class Applier<R> {
   private count(entries: readonly Entry[], lastIndex: LogIndex): void {
     this.appliedIndex = lastIndex;
     this.appliedEntries += entries.length;
-    for (const entry of entries) this.appliedBytes += entry.data.byteLength + 64;
+    for (const entry of entries) this.appliedBytes += entry.data.length + 64;
   }
 
   private finishPlaces(applied: LogIndex): void {

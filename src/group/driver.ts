@@ -160,7 +160,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       const propose = (): void => {
         this.propose(payload, done, room);
       };
-      if (!this.held.defer(propose, payload.byteLength)) refuse('overloaded');
+      if (!this.held.defer(propose, payload.length)) refuse('overloaded');
     } else {
       const verdict = this.node.propose(payload);
       if (verdict.kind === 'appended') {

@@ -2,7 +2,7 @@
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import { afterPrefix, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
-const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).byteLength;
+const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
 const behindAll = Buffer.alloc(prefixBytes + 1, 0xff);
 
 /**

@@ -71,7 +71,7 @@ export class CommandReader {
     const found: ReadCommand[] = [];
     if (this.isBroken) return found;
     const rest = this.bytes.subarray(this.at);
-    this.bytes = rest.byteLength === 0 ? piece : Buffer.concat([rest, piece]);
+    this.bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
     this.at = 0;
     try {
       for (let command = this.next(); command !== undefined; command = this.next())
@@ -79,13 +79,13 @@ export class CommandReader {
     } catch (problem) {
       if (!(problem instanceof Broken)) throw problem;
       this.isBroken = true;
-      this.at = this.bytes.byteLength;
+      this.at = this.bytes.length;
       found.push({ kind: 'broken', why: problem.message });
     }
     // An idle client must not keep the last piece in memory.
-    if (this.at >= this.bytes.byteLength) [this.bytes, this.at] = [none, 0];
+    if (this.at >= this.bytes.length) [this.bytes, this.at] = [none, 0];
     const words = this.words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    this.hold(words + this.bytes.byteLength - this.at);
+    this.hold(words + this.bytes.length - this.at);
     return found;
   }
 
@@ -115,7 +115,7 @@ export class CommandReader {
     const { bytes, at } = this;
     const end = bytes.indexOf(newline, at);
     if (end < 0) {
-      if (bytes.byteLength - at > lineBytesMax)
+      if (bytes.length - at > lineBytesMax)
         throw new Broken(this.missing > 0 ? 'too big bulk count string' : 'too big inline request');
       return undefined;
     }
@@ -166,7 +166,7 @@ export class CommandReader {
 
   private argument(length: number): ReadCommand | 'more' | undefined {
     const { bytes, at } = this;
-    if (bytes.byteLength - at < length + 2) return undefined;
+    if (bytes.length - at < length + 2) return undefined;
     // A copy: a view would keep the whole piece of the socket in memory for a short key.
     const word = Buffer.allocUnsafe(length);
     bytes.copy(word, 0, at, at + length);
@@ -177,7 +177,7 @@ export class CommandReader {
   }
 
   private skip(): ReadCommand | 'more' | undefined {
-    const skipped = Math.min(this.skipping, this.bytes.byteLength - this.at);
+    const skipped = Math.min(this.skipping, this.bytes.length - this.at);
     if (skipped === 0) return undefined;
     this.skipping -= skipped;
     this.at += skipped;

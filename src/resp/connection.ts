@@ -149,7 +149,7 @@ export class RespConnection implements Caller {
       this.socket.destroy();
       return;
     }
-    this.heldBytes += bytes.byteLength;
+    this.heldBytes += bytes.length;
     this.places.push({ reply: bytes });
     this.sendSoon();
   }
@@ -274,7 +274,7 @@ export class RespConnection implements Caller {
     const ended = reply.then((answer) => {
       count?.(errorCodeOf(answer));
       place.reply = encodeReply(answer, version);
-      this.heldBytes += place.reply.byteLength;
+      this.heldBytes += place.reply.length;
       this.running -= weight;
       if (isWaiting) this.waiting = undefined;
       for (const slot of slots) {
@@ -339,7 +339,7 @@ export class RespConnection implements Caller {
 
   private answerWith(reply: Reply): void {
     const bytes = encodeReply(reply, this.version);
-    this.heldBytes += bytes.byteLength;
+    this.heldBytes += bytes.length;
     this.places.push({ reply: bytes });
     this.sendSoon();
   }
@@ -361,7 +361,7 @@ export class RespConnection implements Caller {
     for (const { reply } of this.places) {
       if (reply === undefined) break;
       ready.push(reply);
-      this.heldBytes -= reply.byteLength;
+      this.heldBytes -= reply.length;
     }
     this.places.splice(0, ready.length);
     const [first] = ready;

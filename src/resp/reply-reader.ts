@@ -27,7 +27,7 @@ class ReplyReader {
     if (kind !== '$') throw new RangeError(`a reply begins with ${kind}`);
     const end = this.at + Number(rest);
     const value = this.bytes.subarray(this.at, end);
-    this.at = end + lineEnd.byteLength;
+    this.at = end + lineEnd.length;
     return bulk(value);
   }
 
@@ -35,7 +35,7 @@ class ReplyReader {
     const end = this.bytes.indexOf(lineEnd, this.at);
     if (end < 0) throw new RangeError('a reply ends within a line');
     const line = this.bytes.toString('utf8', this.at, end);
-    this.at = end + lineEnd.byteLength;
+    this.at = end + lineEnd.length;
     return line;
   }
 }

@@ -46,7 +46,7 @@ export const array = (items: readonly Reply[]): Reply => ({ kind: 'array', items
 /** Tells that there is no value, also in a reply that another node has encoded. */
 export function isNil(reply: Reply): boolean {
   if (reply.kind !== 'encoded') return reply.kind === 'nil' || reply.kind === 'nilArray';
-  const text = reply.bytes.byteLength > 5 ? '' : Buffer.from(reply.bytes).toString('latin1');
+  const text = reply.bytes.length > 5 ? '' : Buffer.from(reply.bytes).toString('latin1');
   return text === '*-1\r\n' || text === '$-1\r\n' || text === '_\r\n';
 }
 
@@ -90,7 +90,7 @@ export function replyBytes(reply: Reply, each = elementBytes): number {
     items.reduce((sum, item) => sum + replyBytes(item, each), 0);
   switch (reply.kind) {
     case 'bulk':
-      return each + reply.value.byteLength;
+      return each + reply.value.length;
     case 'array':
     case 'set':
       return sumOf(reply.items);
@@ -116,9 +116,9 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
 }
 
 function encodeBulk(value: Uint8Array): Buffer {
-  const head = `$${value.byteLength}\r\n`;
-  const end = head.length + value.byteLength;
-  const bytes = Buffer.allocUnsafe(end + lineEnd.byteLength);
+  const head = `$${value.length}\r\n`;
+  const end = head.length + value.length;
+  const bytes = Buffer.allocUnsafe(end + lineEnd.length);
   bytes.write(head, 'latin1');
   bytes.set(value, head.length);
   bytes.set(lineEnd, end);
@@ -157,7 +157,7 @@ function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
       line(version === 3 ? '_' : '*-1');
       break;
     case 'bulk':
-      line(`$${reply.value.byteLength}`);
+      line(`$${reply.value.length}`);
       pieces.push(reply.value, lineEnd);
       break;
     case 'array':

@@ -64,7 +64,7 @@ export class Store {
     });
     this.writes = new TurnRequests({
       ownerOf: ({ key }) => ownerOf(key),
-      bytesOf: (operation) => (operation.kind === 'put' ? operation.value.byteLength : 0),
+      bytesOf: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
       ask: (operations) => this.writeAll(operations),
       endOfTurn,
     });

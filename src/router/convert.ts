@@ -50,15 +50,15 @@ export function overLimit(what: string, size: number, limit: number): KvError {
 
 /** Throws KvError for an empty or oversized key. */
 export function checkKey(key: Uint8Array, limits: ApiLimits): void {
-  if (key.byteLength === 0) throw invalid('key is empty: a key has at least 1 byte');
-  if (key.byteLength > limits.keyBytesMax) {
-    throw overLimit('key length in bytes', key.byteLength, limits.keyBytesMax);
+  if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
+  if (key.length > limits.keyBytesMax) {
+    throw overLimit('key length in bytes', key.length, limits.keyBytesMax);
   }
 }
 
 function checkValue(value: Uint8Array, limits: ApiLimits): void {
-  if (value.byteLength > limits.valueBytesMax) {
-    throw overLimit('value length in bytes', value.byteLength, limits.valueBytesMax);
+  if (value.length > limits.valueBytesMax) {
+    throw overLimit('value length in bytes', value.length, limits.valueBytesMax);
   }
 }
 
@@ -72,9 +72,9 @@ function checkCount(name: string, value: number): void {
 export function sessionOf(message: SessionMessage | null | undefined): Session | undefined {
   if (message === null || message === undefined) return undefined;
   const { clientId, sequence, firstUnacknowledged = 0, notAfterMs = 0 } = message;
-  if (clientId.byteLength !== clientIdBytes) {
+  if (clientId.length !== clientIdBytes) {
     throw invalid(
-      `session.client_id must be ${clientIdBytes} random bytes, got ${clientId.byteLength}`,
+      `session.client_id must be ${clientIdBytes} random bytes, got ${clientId.length}`,
     );
   }
   checkCount('session.sequence', sequence);

@@ -23,7 +23,7 @@ export function positionsOf(
   only?: Slot,
 ): Positions {
   const token = header?.token;
-  if (token === undefined || token.byteLength === 0) return nothingSeen;
+  if (token === undefined || token.length === 0) return nothingSeen;
   const { clusterId: named, positions } = decoded(token);
   if (named !== clusterId) throw otherCluster(named, clusterId);
   const found = new Map<Slot, SlotPosition>();

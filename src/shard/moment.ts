@@ -104,7 +104,7 @@ export class Moment {
     const { instance, keys } = this.states.get(slot) ?? absentSlotState;
     const place = { slot, instance };
     const all = savedKinds.map((kind) => kindRange(prefix, place, kind));
-    const ranges = after.byteLength === 0 ? all : rangesFrom(behind(prefix, place, after), all);
+    const ranges = after.length === 0 ? all : rangesFrom(behind(prefix, place, after), all);
     const writer = new ByteWriter();
     let next = after;
     // A page reads on behind the slot if more pairs are asked for than the slot has. Most have values only.

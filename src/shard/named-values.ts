@@ -102,7 +102,7 @@ export class NamedValues {
     const kept = this.values.filter(({ key }) => expiring.has(key));
     checkSize(
       effects,
-      kept.reduce((sum, { stored }) => sum + (stored?.bytes.byteLength ?? 0), 0),
+      kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0),
     );
     return { read, effects };
   }
@@ -111,7 +111,7 @@ export class NamedValues {
 function held(stored: StoredValue, reader: ElementReader | undefined): Held {
   const { type, isExpanded, bytes, expiresAtMs, revision } = stored;
   if (type === undefined) {
-    const value = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+    const value = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     return { value, expiresAtMs, revision };
   }
   if (isExpanded !== true) return { value: decodeCollection(type, bytes), expiresAtMs, revision };

@@ -93,7 +93,7 @@ function placeOf(
   place: SlotInstance,
   cursor: Uint8Array,
 ): { readonly start: Uint8Array; readonly element?: Uint8Array } {
-  if (cursor.byteLength === 0) return { start: kindRange(prefix, place, KeyKind.value).start };
+  if (cursor.length === 0) return { start: kindRange(prefix, place, KeyKind.value).start };
   if (cursor[0] !== KeyKind.element) return { start: behind(prefix, place, cursor) };
   const reader = new ByteReader(cursor.subarray(1));
   const start = slotKey(prefix, place, KeyKind.value, reader.sized());

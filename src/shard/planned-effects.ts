@@ -64,6 +64,6 @@ export function checkSize(effects: readonly Effect[], keptBytes: number): void {
 }
 
 function sizeOf(effect: Effect): number {
-  if (effect.kind === 'store') return effect.value.byteLength;
-  return effect.kind === 'put' ? effect.key.byteLength + effect.content.byteLength : 0;
+  if (effect.kind === 'store') return effect.value.length;
+  return effect.kind === 'put' ? effect.key.length + effect.content.length : 0;
 }

@@ -9,7 +9,7 @@ import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { noKey, type Slot } from '../slots/slot.js';
 import { keysPerTurn } from './apply/apply-parts.js';
-import { servedSlotOfKeys } from './apply/apply-run.js';
+import { servedSlotOfKeys } from './apply/write-slot.js';
 import type { RunResult } from './apply/command.js';
 import type { Run } from './apply/run.js';
 import type { ShardMachine } from './apply/shard-machine.js';

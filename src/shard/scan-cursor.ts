@@ -19,20 +19,20 @@ export interface ScanPosition {
 
 export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
   // At the smallest key behind another one: programs that know no pins know this form alone.
-  const isBehind = from.at(-1) === 0 && from.byteLength > 1;
+  const isBehind = from.at(-1) === 0 && from.length > 1;
   const key = isBehind ? from.subarray(0, -1) : from;
-  const bytes = Buffer.alloc(headBytes + key.byteLength);
+  const bytes = Buffer.alloc(headBytes + key.length);
   bytes[0] = version;
   bytes.writeUInt16BE(slot, 1);
-  bytes[3] = from.byteLength === 0 ? 0 : isBehind ? 1 : 2;
+  bytes[3] = from.length === 0 ? 0 : isBehind ? 1 : 2;
   bytes.set(key, headBytes);
   return bytes;
 }
 
 /** Throws KvError KV_INVALID for bytes that no scan gave out. */
 export function decodeCursor(cursor: Uint8Array): ScanPosition {
-  const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.byteLength);
-  const slot = bytes.byteLength >= headBytes ? bytes.readUInt16BE(1) : slotCount;
+  const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.length);
+  const slot = bytes.length >= headBytes ? bytes.readUInt16BE(1) : slotCount;
   if (bytes[0] !== version || slot >= slotCount || (bytes[3] ?? 3) > 2) {
     throw new KvError('cursor: not a cursor of this version: start the scan again without one', {
       code: 'KV_INVALID',

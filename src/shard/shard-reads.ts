@@ -168,7 +168,7 @@ export class ShardReads {
       if (value === null) continue;
       // By the time of now: what is overwritten in a later turn must not seem to have expired.
       look.seen = seenValue(look.key, value, machine.logTimeMs);
-      look.bytes = value?.byteLength ?? 0;
+      look.bytes = value?.length ?? 0;
       if (look.room !== undefined) look.room.bytes += look.bytes;
     }
   }

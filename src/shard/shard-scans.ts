@@ -177,7 +177,7 @@ export class ShardScans {
     const place = { slot, instance: this.machine.slotState(slot).instance };
     const all = kindRange(this.machine.prefix, place, KeyKind.value, prefix);
     const start =
-      from.byteLength === 0 ? all.start : laterOf(all.start, this.machine.valueKey(slot, from));
+      from.length === 0 ? all.start : laterOf(all.start, this.machine.valueKey(slot, from));
     const end =
       behind === undefined ? all.end : earlierOf(all.end, this.machine.valueKey(slot, behind));
     const range = { start, end };
@@ -196,7 +196,7 @@ export class ShardScans {
         for (const { key, value: stored } of page) {
           const { userKey } = decodeSlotKey(key);
           last = userKey;
-          bytes += key.byteLength + stored.byteLength;
+          bytes += key.length + stored.length;
           const { kv, expiredAtMs: hiddenMs } = seenValue(userKey, stored, logTimeMs);
           expiredAtMs = Math.max(expiredAtMs, hiddenMs);
           if (kv?.type && !collections) leftOut++;
@@ -227,7 +227,7 @@ function isSegment(a: Segment, b: Segment): boolean {
 function goesOn({ end }: Segment, prefix: Uint8Array): boolean {
   if (end === undefined) return false;
   const behind = behindPrefix(prefix);
-  return behind.byteLength === 0 || Buffer.compare(end, behind) < 0;
+  return behind.length === 0 || Buffer.compare(end, behind) < 0;
 }
 
 function earlierOf(a: Uint8Array, b: Uint8Array): Uint8Array {

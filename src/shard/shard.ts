@@ -12,7 +12,7 @@ import type { Log } from '../observe/log.js';
 import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
-import { servedSlotOf } from './apply/apply-run.js';
+import { servedSlotOf } from './apply/write-slot.js';
 import {
   encodeFound,
   encodeHash,

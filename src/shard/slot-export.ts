@@ -60,7 +60,7 @@ export async function scanPart(
 ): Promise<ChunkPart> {
   const place = { slot, instance };
   const all = scannedKinds.map(([first, last]) => kindsRange(prefix, place, first, last));
-  const ranges = cursor.byteLength === 0 ? all : rangesFrom(behind(prefix, place, cursor), all);
+  const ranges = cursor.length === 0 ? all : rangesFrom(behind(prefix, place, cursor), all);
   const { found, end } = await fitting(pairsOf(engine, ranges, room), room);
   const records = found.map(recordOf);
   const last = records.at(-1);
@@ -116,7 +116,7 @@ export async function fitting<T extends Pair>(
   const found: T[] = [];
   let bytes = 0;
   for await (const pair of pairs) {
-    bytes += pair.key.byteLength + pair.value.byteLength;
+    bytes += pair.key.length + pair.value.length;
     const isFull = bytes > bytesMax || found.length >= lengthMax;
     if (isFull && found.length > 0) return { found, end: false };
     found.push(pair);
@@ -185,7 +185,7 @@ class Gathered {
     // when it was made, and nothing of a slot that is frozen is left out.
     if (stored !== undefined && changeOf(kind, stored) > change) return;
     const name = `${kind}/${Buffer.from(key).toString('latin1')}`;
-    this.bytes += key.byteLength + (stored?.byteLength ?? 0);
+    this.bytes += key.length + (stored?.length ?? 0);
     // What is gone by now was removed by this change or by a later one, which is told again.
     this.ofLast.set(
       name,

@@ -32,7 +32,7 @@ export class TurnRuns {
   log(run: Run): Promise<RunOutcome> {
     return new Promise((resolve) => {
       const encoded = encodeRun(run);
-      const bytes = encoded.byteLength;
+      const bytes = encoded.length;
       if (this.bytes + bytes > bytesMax) this.propose();
       if (this.waiting.length === 0)
         this.group.atEndOfTurn(() => {

@@ -63,17 +63,17 @@ export class TurnWrites {
    * then never calls it: in the log they would stop every replica.
    */
   add(writes: readonly Write[], room: ValueRoom, done: WriteDone): void {
-    const { count, byteLength } = this.encoder;
+    const { count, size } = this.encoder;
     this.encoder.addAll(writes);
-    if (count > 0 && this.encoder.byteLength - byteLength >= bytesMax) {
-      this.encoder.rewind({ count, byteLength });
+    if (count > 0 && this.encoder.size - size >= bytesMax) {
+      this.encoder.rewind({ count, size });
       this.propose();
       this.add(writes, room, done);
       return;
     }
     this.parts.push({ from: count, count: writes.length, done });
     for (const _ of writes) this.rooms.push(room);
-    if (this.encoder.byteLength >= bytesMax) this.propose();
+    if (this.encoder.size >= bytesMax) this.propose();
     else this.proposeSoon();
   }
 

@@ -27,8 +27,8 @@ export function isPin(slot: Slot): boolean {
 }
 
 export function covers({ key, isPrefix }: PinRule, userKey: Uint8Array): boolean {
-  const length = key.byteLength;
-  if (isPrefix ? userKey.byteLength < length : userKey.byteLength !== length) return false;
+  const length = key.length;
+  if (isPrefix ? userKey.length < length : userKey.length !== length) return false;
   return Buffer.compare(userKey.subarray(0, length), key) === 0;
 }
 
@@ -49,7 +49,7 @@ export function behindKey(key: Uint8Array): Uint8Array {
 
 /** The first key behind all that begin with `prefix`; empty: there is none. */
 export function behindPrefix(prefix: Uint8Array): Uint8Array {
-  let length = prefix.byteLength;
+  let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length--;
   const end = Buffer.from(prefix.subarray(0, length));
   if (length > 0) end[length - 1] = (end[length - 1] ?? 0) + 1;

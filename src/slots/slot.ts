@@ -30,7 +30,7 @@ export function slotOf(key: Uint8Array): Slot {
   const open = key.indexOf(openBrace);
   const close = open < 0 ? -1 : key.indexOf(closeBrace, open + 1);
   const tagged = close > open + 1;
-  const crc = tagged ? crc16(key, open + 1, close) : crc16(key, 0, key.byteLength);
+  const crc = tagged ? crc16(key, open + 1, close) : crc16(key, 0, key.length);
   return (crc % slotCount) as Slot;
 }
 

@@ -55,7 +55,7 @@ export class FrameWriter {
   /** The finished frame. */
   end(): Buffer {
     const payload = this.payload.view(headBytes);
-    this.payload.patchU32(0, payload.byteLength);
+    this.payload.patchU32(0, payload.length);
     this.payload.patchU32(4, crc32(payload));
     this.empty = true;
     return this.payload.take();
@@ -64,10 +64,10 @@ export class FrameWriter {
 
 /** A whole frame from its kind and the rest of its payload. */
 export function frameOf(kind: FrameKind, rest: Uint8Array): Buffer {
-  const frame = Buffer.allocUnsafe(headBytes + 1 + rest.byteLength);
+  const frame = Buffer.allocUnsafe(headBytes + 1 + rest.length);
   frame[headBytes] = kind;
   frame.set(rest, headBytes + 1);
-  frame.writeUInt32BE(1 + rest.byteLength, 0);
+  frame.writeUInt32BE(1 + rest.length, 0);
   frame.writeUInt32BE(crc32(frame.subarray(headBytes)), 4);
   return frame;
 }
@@ -94,14 +94,14 @@ export class FrameParser {
   /** Throws MalformedMessage for a wrong checksum or an absurd length: close the connection. */
   push(piece: Buffer, take: (frame: Frame) => void): void {
     this.pieces.push(piece);
-    this.have += piece.byteLength;
+    this.have += piece.length;
     // Joined only once a whole frame is there: a large frame in small pieces is not copied for each.
     while (this.have >= this.wanted) {
       const bytes =
         this.pieces.length === 1 ? (this.pieces[0] ?? piece) : Buffer.concat(this.pieces);
       const used = this.cut(bytes, take);
-      this.pieces = used === bytes.byteLength ? [] : [bytes.subarray(used)];
-      this.have = bytes.byteLength - used;
+      this.pieces = used === bytes.length ? [] : [bytes.subarray(used)];
+      this.have = bytes.length - used;
     }
   }
 
@@ -109,7 +109,7 @@ export class FrameParser {
   private cut(bytes: Buffer, take: (frame: Frame) => void): number {
     let at = 0;
     for (;;) {
-      const left = bytes.byteLength - at;
+      const left = bytes.length - at;
       this.wanted = headBytes;
       if (left < headBytes) return at;
       const length = bytes.readUInt32BE(at);

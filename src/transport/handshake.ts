@@ -167,7 +167,7 @@ export function judgeDirectory(
   directoryId: Uint8Array,
   registry: DirectoryRegistry,
 ): Verdict | undefined {
-  if (directoryId.byteLength !== 16) {
+  if (directoryId.length !== 16) {
     return { code: 'OTHER_DIRECTORY', message: `node ${node} sent no directory id` };
   }
   const known = registry.known(node);

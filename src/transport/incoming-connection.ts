@@ -141,7 +141,7 @@ export class IncomingConnection {
 
   private onData(piece: Buffer): void {
     this.silentProbes = 0;
-    this.options.count('bytesIn', piece.byteLength);
+    this.options.count('bytesIn', piece.length);
     try {
       this.parser.push(piece, (frame) => {
         this.onFrame(frame);
@@ -233,7 +233,7 @@ export class IncomingConnection {
   }
 
   private onPing(rest: Buffer): void {
-    if (rest.byteLength !== pingBytes) throw new MalformedMessage('a ping of the wrong length');
+    if (rest.length !== pingBytes) throw new MalformedMessage('a ping of the wrong length');
     if (this.socket.writableLength > unreadBytesMax)
       throw new MalformedMessage('too many pings whose answers the peer does not read');
     const writer = new ByteWriter();
@@ -286,7 +286,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
 
   push(chunk: Buffer): void {
     if (this.discarding) return;
-    if (chunk.byteLength === 0) this.ended = true;
+    if (chunk.length === 0) this.ended = true;
     else this.chunks.push(chunk);
     if (this.chunks.length >= chunksWaitingMax) this.socket.pause();
     this.wake();

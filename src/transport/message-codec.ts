@@ -137,7 +137,7 @@ function encodeEntry(writer: ByteWriter, { index, term, kind, data }: Entry): vo
   writer.u64(index);
   writer.u64(term);
   writer.u8(kind);
-  writer.u32(data.byteLength);
+  writer.u32(data.length);
   writer.raw(data);
 }
 
@@ -149,7 +149,7 @@ export function encodeSnapshotMeta(
   writer.u64(term);
   writer.u64(membership.index);
   const encoded = encodeMembership(membership.membership);
-  writer.u32(encoded.byteLength);
+  writer.u32(encoded.length);
   writer.raw(encoded);
 }
 

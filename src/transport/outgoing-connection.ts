@@ -146,8 +146,8 @@ export class OutgoingConnection {
     }
     count('framesOut');
     count('messagesOut', messages);
-    count('bytesOut', frame.byteLength);
-    this.options.onFrame?.(frame.byteLength);
+    count('bytesOut', frame.length);
+    this.options.onFrame?.(frame.length);
     this.socket.write(frame);
   }
 

@@ -77,7 +77,7 @@ export class SnapshotSender {
         // The verdict or the end of the connection may have come meanwhile.
         if (this.ended) break;
         // An empty one would mean the end.
-        if (chunk.byteLength === 0) continue;
+        if (chunk.length === 0) continue;
         if (!this.socket.write(frameOf(FrameKind.snapshotChunk, chunk))) await this.drained();
       }
       if (!this.ended) this.socket.write(frameOf(FrameKind.snapshotChunk, new Uint8Array()));

@@ -114,12 +114,12 @@ export class GrpcCall {
   }
 
   private take(chunk: Buffer): void {
-    this.connection.received += chunk.byteLength;
+    this.connection.received += chunk.length;
     this.chunks.push(chunk);
-    this.bytes += chunk.byteLength;
+    this.bytes += chunk.length;
     while (!this.ended && this.bytes >= this.needed) {
       const [first] = this.chunks;
-      const all = first?.byteLength === this.bytes ? first : Buffer.concat(this.chunks);
+      const all = first?.length === this.bytes ? first : Buffer.concat(this.chunks);
       this.chunks = [all];
       const length = framePrefixBytes + all.readUInt32BE(1);
       if (all[0] !== 0 || length > messageBytesMax) {

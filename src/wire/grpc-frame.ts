@@ -8,9 +8,9 @@ export const framePrefixBytes = 5;
 
 /** The message with its prefix, in one buffer. */
 export function frameMessage(message: Uint8Array): Buffer {
-  const framed = Buffer.allocUnsafe(framePrefixBytes + message.byteLength);
+  const framed = Buffer.allocUnsafe(framePrefixBytes + message.length);
   framed[0] = 0;
-  framed.writeUInt32BE(message.byteLength, 1);
+  framed.writeUInt32BE(message.length, 1);
   framed.set(message, framePrefixBytes);
   return framed;
 }
@@ -23,17 +23,17 @@ export interface FramedMessage {
 
 /** The one message of a unary body. Throws KvError KV_INVALID. */
 export function messageIn(body: Buffer): FramedMessage {
-  if (body.byteLength < framePrefixBytes) {
+  if (body.length < framePrefixBytes) {
     throw invalid(
-      `request body of ${body.byteLength} bytes holds no gRPC message: it needs a 5-byte prefix`,
+      `request body of ${body.length} bytes holds no gRPC message: it needs a 5-byte prefix`,
     );
   }
   const flag = body[0] ?? 0;
   if (flag > 1) throw invalid(`gRPC prefix begins with ${flag}: 0 is plain, 1 is compressed`);
   const length = body.readUInt32BE(1);
-  if (length !== body.byteLength - framePrefixBytes) {
+  if (length !== body.length - framePrefixBytes) {
     throw invalid(
-      `gRPC prefix announces ${length} bytes, the body holds ${body.byteLength - framePrefixBytes}: ` +
+      `gRPC prefix announces ${length} bytes, the body holds ${body.length - framePrefixBytes}: ` +
         'a unary call sends exactly one message',
     );
   }

@@ -95,7 +95,7 @@ const messageBytesMax = 1024;
 /** The message as it goes out: what a caller sent may be in it, of any length. */
 export function shortMessage(message: string): string {
   const bytes = Buffer.from(message, 'utf8');
-  if (bytes.byteLength <= messageBytesMax) return message;
+  if (bytes.length <= messageBytesMax) return message;
   // A character that is cut in two decodes as U+FFFD.
   return `${bytes.toString('utf8', 0, messageBytesMax - 4).replace(/\uFFFD$/, '')}...`;
 }

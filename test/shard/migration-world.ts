@@ -15,7 +15,7 @@ import {
 import type { CommandResult, Write } from '../../src/shard/apply/command.js';
 import { encodeRun, type Run } from '../../src/shard/apply/run.js';
 import type { MigrationStep } from '../../src/shard/moving/migration-step.js';
-import { slotOfWrite } from '../../src/shard/apply/apply-run.js';
+import { slotOfWrite } from '../../src/shard/apply/write-slot.js';
 import {
   isMoving,
   isServing,

@@ -4,7 +4,7 @@
  */
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { PinRule } from '../../src/slots/pins.js';
-import { keysOfWrite } from '../../src/shard/apply/apply-run.js';
+import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { bareTerms, sourceSteps } from '../../src/shard/moving/migration-step.js';
 import type { PinStep } from '../../src/shard/moving/pin-step.js';

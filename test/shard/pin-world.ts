@@ -7,7 +7,7 @@
 import { expect } from 'chai';
 import { covers, type PinRule } from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import { keysOfWrite } from '../../src/shard/apply/apply-run.js';
+import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
 import {
   encodeExpire,

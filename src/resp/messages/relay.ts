@@ -27,7 +27,7 @@ interface Line {
 }
 
 const sizeOf = ({ channel, payload }: Message): number =>
-  messageBytes + channel.byteLength + payload.byteLength;
+  messageBytes + channel.length + payload.length;
 
 export class Relay {
   private readonly options: RelayOptions;

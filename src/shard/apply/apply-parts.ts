@@ -8,14 +8,12 @@ import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import type { Overlay } from './overlay.js';
 import type { ElementEffect } from './run.js';
-
-/** The engine keys that commands may read or write. */
-export type KeyFinder = (commands: readonly Command[]) => readonly Uint8Array[];
+import type { NeededRecords } from './needed-records.js';
 
 interface ApplySources {
   readonly run: ApplyRun;
   readonly overlay: Overlay;
-  readonly keysOf: KeyFinder;
+  readonly needed: NeededRecords;
 }
 
 /** Keys that work looks at in one turn of the event loop: some 10 ms. */
@@ -72,13 +70,13 @@ export async function applyInParts(
 }
 
 async function applyPart(
-  { run, overlay, keysOf }: ApplySources,
+  { run, overlay, needed }: ApplySources,
   part: Command,
   room: ResultRoom,
 ): Promise<CommandResult> {
-  const load = async (needed: Command): Promise<void> => {
+  const load = async (command: Command): Promise<void> => {
     overlay.release();
-    await overlay.load(keysOf([needed]));
+    await overlay.load(needed.of([command]));
   };
   if (part.kind !== 'writes' && part.kind !== 'runs') await load(part);
   const steps = run.apply(part, room);

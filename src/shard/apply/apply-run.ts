@@ -4,8 +4,7 @@
  */
 import { KeyKind } from '../../../storage/index.js';
 import type { ResultRoom } from '../../group/state-machine.js';
-import { isPin } from '../../slots/pins.js';
-import { noKey, slotOf, type Slot } from '../../slots/slot.js';
+import { noKey, type Slot } from '../../slots/slot.js';
 import { applyPinStep } from './apply-pin.js';
 import { applyStep } from './apply-step.js';
 import type { Command, DecodedWrite, Due } from './command-codec.js';
@@ -21,7 +20,6 @@ import type {
   Refusal,
   RunResult,
   Transaction,
-  Write,
   WriteOperation,
   WriteResult,
 } from './command.js';
@@ -35,7 +33,7 @@ import {
   valueBytesOf,
   wholeResult,
 } from './sessions.js';
-import { isMoving, isServing, type SlotState } from '../moving/slot-state.js';
+import { isServing } from '../moving/slot-state.js';
 import {
   birthOf,
   decodeSessionRecord,
@@ -45,6 +43,14 @@ import {
 import { nameOf } from '../values/packed.js';
 import { birthsIn, StoredValues, type Births } from './stored-values.js';
 import type { WorkingState } from './working-state.js';
+import {
+  keysOfWrite,
+  refused,
+  servedSlot,
+  servedSlotOf,
+  servedSlotOfKeys,
+  slotOfWrite,
+} from './write-slot.js';
 
 /**
  * Work that names each key before it needs its value, with that of its session, and each element before it changes it.
@@ -77,8 +83,15 @@ export class ApplyRun {
     switch (command.kind) {
       case 'writes': {
         const results: WriteResult[] = [];
-        for (const [n, write] of command.writes.entries())
-          results.push(yield* this.write(write, (bytes) => room(n, bytes)));
+        const hasRoom: HasRoom = (bytes) => room(results.length, bytes);
+        for (const write of command.writes) {
+          const { operation, session } = write;
+          // The most frequent write has one step: generators of its own would take as long as the write.
+          if (session === undefined && operation.kind !== 'transaction') {
+            yield operation.key;
+            results.push(fitting(this.operate(operation), hasRoom));
+          } else results.push(yield* this.write(write, hasRoom));
+        }
         return { logTimeMs, results };
       }
       case 'expire':
@@ -106,6 +119,11 @@ export class ApplyRun {
   }
 
   // ---- one write
+
+  private operate(operation: WriteOperation): WriteResult {
+    const { slot, refused } = servedSlot(this.state.slotOf(operation.key), this.state);
+    return refused ?? new SlotWrite(this.values, slot).operate(operation);
+  }
 
   private *write(write: DecodedWrite, hasRoom: HasRoom): Steps<WriteResult> {
     // Ownership is decided here, at apply, never by a cached map (R75). A routing refusal leaves no
@@ -271,58 +289,6 @@ export class ApplyRun {
   }
 }
 
-/** Why a slot is neither read nor written here now; undefined: it is. */
-export function routingRefusal(state: SlotState): 'wrongShard' | 'moving' | undefined {
-  if (isServing(state)) return undefined;
-  return isMoving(state) ? 'moving' : 'wrongShard';
-}
-
-/** What decides where a write belongs: a shard's state, as readers see it or in the midst of a batch. */
-interface SlotFinder {
-  slotOf(key: Uint8Array): Slot;
-  slotState(slot: Slot): SlotState;
-}
-
-type Refused = Extract<WriteResult, { readonly kind: 'refused' }>;
-
-interface WriteSlot {
-  readonly slot: Slot;
-  readonly refused: Refused | undefined;
-}
-
-/** The one slot of a write that is served here, or why there is none. */
-export function servedSlotOf({ operation }: Write, finder: SlotFinder): WriteSlot {
-  return servedSlotOfKeys(keysOfWrite(operation), finder);
-}
-
-export function servedSlotOfKeys(keys: readonly Uint8Array[], finder: SlotFinder): WriteSlot {
-  const slots = keys.map((key) => finder.slotOf(key));
-  const [slot = 0 as Slot] = slots;
-  if (slots.length === 0 || slots.some((each) => each !== slot))
-    return slotOfSeveral(keys, slots, finder);
-  const refusal = routingRefusal(finder.slotState(slot));
-  if (refusal === undefined) return { slot, refused: undefined };
-  return { slot, refused: isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal) };
-}
-
-/**
- * Refuses a transaction over several slots, and names its hash slot if there is only one. Only the shard that
- * serves the hash slot knows which keys are pinned. Any other shard sends the client there.
- */
-function slotOfSeveral(
-  keys: readonly Uint8Array[],
-  slots: readonly Slot[],
-  finder: SlotFinder,
-): WriteSlot {
-  const [home, ...others] = keys.map(slotOf);
-  const isOne = home !== undefined && others.every((each) => each === home);
-  const routing = isOne ? routingRefusal(finder.slotState(home)) : undefined;
-  const refusal = refused(routing ?? 'tooManySlots');
-  const pin = routing === undefined ? slots.find(isPin) : undefined;
-  const slot = home ?? (0 as Slot);
-  return { slot, refused: pin === undefined ? refusal : { ...refusal, pin } };
-}
-
 /** The operations of one write, which share one change number. */
 class SlotWrite {
   private revision = 0;
@@ -428,7 +394,7 @@ class SlotWrite {
     return { kind: 'get', kv: value === undefined ? undefined : keyValue(key, value) };
   }
 
-  private operate(
+  operate(
     operation: WriteOperation,
   ): OperationResult | { readonly kind: 'refused'; readonly refusal: Refusal } {
     switch (operation.kind) {
@@ -443,7 +409,8 @@ class SlotWrite {
 
   private put(operation: Extract<WriteOperation, { kind: 'put' }>): OperationResult {
     const { key, value: bytes, ttlMs, condition, returnPrevious } = operation;
-    const old = this.values.read(this.slot, key);
+    const needsOld = returnPrevious || condition.kind !== 'none';
+    const old = needsOld ? this.values.read(this.slot, key) : undefined;
     const previous = old === undefined ? undefined : keyValue(key, old);
     if (!conditionHolds(condition, old)) {
       return { kind: 'put', applied: false, revision: old?.revision ?? 0, previous };
@@ -527,23 +494,6 @@ function fitting<R extends WriteResult>(result: R, hasRoom: HasRoom): R | LeftOu
   };
 }
 
-function refused(refusal: Refusal): Refused {
-  return { kind: 'refused', refusal };
-}
-
-/** The one hash slot of a write; undefined for a transaction over several, or over no key. */
-export function slotOfWrite({ operation }: Write): Slot | undefined {
-  if (operation.kind !== 'transaction') return slotOf(operation.key);
-  const [first, ...rest] = keysOfWrite(operation).map(slotOf);
-  return rest.every((slot) => slot === first) ? first : undefined;
-}
-
-/** Every user key a write reads or writes. */
-export function keysOfWrite(operation: WriteOperation | Transaction): readonly Uint8Array[] {
-  if (operation.kind !== 'transaction') return [operation.key];
-  return [...operation.compare, ...operation.then, ...operation.else].map((each) => each.key);
-}
-
 function conditionHolds(condition: Condition, old: StoredValue | undefined): boolean {
   switch (condition.kind) {
     case 'none':
@@ -567,7 +517,7 @@ function add(
   const text =
     bytes === undefined
       ? '0'
-      : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1');
+      : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString('latin1');
   const value = integerPattern.test(text) ? Number(text) : Number.NaN;
   if (!Number.isSafeInteger(value)) return 'notInteger';
   const sum = value + delta;

@@ -119,7 +119,7 @@ export class WritesEncoder {
     this.writer.u32(0);
   }
 
-  get byteLength(): number {
+  get size(): number {
     return this.writer.size;
   }
 
@@ -136,8 +136,8 @@ export class WritesEncoder {
   }
 
   /** Takes the last of them back. */
-  rewind({ count, byteLength }: Pick<WritesEncoder, 'count' | 'byteLength'>): void {
-    this.writer.rewind(byteLength);
+  rewind({ count, size }: Pick<WritesEncoder, 'count' | 'size'>): void {
+    this.writer.rewind(size);
     this.count = count;
   }
 
@@ -263,8 +263,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
 
 function encodeSession(writer: ByteWriter, session: Session): void {
   // Here it fails one call; in the log it would stop every replica.
-  if (session.clientId.byteLength !== clientIdBytes)
-    throw new RangeError(`client id of ${session.clientId.byteLength} bytes`);
+  if (session.clientId.length !== clientIdBytes)
+    throw new RangeError(`client id of ${session.clientId.length} bytes`);
   writer.raw(session.clientId);
   writer.u64(session.sequence);
   writer.u64(session.firstUnacknowledged);
@@ -364,12 +364,11 @@ function decodeOperation(
 function decodeSimple(reader: ByteReader, kind: number): Operation {
   switch (kind) {
     case operationKind.put: {
-      const [key, value, ttlMs] = [reader.sized(), reader.sized(), reader.u64()];
       return {
         kind: 'put',
-        key,
-        value,
-        ttlMs,
+        key: reader.sized(),
+        value: reader.sized(),
+        ttlMs: reader.u64(),
         condition: decodeCondition(reader),
         returnPrevious: reader.bool(),
       };

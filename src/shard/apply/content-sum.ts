@@ -14,8 +14,8 @@ const modulus = 2 ** 48;
 export function recordSum(kind: number, key: Uint8Array, stored: Uint8Array): number {
   const keyCrc = crc32(key, kind);
   const storedCrc = crc32(stored);
-  const low = scatter(keyCrc ^ scatter(storedCrc + stored.byteLength));
-  const high = scatter(storedCrc ^ scatter(keyCrc + key.byteLength)) & 0xffff;
+  const low = scatter(keyCrc ^ scatter(storedCrc + stored.length));
+  const high = scatter(storedCrc ^ scatter(keyCrc + key.length)) & 0xffff;
   return high * 2 ** 32 + low;
 }
 

@@ -20,7 +20,7 @@ import type { StoredValue } from './value-codec.js';
 const headBytes = 17;
 
 export function expiryKey(prefix: Uint8Array, place: SlotInstance, due: Due): Uint8Array {
-  const name = Buffer.allocUnsafe(headBytes + due.key.byteLength);
+  const name = Buffer.allocUnsafe(headBytes + due.key.length);
   name.writeUInt32BE(Math.floor(due.dueMs / 2 ** 32), 0);
   name.writeUInt32BE(due.dueMs >>> 0, 4);
   name[8] = dueKinds[due.kind];
@@ -32,7 +32,7 @@ export function expiryKey(prefix: Uint8Array, place: SlotInstance, due: Due): Ui
 
 function decodeExpiryKey(key: Uint8Array): Due {
   const { slot, userKey } = decodeSlotKey(key);
-  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.byteLength);
+  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
   return {
     slot,
     dueMs: name.readUInt32BE(0) * 2 ** 32 + name.readUInt32BE(4),

@@ -2,7 +2,15 @@
  * The engine as one apply batch sees it: everything it needs read before it is asked for, its own writes
  * on top, and each changed key written once at the end.
  */
-import type { Engine, EngineBatch } from '../../../storage/index.js';
+import {
+  hasKeyAt,
+  keyHash,
+  slotKey,
+  type Engine,
+  type EngineBatch,
+  type KeyKind,
+  type SlotInstance,
+} from '../../../storage/index.js';
 
 /**
  * Bytes of values read in one turn of the event loop. Reading 1 MiB and taking its sum costs 1 to 5 ms;
@@ -10,66 +18,81 @@ import type { Engine, EngineBatch } from '../../../storage/index.js';
  */
 const bytesPerTurn = 1024 * 1024;
 
-/** latin1 keeps each byte as one code unit. */
-const textOf = (key: Uint8Array): string =>
-  Buffer.from(key.buffer, key.byteOffset, key.byteLength).toString('latin1');
-
-/** One key and what stands there; not to be changed but through `Overlay.set`. */
-export interface Cell {
+/** A record of a slot, by the parts of its engine key. */
+export interface RecordName extends SlotInstance {
+  readonly kind: KeyKind;
   readonly key: Uint8Array;
+}
+
+/** One record and its value; not to be changed but through `Overlay.set`. */
+export interface Cell {
   readonly value: Uint8Array | undefined;
+  /** The value's part of the content sum, if the batch has computed it. */
+  readonly sum: number | undefined;
   /** False until it is loaded, and after it was released. */
   readonly isRead: boolean;
 }
 
-type OwnCell = { -readonly [K in keyof Cell]: Cell[K] } & { isChanged: boolean };
+type OwnCell = { -readonly [K in keyof Cell]: Cell[K] } & {
+  readonly name: RecordName;
+  readonly engineKey: Uint8Array;
+  /** The next cell with the same hash. */
+  readonly next: OwnCell | undefined;
+  isChanged: boolean;
+};
+
+export interface OverlayOptions {
+  readonly engine: Engine;
+  readonly prefix: Uint8Array;
+  readonly nextTurn: () => Promise<void>;
+  /** Bytes of old values that `release` leaves. */
+  readonly keptBytesMax: number;
+}
 
 export class Overlay {
-  private readonly cells = new Map<string, OwnCell>();
+  /** Cells by the hash of their names: engine keys as strings would cost a fifth of the time of a put. */
+  private readonly cells = new Map<number, OwnCell>();
+  private readonly changed: OwnCell[] = [];
   /** Those that were read since the last `release`. */
   private read: OwnCell[] = [];
   private readBytes = 0;
   private bytesLeft = bytesPerTurn;
-  private readonly engine: Engine;
-  private readonly keptBytesMax: number;
-  private readonly nextTurn: () => Promise<void>;
+  private readonly options: OverlayOptions;
 
-  /** `keptBytesMax`: of old values that `release` leaves. */
-  constructor(engine: Engine, nextTurn: () => Promise<void>, keptBytesMax: number) {
-    this.engine = engine;
-    this.keptBytesMax = keptBytesMax;
-    this.nextTurn = nextTurn;
+  constructor(options: OverlayOptions) {
+    this.options = options;
   }
 
-  /** Reads these keys. Others get their turn whenever as much was read as one turn may. */
-  async load(keys: readonly Uint8Array[]): Promise<void> {
+  /** Reads these records. Others get their turn whenever as much was read as one turn may. */
+  async load(names: readonly RecordName[]): Promise<void> {
     let isWhole = false;
     while (!isWhole) {
       if (this.bytesLeft <= 0) {
-        await this.nextTurn();
+        await this.options.nextTurn();
         this.bytesLeft = bytesPerTurn;
       }
-      isWhole = await this.loadSome(keys);
+      isWhole = await this.loadSome(names);
     }
   }
 
-  /** One look at these keys, at each once: clients like to write the same ones. False: some are left. */
-  async loadSome(keys: readonly Uint8Array[]): Promise<boolean> {
-    const cells = this.takeUnread(keys);
+  /** One look at these records, at each once: clients like to write the same ones. False: some are left. */
+  async loadSome(names: readonly RecordName[]): Promise<boolean> {
+    const cells = this.takeUnread(names);
     if (cells.length === 0) return true;
-    const wanted = cells.map(({ key }) => key);
-    const values = await this.engine.getSome(wanted, Math.max(1, this.bytesLeft));
+    const wanted = cells.map(({ engineKey }) => engineKey);
+    const values = await this.options.engine.getSome(wanted, Math.max(1, this.bytesLeft));
     let isWhole = true;
-    for (const [n, cell] of cells.entries()) {
-      const value = values[n];
+    let n = 0;
+    for (const cell of cells) {
+      const value = values[n++];
       if (value === null) {
         cell.isRead = false;
         isWhole = false;
         continue;
       }
       cell.value = value;
-      this.bytesLeft -= value?.byteLength ?? 0;
-      this.readBytes += value?.byteLength ?? 0;
+      this.bytesLeft -= value?.length ?? 0;
+      this.readBytes += value?.length ?? 0;
       this.read.push(cell);
     }
     return isWhole;
@@ -77,7 +100,7 @@ export class Overlay {
 
   /** Lets go of old values that were only read, once they are many: what needs them loads them again. */
   release(): void {
-    if (this.readBytes < this.keptBytesMax) return;
+    if (this.readBytes < this.options.keptBytesMax) return;
     for (const cell of this.read) {
       if (cell.isChanged) continue;
       cell.value = undefined;
@@ -87,64 +110,69 @@ export class Overlay {
     this.readBytes = 0;
   }
 
-  /** Throws for a key that was not loaded: the batch did not say that it needs it. */
-  find(key: Uint8Array): Cell {
-    const cell = this.cells.get(textOf(key));
-    if (cell?.isRead !== true)
-      throw new RangeError('overlay: a key was not loaded before it was read');
+  /** Throws for a record that was not loaded: the batch did not say that it needs it. */
+  find(name: RecordName): Cell {
+    const cell = this.cellOf(name);
+    if (!cell.isRead) throw new RangeError('overlay: a key was not loaded before it was read');
     return cell;
   }
 
-  get(key: Uint8Array): Uint8Array | undefined {
-    return this.find(key).value;
-  }
-
   /** `cell`: from `find`. */
-  set(cell: Cell, value: Uint8Array | undefined): void {
+  set(cell: Cell, value: Uint8Array | undefined, sum?: number): void {
     // Every cell is one of this class.
     const own = cell as OwnCell;
+    if (!own.isChanged) this.changed.push(own);
     own.value = value;
+    own.sum = sum;
     own.isRead = true;
     own.isChanged = true;
   }
 
-  put(key: Uint8Array, value: Uint8Array): void {
-    this.write(key, value);
-  }
-
-  delete(key: Uint8Array): void {
-    this.write(key, undefined);
+  /** Writes a record that need not have been loaded. */
+  put(name: RecordName, value: Uint8Array): void {
+    this.set(this.cellOf(name), value);
   }
 
   writeTo(batch: EngineBatch): void {
-    for (const { key, value, isChanged } of this.cells.values()) {
-      if (!isChanged) continue;
-      if (value === undefined) batch.delete(key);
-      else batch.put(key, value);
+    for (const { engineKey, value } of this.changed) {
+      if (value === undefined) batch.delete(engineKey);
+      else batch.put(engineKey, value);
     }
   }
 
-  private write(key: Uint8Array, value: Uint8Array | undefined): void {
-    const text = textOf(key);
-    const cell = this.cells.get(text);
-    if (cell === undefined) this.cells.set(text, { key, value, isRead: true, isChanged: true });
-    else this.set(cell, value);
+  private cellOf(name: RecordName): OwnCell {
+    const hash = keyHash(name.key) ^ name.slot;
+    const next = this.cells.get(hash);
+    for (let cell = next; cell !== undefined; cell = cell.next)
+      if (isSame(cell.name, name)) return cell;
+    const engineKey = slotKey(this.options.prefix, name, name.kind, name.key);
+    const cell = {
+      name,
+      engineKey,
+      next,
+      value: undefined,
+      sum: undefined,
+      isRead: false,
+      isChanged: false,
+    };
+    this.cells.set(hash, cell);
+    return cell;
   }
 
-  /** Those of the keys that are to be read, marked as if they were. */
-  private takeUnread(keys: readonly Uint8Array[]): readonly OwnCell[] {
+  /** Returns the cells that are to be read, marked as if they were. */
+  private takeUnread(names: readonly RecordName[]): readonly OwnCell[] {
     const unread: OwnCell[] = [];
-    for (const key of keys) {
-      const text = textOf(key);
-      let cell = this.cells.get(text);
-      if (cell === undefined) {
-        cell = { key, value: undefined, isRead: false, isChanged: false };
-        this.cells.set(text, cell);
-      }
+    for (const name of names) {
+      const cell = this.cellOf(name);
       if (cell.isRead) continue;
       cell.isRead = true;
       unread.push(cell);
     }
     return unread;
   }
+}
+
+function isSame(a: RecordName, b: RecordName): boolean {
+  if (a.slot !== b.slot || a.instance !== b.instance || a.kind !== b.kind) return false;
+  return a.key === b.key || (a.key.length === b.key.length && hasKeyAt(a.key, 0, b.key));
 }

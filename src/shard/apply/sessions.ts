@@ -17,7 +17,7 @@ export interface Fingerprint {
 }
 
 export function fingerprint(operationBytes: Uint8Array): Fingerprint {
-  return { hash: crc32(operationBytes), length: operationBytes.byteLength };
+  return { hash: crc32(operationBytes), length: operationBytes.length };
 }
 
 export type SessionVerdict =
@@ -57,9 +57,10 @@ export function rememberResult(
   const encoded = encodeResult(isLarge ? withoutValues(result) : result);
   entries.push({
     sequence: session.sequence,
-    ...print,
+    hash: print.hash,
+    length: print.length,
     notAfterMs: session.notAfterMs,
-    result: encoded.byteLength <= resultBytesMax ? encoded : encodeResult(withoutValues(result)),
+    result: encoded.length <= resultBytesMax ? encoded : encodeResult(withoutValues(result)),
   });
   const lastNotAfterMs = Math.max(record?.lastNotAfterMs ?? 0, session.notAfterMs);
   return bounded({ change, floor, lastNotAfterMs, entries });
@@ -68,6 +69,7 @@ export function rememberResult(
 /** The floor rises over what is pushed out: a repetition of it is refused, never applied again. */
 function bounded(record: SessionRecord): SessionRecord {
   const excess = Math.max(0, record.entries.length - entriesMax);
+  if (excess === 0 && record.floor <= Number.MAX_SAFE_INTEGER) return record;
   const forgotten = record.entries
     .slice(0, excess)
     .reduce((max, { sequence }) => Math.max(max, sequence + 1), record.floor);
@@ -75,7 +77,7 @@ function bounded(record: SessionRecord): SessionRecord {
     ...record,
     // Bounded: what is written must be readable again, or the entry stops every replica.
     floor: Math.min(forgotten, Number.MAX_SAFE_INTEGER),
-    entries: excess === 0 ? record.entries : record.entries.slice(excess),
+    entries: record.entries.slice(excess),
   };
 }
 
@@ -155,9 +157,9 @@ export function valueBytesOf(result: WriteResult): number {
   switch (result.kind) {
     case 'put':
     case 'delete':
-      return result.previous?.value.byteLength ?? 0;
+      return result.previous?.value.length ?? 0;
     case 'get':
-      return result.kv?.value.byteLength ?? 0;
+      return result.kv?.value.length ?? 0;
     case 'transaction':
       return result.results.reduce((bytes, each) => bytes + valueBytesOf(each), 0);
     case 'leftOut':

@@ -16,17 +16,16 @@ import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Applied, Leadership, ResultRoom, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { isPin, type Segment } from '../../slots/pins.js';
-import { anySlot, noKey, slotCount, slotOf, type Slot } from '../../slots/slot.js';
+import { anySlot, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import { ApplyRun, keysOfWrite } from './apply-run.js';
-import type { RecordKind } from '../moving/change-index.js';
-import { decodeCommand, decodeSpans, encodeSpans, isHash, type Command } from './command-codec.js';
+import { ApplyRun } from './apply-run.js';
+import { decodeCommand, decodeSpans, encodeSpans, isHash } from './command-codec.js';
 import type { CommandResult } from './command.js';
-import { birthBytes } from '../values/element-codec.js';
 import { DueTimes, firstDue } from './expiry-index.js';
-import { applyInParts, applyLoaded, keysPerTurn, type KeyFinder } from './apply-parts.js';
+import { applyInParts, applyLoaded, keysPerTurn } from './apply-parts.js';
 import { clearLitter } from '../moving/litter.js';
-import { Overlay } from './overlay.js';
+import { NeededRecords } from './needed-records.js';
+import { Overlay, type RecordName } from './overlay.js';
 import { slotOfKey, segmentOf } from '../moving/slot-of-key.js';
 import {
   decodeSlotState,
@@ -35,7 +34,7 @@ import {
   SlotOwnership,
   type SlotState,
 } from '../moving/slot-state.js';
-import { initialState, tombstoneKey, WorkingState, type Visible } from './working-state.js';
+import { initialState, WorkingState, type Visible } from './working-state.js';
 
 const atOnce = (run: () => void): void => {
   run();
@@ -48,12 +47,6 @@ const roomForAll: ResultRoom = () => true;
 
 const noPins: readonly Slot[] = [];
 const nothing: Visible = { logTimeMs: 0, keys: 0, isNew: false };
-const kindsOfDue = {
-  key: KeyKind.value,
-  session: KeyKind.session,
-  garbage: KeyKind.garbage,
-  element: KeyKind.element,
-} as const;
 /** 2: there are records from cluster level 4 on. */
 const summaryVersions = [1, 2] as const;
 const foundingVersion = 1;
@@ -76,6 +69,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onMoves: () => void = () => undefined;
   /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
+  private readonly summaryKey: Uint8Array;
   private visible: Visible = nothing;
   /** The slots the shard was born with; what is told of a slot since is in `slots`. */
   protected founding: readonly SlotSpan[] | undefined;
@@ -95,6 +89,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.engine = engine;
     this.prefix = prefix;
     this.range = machineRange(prefix);
+    this.summaryKey = machineKey(prefix, 'summary');
   }
 
   get logTimeMs(): number {
@@ -174,7 +169,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.pins.clear();
     this.due.clear();
     const [summary, founding] = await this.engine.getMany([
-      this.summaryKey(),
+      this.summaryKey,
       machineKey(this.prefix, foundingName),
     ]);
     this.founding = founding === undefined ? undefined : decodeFounding(founding);
@@ -191,7 +186,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   private async loadSlotStates(): Promise<void> {
     const start = machineKey(this.prefix, slotStateName);
-    const nameStart = start.byteLength;
+    const nameStart = start.length;
     const view = this.engine.iterate({
       start,
       end: machineKey(this.prefix, behindSlotStates),
@@ -216,13 +211,21 @@ export class ShardMachine implements StateMachine<CommandResult> {
     roomOf: (command: Entry) => ResultRoom = () => roomForAll,
   ): Promise<Applied<CommandResult>> {
     const commands = entries.map((entry) => decodeCommand(entry.data));
-    const overlay = new Overlay(this.engine, nextTurn, this.oldBytesMax);
-    const keysOf = this.keyFinder(commands);
-    const isLoaded = await loadPieces(overlay, keysOf(commands), nextTurn);
-    const { prefix, visible, founding } = this;
+    const { engine, prefix, visible, founding } = this;
+    const overlay = new Overlay({ engine, prefix, nextTurn, keptBytesMax: this.oldBytesMax });
+    const needed = new NeededRecords(this, commands);
+    const isLoaded = await loadPieces(overlay, needed.of(commands), nextTurn);
     const before = (slot: Slot): SlotState | undefined => this.slots.get(slot);
     const pinsBefore = (home: Slot): readonly Slot[] => this.pinsOf(home);
-    const state = new WorkingState({ prefix, overlay, visible, founding, before, pinsBefore });
+    const state = new WorkingState({
+      prefix,
+      overlay,
+      batch,
+      visible,
+      founding,
+      before,
+      pinsBefore,
+    });
     const run = new ApplyRun(state);
     const results: CommandResult[] = [];
     const rooms = entries.map(roomOf);
@@ -231,12 +234,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
       if (isLoaded) {
         const result = applyLoaded(run, command, { room, nextTurn });
         results.push(result instanceof Promise ? await result : result);
-      } else results.push(await applyInParts({ run, overlay, keysOf }, command, room));
+      } else results.push(await applyInParts({ run, overlay, needed }, command, room));
     }
     overlay.writeTo(batch);
     for (const [slot, slotState] of state.changed)
       batch.put(this.slotStateKey(slot), encodeSlotState(slotState));
-    if (commands.length > 0) batch.put(this.summaryKey(), encodeSummary(state));
+    if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
     if (state.founding !== undefined && state.founding !== founding)
       batch.put(machineKey(prefix, foundingName), encodeFounding(state.founding));
     this.working = state;
@@ -268,7 +271,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const settled = ownership === SlotOwnership.owned || ownership === SlotOwnership.absent;
     if (settled) this.moving.delete(slot);
     else this.moving.add(slot);
-    const [own] = isPin(slot) ? state.pins : [];
+    const own = isPin(slot) ? state.pins[0] : undefined;
     const home = own && slotOf(own.key);
     if (home !== undefined && !this.pinsOf(home).includes(slot))
       this.pins.set(home, [...this.pinsOf(home), slot]);
@@ -291,88 +294,6 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return slotKey(this.prefix, { slot, instance }, KeyKind.value, key);
   }
 
-  /** Finds what some of a batch of commands may read and write in the engine. */
-  private keyFinder(batch: readonly Command[]): KeyFinder {
-    const instances = new Map<Slot, number[]>();
-    for (const command of batch) {
-      for (const [slot, instance] of instancesBegun(command))
-        instances.set(slot, [...(instances.get(slot) ?? []), instance]);
-    }
-    // A key may belong to its hash slot or to a pin of it by the time its command is applied.
-    const places = this.placesAt(batch);
-    const arePinsFixed = !batch.some(({ kind }) => kind === 'pin' || kind === 'step');
-    return (commands) => this.keysOf(commands, { instances, places, arePinsFixed });
-  }
-
-  private keysOf(
-    commands: readonly Command[],
-    { instances, places, arePinsFixed }: KeyPlaces,
-  ): Uint8Array[] {
-    const keys: Uint8Array[] = [];
-    // A slot that comes in this very batch is read and written in it under its new instance.
-    const add = (slot: Slot, kind: RecordKind, key: Uint8Array): void => {
-      const { instance } = this.slotState(slot);
-      for (const each of [instance, ...(instances.get(slot) ?? [])])
-        keys.push(slotKey(this.prefix, { slot, instance: each }, kind, key));
-    };
-    for (const command of commands) {
-      if (command.kind === 'writes') {
-        for (const write of command.writes) {
-          const touched = keysOfWrite(write.operation);
-          for (const key of touched)
-            for (const slot of places(slotOf(key))) add(slot, KeyKind.value, key);
-          const home = touched[0] && slotOf(touched[0]);
-          if (write.session === undefined || home === undefined) continue;
-          for (const slot of places(home)) add(slot, KeyKind.session, write.session.clientId);
-        }
-      } else if (command.kind === 'runs') {
-        for (const { read, effects } of command.runs) {
-          for (const { key } of read)
-            for (const slot of places(slotOf(key))) add(slot, KeyKind.value, key);
-          const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
-          if (elements.length === 0) continue;
-          const [{ key: first } = { key: noKey }] = read;
-          // There may be thousands, and a hash slot has up to thousands of pins.
-          for (const slot of arePinsFixed ? [this.slotOf(first)] : places(slotOf(first)))
-            for (const { key } of elements) add(slot, KeyKind.element, key);
-        }
-      } else if (command.kind === 'pin' && command.step.kind === 'carry') {
-        const { pin, home, instance, records } = command.step;
-        for (const { kind, key } of records) {
-          add(home, kind, key);
-          keys.push(slotKey(this.prefix, { slot: pin, instance }, kind, key));
-        }
-      } else if (command.kind === 'expire') {
-        for (const { slot, kind, key } of command.due) {
-          add(slot as Slot, kindsOfDue[kind], key);
-          if (kind === 'element') add(slot as Slot, KeyKind.garbage, key.subarray(0, birthBytes));
-        }
-      } else if (command.kind === 'step' && command.step.kind === 'chunk') {
-        const { id, parts } = command.step;
-        for (const { slot, records } of parts) {
-          const place = { slot, instance: id };
-          for (const { kind, key } of records)
-            keys.push(
-              slotKey(this.prefix, place, kind, key),
-              tombstoneKey(this.prefix, place, kind, key),
-            );
-        }
-      }
-    }
-    return keys;
-  }
-
-  /** The hash slot and every pin of it that is known here, or that the commands bring. */
-  private placesAt(commands: readonly Command[]): (home: Slot) => readonly Slot[] {
-    const fresh = commands.flatMap(pinsBegun);
-    return (home) => {
-      const known = this.pinsOf(home);
-      const coming = fresh.filter(({ key, slot }) => slotOf(key) === home && !known.includes(slot));
-      if (known.length === 0 && coming.length === 0) return [home];
-      return [home, ...known, ...coming.map(({ slot }) => slot)];
-    };
-  }
-
   /**
    * Kept forever (rule D30), so outside of the slot's range: the late clear of an instance, 0 among
    * them, must not take it along.
@@ -380,16 +301,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private slotStateKey(slot: Slot): Uint8Array {
     return machineKey(this.prefix, `${slotStateName}${slot}`);
   }
-
-  private summaryKey(): Uint8Array {
-    return machineKey(this.prefix, 'summary');
-  }
 }
 
 /** One look at each of these keys, and at some in each turn of the event loop. False: some are left. */
 async function loadPieces(
   overlay: Overlay,
-  keys: readonly Uint8Array[],
+  keys: readonly RecordName[],
   nextTurn: () => Promise<void>,
 ): Promise<boolean> {
   if (keys.length <= keysPerTurn) return overlay.loadSome(keys);
@@ -398,32 +315,6 @@ async function loadPieces(
     await nextTurn();
   }
   return true;
-}
-
-/** Where the keys of a batch of commands may be by the time each is applied. */
-interface KeyPlaces {
-  /** Instances that come in this very batch, by slot. */
-  readonly instances: ReadonlyMap<Slot, readonly number[]>;
-  /** Lists a hash slot and its pins. */
-  readonly places: (home: Slot) => readonly Slot[];
-  readonly arePinsFixed: boolean;
-}
-
-/** Slots of which a command may make a new instance here. */
-function instancesBegun(command: Command): readonly (readonly [Slot, number])[] {
-  if (command.kind === 'pin')
-    return command.step.kind === 'pin' ? [[command.step.pin, command.step.id]] : [];
-  if (command.kind !== 'step' || command.step.kind !== 'importBegin') return [];
-  const { id, slots } = command.step;
-  return slots.map(({ slot }) => [slot, id]);
-}
-
-/** Pins that a command may bring here. */
-function pinsBegun(command: Command): readonly { readonly slot: Slot; readonly key: Uint8Array }[] {
-  if (command.kind === 'pin')
-    return command.step.kind === 'pin' ? [{ slot: command.step.pin, key: command.step.key }] : [];
-  if (command.kind !== 'step' || command.step.kind !== 'importBegin') return [];
-  return command.step.slots.flatMap(({ slot, pins = [] }) => (isPin(slot) ? pins : []));
 }
 
 /** Layout: version u8, log time u64, keys u64. */

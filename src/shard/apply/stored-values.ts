@@ -5,7 +5,13 @@ import { nameOf } from '../values/packed.js';
 import { birthBytes, encodeGarbage } from '../values/element-codec.js';
 import { garbageDue, keyDue } from './expiry-index.js';
 import type { Effect } from './run.js';
-import { birthOf, decodeValue, encodeValue, type StoredValue } from './value-codec.js';
+import {
+  birthOf,
+  decodeValue,
+  encodeValue,
+  isLastingString,
+  type StoredValue,
+} from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 
 export class StoredValues {
@@ -62,8 +68,9 @@ export class StoredValues {
 
   /** The old value's place in the expiry index goes with it, also when it has expired meanwhile. */
   private forgetOld(slot: Slot, key: Uint8Array, living: Births): void {
-    const old = this.readStored(slot, key);
-    if (old === undefined) return;
+    const stored = this.state.get(slot, KeyKind.value, key);
+    if (stored === undefined || isLastingString(stored)) return;
+    const old = decodeValue(stored);
     const due = keyDue(key, old);
     if (due !== undefined) this.state.unschedule(slot, due);
     this.leaveElements(slot, old, living);

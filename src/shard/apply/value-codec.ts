@@ -9,7 +9,7 @@
  *             sequence u64, hash u32, length u32 of the command, not after u64, result (length u32,
  *             bytes)
  */
-import { ByteReader, ByteWriter } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter } from '../../bytes.js';
 import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
 import { birthBytes } from '../values/element-codec.js';
 
@@ -18,6 +18,8 @@ const version = 1;
 const sessionVersion = 2;
 const [packedForm, expandedForm] = [1, 2];
 export const valueHeadBytes = 24;
+const expiryAt = 16;
+const stringCode = codeOfType(undefined);
 
 export interface StoredValue {
   /** Undefined: a string. */
@@ -37,7 +39,7 @@ function check(found: number, known: number, what: string): void {
 
 export function encodeValue(value: StoredValue): Uint8Array {
   const headBytes = valueHeadBytes + (value.type === undefined ? 0 : 1);
-  const bytes = Buffer.allocUnsafe(headBytes + value.bytes.byteLength);
+  const bytes = Buffer.allocUnsafe(headBytes + value.bytes.length);
   bytes[0] = version;
   bytes[1] = codeOfType(value.type);
   if (value.type !== undefined)
@@ -60,10 +62,10 @@ function safe(high: number, low: number): number {
 
 /** The bytes of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
-  const bytes = Buffer.from(stored.buffer, stored.byteOffset, stored.byteLength);
+  const bytes = asBuffer(stored);
   check(bytes[0] ?? 0, version, 'value');
-  if (bytes.byteLength < valueHeadBytes)
-    throw new RangeError(`value of ${bytes.byteLength} bytes, its head has ${valueHeadBytes}`);
+  if (bytes.length < valueHeadBytes)
+    throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeadBytes}`);
   const value = {
     revision: safe(bytes.readUInt32BE(6), bytes.readUInt32BE(10)),
     ordinal: bytes.readUInt16BE(14),
@@ -75,7 +77,14 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   const form = value.bytes[0] ?? 0;
   if (form !== packedForm) check(form, expandedForm, `form of a ${type}`);
   const isExpanded = form === expandedForm;
-  return { ...value, type, isExpanded, bytes: value.bytes.subarray(1) };
+  const { revision, ordinal, expiresAtMs } = value;
+  return { revision, ordinal, expiresAtMs, type, isExpanded, bytes: value.bytes.subarray(1) };
+}
+
+/** Tells by its head whether a record is a string without an expiry: no other record depends on such a one. */
+export function isLastingString(stored: Uint8Array): boolean {
+  for (let at = expiryAt; at < valueHeadBytes; at++) if (stored[at] !== 0) return false;
+  return stored[0] === version && stored[1] === stringCode;
 }
 
 /** The birth of the collection that a value record stands for, if its elements have records of their own. */

@@ -9,6 +9,7 @@ import {
   kindRange,
   slotKey,
   slotRange,
+  type EngineBatch,
   type KeyRange,
   type SlotInstance,
 } from '../../../storage/index.js';
@@ -19,11 +20,12 @@ import type { Due } from './command-codec.js';
 import { addSum, recordSum, subtractSum } from './content-sum.js';
 import { decodeElement, scoreKeyOf } from '../values/element-codec.js';
 import { DueTimes, expiryKey } from './expiry-index.js';
-import type { Cell, Overlay } from './overlay.js';
+import type { Cell, Overlay, RecordName } from './overlay.js';
 import { slotOfKey } from '../moving/slot-of-key.js';
 import { changeKey, changesOf, type RecordKind } from '../moving/change-index.js';
 import {
   absentSlotState,
+  copyOfState,
   firstSlotState,
   SlotOwnership,
   type SlotMigration,
@@ -45,6 +47,8 @@ export interface Visible {
 export interface WorkingStateOptions {
   readonly prefix: Uint8Array;
   readonly overlay: Overlay;
+  /** Takes the entries of indexes, which `apply` never reads. */
+  readonly batch: EngineBatch;
   readonly visible: Visible;
   readonly founding: readonly SlotSpan[] | undefined;
   /** As it was before the batch; undefined: nothing was ever said of the slot. */
@@ -58,6 +62,8 @@ interface FoundRecord extends SlotInstance {
   readonly key: Uint8Array;
   readonly cell: Cell;
 }
+
+const noBytes = Buffer.alloc(0);
 
 export class WorkingState {
   readonly prefix: Uint8Array;
@@ -73,6 +79,9 @@ export class WorkingState {
   /** Indexes that did. */
   private readonly forgotten: KeyRange[] = [];
   private readonly overlay: Overlay;
+  private readonly batch: EngineBatch;
+  /** The slot that was edited last: a write asks for its state a dozen times. */
+  private last: { readonly slot: Slot; readonly state: EditedSlot } | undefined;
   private readonly found: Partial<Record<RecordKind, FoundRecord>> = {};
   private readonly before: WorkingStateOptions['before'];
   private readonly pinsBefore: WorkingStateOptions['pinsBefore'];
@@ -83,6 +92,7 @@ export class WorkingState {
     const { prefix, overlay, visible, founding, before } = options;
     this.prefix = prefix;
     this.overlay = overlay;
+    this.batch = options.batch;
     this.logTimeMs = visible.logTimeMs;
     this.keys = visible.keys;
     this.isNew = visible.isNew;
@@ -94,6 +104,7 @@ export class WorkingState {
   // ---- slots
 
   slot(slot: Slot): SlotState {
+    if (this.last?.slot === slot) return this.last.state;
     return this.changed.get(slot) ?? this.before(slot) ?? initialState(this.founding, slot);
   }
 
@@ -117,12 +128,14 @@ export class WorkingState {
   }
 
   edit(slot: Slot): EditedSlot {
+    if (this.last?.slot === slot) return this.last.state;
     let state = this.changed.get(slot);
     if (state === undefined) {
-      state = { ...this.slot(slot) };
+      state = copyOfState(this.slot(slot));
       this.changed.set(slot, state);
       if (isPin(slot) && this.before(slot) === undefined) this.freshPins.push(slot);
     }
+    this.last = { slot, state };
     return state;
   }
 
@@ -203,36 +216,38 @@ export class WorkingState {
     const last = this.found[kind];
     const isSame = last?.key === key && last.slot === slot && last.instance === instance;
     if (isSame && last.cell.isRead) return last.cell;
-    const cell = this.overlay.find(slotKey(this.prefix, { slot, instance }, kind, key));
+    const cell = this.overlay.find({ slot, instance, kind, key });
     this.found[kind] = { slot, instance, key, cell };
     return cell;
   }
 
   put(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     const cell = this.find(slot, kind, key);
-    this.discount(slot, kind, key, cell.value);
-    this.count(slot, kind, key, stored);
-    this.overlay.set(cell, stored);
+    this.discount(slot, kind, key, cell);
+    this.overlay.set(cell, stored, this.count(slot, kind, key, stored));
     this.index(slot, kind, key);
   }
 
   /** A record that cannot be there yet, so it was not loaded. */
   add(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
     this.count(slot, kind, key, stored);
-    this.overlay.put(slotKey(this.prefix, this.place(slot), kind, key), stored);
+    this.overlay.put({ slot, instance: this.slot(slot).instance, kind, key }, stored);
     this.index(slot, kind, key);
   }
 
-  private count(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): void {
+  /** Returns the record's part of the content sum. */
+  private count(slot: Slot, kind: RecordKind, key: Uint8Array, stored: Uint8Array): number {
+    const sum = recordSum(kind, key, stored);
     const state = this.edit(slot);
-    state.bytes += key.byteLength + stored.byteLength;
-    state.sum = addSum(state.sum, recordSum(kind, key, stored));
+    state.bytes += key.length + stored.length;
+    state.sum = addSum(state.sum, sum);
     if (kind === KeyKind.value) {
       state.keys++;
       this.keys++;
     }
     const score = this.scoreKey(slot, kind, key, stored);
-    if (score !== undefined) this.overlay.put(score, new Uint8Array());
+    if (score !== undefined) this.batch.put(score, noBytes);
+    return sum;
   }
 
   /** The place of a sorted set's member in the index of its scores. */
@@ -250,23 +265,18 @@ export class WorkingState {
   remove(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     const cell = this.find(slot, kind, key);
     if (cell.value === undefined) return;
-    this.discount(slot, kind, key, cell.value);
+    this.discount(slot, kind, key, cell);
     this.overlay.set(cell, undefined);
     this.index(slot, kind, key);
   }
 
-  private discount(
-    slot: Slot,
-    kind: RecordKind,
-    key: Uint8Array,
-    old: Uint8Array | undefined,
-  ): void {
+  private discount(slot: Slot, kind: RecordKind, key: Uint8Array, { value: old, sum }: Cell): void {
     if (old === undefined) return;
     const state = this.edit(slot);
-    state.bytes -= key.byteLength + old.byteLength;
-    state.sum = subtractSum(state.sum, recordSum(kind, key, old));
+    state.bytes -= key.length + old.length;
+    state.sum = subtractSum(state.sum, sum ?? recordSum(kind, key, old));
     const score = this.scoreKey(slot, kind, key, old);
-    if (score !== undefined) this.overlay.delete(score);
+    if (score !== undefined) this.batch.delete(score);
     if (kind !== KeyKind.value) return;
     state.keys--;
     this.keys--;
@@ -277,21 +287,21 @@ export class WorkingState {
     const { ownership, migration, change } = this.slot(slot);
     if (ownership !== SlotOwnership.exporting || migration === undefined) return;
     const entry = { migration: migration.id, change, kind, key };
-    this.overlay.put(changeKey(this.prefix, this.place(slot), entry), new Uint8Array());
+    this.batch.put(changeKey(this.prefix, this.place(slot), entry), noBytes);
   }
 
   // ---- tombstones: what the source has removed, so that a late chunk does not bring it back (R78)
 
   /** The change that removed the record; 0: none did. */
   tombstone(slot: Slot, kind: RecordKind, key: Uint8Array): number {
-    const stored = this.overlay.get(tombstoneKey(this.prefix, this.place(slot), kind, key));
+    const stored = this.overlay.find(tombstoneOf(this.place(slot), kind, key)).value;
     return stored === undefined ? 0 : Number(Buffer.from(stored).readBigUInt64BE());
   }
 
   bury(slot: Slot, kind: RecordKind, key: Uint8Array, change: number): void {
     const stored = Buffer.alloc(8);
     stored.writeBigUInt64BE(BigInt(change));
-    this.overlay.put(tombstoneKey(this.prefix, this.place(slot), kind, key), stored);
+    this.overlay.put(tombstoneOf(this.place(slot), kind, key), stored);
     const { migration } = this.slot(slot);
     if (migration?.buried === false) this.edit(slot).migration = { ...migration, buried: true };
   }
@@ -300,23 +310,22 @@ export class WorkingState {
 
   schedule(slot: Slot, due: Omit<Due, 'slot'>): void {
     const key = expiryKey(this.prefix, this.place(slot), { ...due, slot });
-    this.overlay.put(key, new Uint8Array());
+    this.batch.put(key, noBytes);
     this.due.note(slot, due.dueMs);
     if (!this.slot(slot).expiring) this.edit(slot).expiring = true;
   }
 
   unschedule(slot: Slot, due: Omit<Due, 'slot'>): void {
-    this.overlay.delete(expiryKey(this.prefix, this.place(slot), { ...due, slot }));
+    this.batch.delete(expiryKey(this.prefix, this.place(slot), { ...due, slot }));
   }
 }
 
-export function tombstoneKey(
-  prefix: Uint8Array,
-  place: SlotInstance,
+export function tombstoneOf(
+  { slot, instance }: SlotInstance,
   kind: RecordKind,
   key: Uint8Array,
-): Uint8Array {
-  return slotKey(prefix, place, KeyKind.tombstone, Buffer.concat([Buffer.of(kind), key]));
+): RecordName {
+  return { slot, instance, kind: KeyKind.tombstone, key: Buffer.concat([Buffer.of(kind), key]) };
 }
 
 /** What a slot is to a shard before anything else has been said of it. */

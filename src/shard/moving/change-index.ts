@@ -40,7 +40,7 @@ export function changeKey(
   place: SlotInstance,
   { migration, change, kind, key }: IndexedChange,
 ): Uint8Array {
-  const name = Buffer.allocUnsafe(headBytes + key.byteLength);
+  const name = Buffer.allocUnsafe(headBytes + key.length);
   name.writeBigUInt64BE(BigInt(migration), 0);
   name.writeBigUInt64BE(BigInt(change), 8);
   name[16] = kind;
@@ -50,7 +50,7 @@ export function changeKey(
 
 export function decodeChangeKey(bytes: Uint8Array): IndexedChange {
   const { userKey } = decodeSlotKey(bytes);
-  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.byteLength);
+  const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
   return {
     migration: Number(name.readBigUInt64BE(0)),
     change: Number(name.readBigUInt64BE(8)),

@@ -130,7 +130,7 @@ export function bareTerms(slots: Iterable<Slot>): readonly SlotTerms[] {
 export function bytesOfParts(parts: readonly ChunkPart[]): number {
   let bytes = 0;
   for (const { records } of parts)
-    for (const { key, stored } of records) bytes += key.byteLength + (stored?.byteLength ?? 0);
+    for (const { key, stored } of records) bytes += key.length + (stored?.length ?? 0);
   return bytes;
 }
 

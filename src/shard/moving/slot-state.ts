@@ -114,6 +114,26 @@ export const firstSlotState: SlotState = {
   epoch: 1,
 };
 
+/** Copies field by field: a spread takes ten times as long, and gives states of several shapes. */
+export function copyOfState(state: SlotState): SlotState {
+  const { ownership, epoch, instance, change, expiring, keys, bytes, sum } = state;
+  const { ended, migration, pins, lastPin } = state;
+  return {
+    ownership,
+    epoch,
+    instance,
+    change,
+    expiring,
+    keys,
+    bytes,
+    sum,
+    ended,
+    migration,
+    pins,
+    lastPin,
+  };
+}
+
 /** It reads and writes the slot: until it is frozen, the source serves. */
 export function isServing({ ownership }: SlotState): boolean {
   return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;
