@@ -11,7 +11,7 @@ export function keyHash(key: Uint8Array): number {
     hash = Math.imul(hash ^ (key[at] ?? 0), 0x9e3779b1);
     hash ^= hash >>> 15;
   }
-  return Math.imul(hash, 0x85ebca6b) >>> 2;
+  return hash >>> 2;
 }
 
 /** Tells whether `bytes` has `key` at a position. For short keys a loop is faster than a call into Node. */

@@ -8,7 +8,7 @@
  */
 import { join } from 'node:path';
 import rocksdb from 'rocksdb';
-import type { RocksIterator, RocksLevel } from 'rocksdb';
+import type { RocksBatch, RocksIterator, RocksLevel } from 'rocksdb';
 import {
   EngineClosed,
   EngineFailure,
@@ -23,6 +23,7 @@ import {
 } from './engine.js';
 import { lockHolder } from './lock-holder.js';
 import { OperationList } from './operation-list.js';
+import { RecordCache } from './record-cache.js';
 
 const noOptions = {};
 const noValue = new Uint8Array();
@@ -39,11 +40,19 @@ const fillerLength = 2000;
 /** RocksDB's own number of them, unless told otherwise. */
 const levels = 7;
 
+/** A batch of the binding keeps its memory, so a larger one is not used again. */
+const reusedBytesMax = 1024 * 1024;
+
+/** A value; undefined: the key has none; null: it was not read. */
+type Found = Uint8Array | undefined | null;
+
 export interface RocksEngineOptions {
   /** Created if missing. */
   readonly directory: string;
   /** Memtables and block cache together, bytes: half each. At least 8 MiB. */
   readonly memoryBytesMax: number;
+  /** Size of the record cache, which comes on top; undefined: there is none. */
+  readonly recordCacheBytes?: number;
 }
 
 /** The directory is in use by a process that runs. */
@@ -56,13 +65,17 @@ export class RocksEngine implements Engine {
   private readonly directory: string;
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly views = new Set<RocksView>();
+  private readonly cache: RecordCache | undefined;
+  /** The batch of the binding, used for one write after another: a new one costs more than a small write. */
+  private raw: RocksBatch | undefined;
   private broken: EngineFailure | undefined;
   /** Since `reclaim` was last called. */
   private hasDeleted = false;
   private closed = false;
 
-  private constructor(level: RocksLevel, directory: string) {
+  private constructor(level: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
     this.level = level;
+    this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
     this.directory = directory;
   }
 
@@ -70,7 +83,8 @@ export class RocksEngine implements Engine {
    * Throws EngineLocked when another process has the directory open, EngineFailure when it cannot
    * be opened for another reason; both name the directory.
    */
-  static async open({ directory, memoryBytesMax }: RocksEngineOptions): Promise<RocksEngine> {
+  static async open(options: RocksEngineOptions): Promise<RocksEngine> {
+    const { directory, memoryBytesMax } = options;
     const level = new rocksdb.RocksLevel(directory, {
       createIfMissing: true,
       keyEncoding: 'buffer',
@@ -93,39 +107,59 @@ export class RocksEngine implements Engine {
     } catch (error) {
       throw openError(directory, error);
     }
-    return new RocksEngine(level, directory);
+    return new RocksEngine(level, options);
   }
 
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
-    return this.run('read', () => this.lookAtAll(keys));
+    return this.run('read', () =>
+      this.complete(
+        keys,
+        keys.map((key) => this.cached(key)),
+      ),
+    );
   }
 
-  getSome(
-    keys: readonly Uint8Array[],
-    bytesMax: number,
-  ): Promise<readonly (Uint8Array | undefined | null)[]> {
+  getSome(keys: readonly Uint8Array[], bytesMax: number): Promise<readonly Found[]> {
     return this.run('read', () => {
-      const values: (Uint8Array | undefined | null)[] = [];
+      const values: Found[] = [];
+      let missed: Uint8Array[] = [];
       let bytesLeft = bytesMax;
       // RocksDB reads the values of up to 32 keys before it counts them, and one of 1 MiB costs 6 ms. With few
       // keys first it shows early that values are large.
       for (let count = 4; values.length < keys.length && bytesLeft > 0; count *= 8) {
-        const some = keys.slice(values.length, values.length + count);
-        for (const value of this.look(some, { highWaterMarkBytes: bytesLeft })) {
+        let at = values.length;
+        while (missed.length < count && bytesLeft > 0) {
+          const key = keys[values.length];
+          if (key === undefined) break;
+          const value = this.cached(key);
           values.push(value);
+          if (value === null) missed.push(key);
           bytesLeft -= value?.length ?? 0;
         }
+        if (missed.length === 0) break;
+        for (const value of this.look(missed, { highWaterMarkBytes: Math.max(1, bytesLeft) })) {
+          at = values.indexOf(null, at);
+          values[at++] = value;
+          bytesLeft -= value?.length ?? 0;
+        }
+        missed = [];
       }
       while (values.length < keys.length) values.push(null);
       return values;
     });
   }
 
-  /** The binding looks at no more than 2 GiB of values at once. Nothing is written between two looks. */
-  private lookAtAll(keys: readonly Uint8Array[]): readonly (Uint8Array | undefined)[] {
-    const values = this.look(keys, noOptions);
+  private cached(key: Uint8Array): Found {
+    return this.cache === undefined ? null : this.cache.get(key);
+  }
+
+  /** Reads what `values` lacks. The binding looks at no more than 2 GiB of values at once. Nothing is written between two looks. */
+  private complete(
+    keys: readonly Uint8Array[],
+    values: readonly Found[],
+  ): readonly (Uint8Array | undefined)[] {
     const left = keys.filter((_, n) => values[n] === null);
-    const rest = left.length === 0 ? [] : this.lookAtAll(left);
+    const rest = left.length === 0 ? [] : this.complete(left, this.look(left, noOptions));
     let next = 0;
     return values.map((value) => (value === null ? rest[next++] : value));
   }
@@ -134,10 +168,14 @@ export class RocksEngine implements Engine {
   private look(
     keys: readonly Uint8Array[],
     options: { readonly highWaterMarkBytes?: number },
-  ): readonly (Uint8Array | undefined | null)[] {
+  ): readonly Found[] {
     const values = this.level._getManySync(keys, options);
     if (values.length !== keys.length || (keys.length > 0 && values.every((v) => v === null)))
       throw new Error(`a look at ${keys.length} keys gave no answer`);
+    keys.forEach((key, n) => {
+      const value = values[n];
+      if (value !== null) this.cache?.add(key, value);
+    });
     return values;
   }
 
@@ -182,7 +220,8 @@ export class RocksEngine implements Engine {
   }
 
   getNow(key: Uint8Array): Uint8Array | undefined {
-    return this.look([key], noOptions)[0] ?? undefined;
+    const value = this.cached(key);
+    return value === null ? (this.look([key], noOptions)[0] ?? undefined) : value;
   }
 
   batch(): EngineBatch {
@@ -193,20 +232,20 @@ export class RocksEngine implements Engine {
     return this.run('write', () => {
       if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
       this.keepViews();
-      const raw = this.level.batch();
-      try {
-        for (const { key, value } of batch.operations) {
-          if (value === undefined) {
-            raw._del(key, noOptions);
-            this.hasDeleted ||= key !== nobodysKey;
-          } else raw._put(key, value, noOptions);
-        }
-        raw._writeSync(options);
-      } finally {
-        raw._closeSync();
-        // Each batch is attached to the database, which only the asynchronous close would undo.
-        this.level.detachResource(raw);
+      const raw = (this.raw ??= this.level.batch());
+      // The database would keep each batch until its asynchronous close.
+      this.level.detachResource(raw);
+      // After a failure the engine answers nothing, so the cache may be ahead of the write.
+      for (const { key, value } of batch.operations) {
+        this.cache?.update(key, value);
+        if (value === undefined) {
+          raw._del(key, noOptions);
+          this.hasDeleted ||= key !== nobodysKey;
+        } else raw._put(key, value, noOptions);
       }
+      raw._writeSync(options);
+      raw._clear();
+      if (batch.bytes > reusedBytesMax) this.raw = undefined;
     });
   }
 
@@ -214,6 +253,8 @@ export class RocksEngine implements Engine {
     this.check();
     this.keepViews();
     try {
+      // The binding deletes within this call, so no read comes between the two.
+      this.cache?.clear();
       await this.level.clear({ gte: start, lt: end, keyEncoding: 'buffer' });
     } catch (error) {
       throw this.fail('clear', error);
@@ -261,9 +302,13 @@ export class RocksEngine implements Engine {
       'is-write-stopped',
       ...Array.from({ length: levels }, (_, level) => `num-files-at-level${level}`),
     ];
-    return Object.fromEntries(
-      names.map((name) => [name, Number(this.level.getProperty(`rocksdb.${name}`))]),
-    );
+    return {
+      ...Object.fromEntries(
+        names.map((name) => [name, Number(this.level.getProperty(`rocksdb.${name}`))]),
+      ),
+      'record-cache-hits': this.cache?.hits ?? 0,
+      'record-cache-misses': this.cache?.misses ?? 0,
+    };
   }
 
   async close(): Promise<void> {

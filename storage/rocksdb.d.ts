@@ -23,6 +23,7 @@ declare module 'rocksdb' {
     _put(key: Uint8Array, value: Uint8Array, options: object): void;
     _del(key: Uint8Array, options: object): void;
     _writeSync(options: { readonly sync: boolean }): void;
+    _clear(): void;
     _closeSync(): void;
   }
 

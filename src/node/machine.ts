@@ -85,7 +85,9 @@ export const realMachine: Machine = {
         await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB }),
       );
     }
-    return RocksEngine.open({ directory, memoryBytesMax: engineMemoryMib * MiB });
+    const memoryBytesMax = engineMemoryMib * MiB;
+    const recordCacheBytes = Math.min(memoryBytesMax / 2, 256 * MiB);
+    return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes });
   },
   openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {
     return addresses.length === 0
