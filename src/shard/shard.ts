@@ -16,6 +16,7 @@ import { servedSlotOf } from './apply/write-slot.js';
 import {
   encodeFound,
   encodeHash,
+  encodeJournal,
   encodeMigrationStep,
   encodePinCommand,
   encodeTime,
@@ -80,6 +81,8 @@ export interface ShardOptions {
 }
 
 const sessionSlackMs = 10_000;
+/** Writes after which a leader begins the slot journal: a shard that is hardly written needs none. */
+const writesBeforeJournal = 64;
 
 export class Shard {
   private readonly group: Group<CommandResult>;
@@ -98,6 +101,7 @@ export class Shard {
   /** Asked before a code is proposed that came with a later cluster level than the first (level.ts). */
   readonly level: ShardOptions['level'];
   private founding = false;
+  private writesWithoutJournal = 0;
   /** From when log time has begun: an elected leader is told so a little later. */
   private leading = false;
   private leaderships = 0;
@@ -223,6 +227,7 @@ export class Shard {
     const refusal = belowLevel('this command', { has: this.level(), needs: 4 });
     if (refusal !== undefined) throw refusal;
     this.count(work);
+    this.considerJournal(1);
     return this.planner.perform(work, call);
   }
 
@@ -285,6 +290,7 @@ export class Shard {
       done(undefined, { logTimeMs, results: refusals, positionsOf: positionsAt(logTimeMs) });
       return;
     }
+    this.considerJournal(writes.length);
     call.mayHaveApplied = true;
     const { room = { bytesMax: Infinity, bytes: 0 } } = call;
     this.turnWrites.add(stamped, room, (outcome) => {
@@ -295,6 +301,17 @@ export class Shard {
       }
       if (outcome.kind === 'notApplied') call.mayHaveApplied = false;
       done(writeError(outcome), undefined);
+    });
+  }
+
+  /** Proposes the slot journal once the cluster's level allows it, and again after more writes if that entry is lost. */
+  private considerJournal(writes: number): void {
+    if (this.machine.hasJournal || this.level() < 4) return;
+    this.writesWithoutJournal += writes;
+    if (this.writesWithoutJournal < writesBeforeJournal) return;
+    this.writesWithoutJournal = Number.NEGATIVE_INFINITY;
+    this.group.propose(encodeJournal(this.nowMs), () => {
+      this.writesWithoutJournal = 0;
     });
   }
 

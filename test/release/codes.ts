@@ -101,6 +101,7 @@ const commands: Readonly<
   time: codec.encodeTime(timeMs),
   found: codec.encodeFound([{ first: 0, last: 99 }], timeMs),
   hash: codec.encodeHash(timeMs),
+  journal: codec.encodeJournal(timeMs),
   runs: codec.encodeRunsCommand(
     [
       encodeRun({

@@ -100,6 +100,10 @@ export class ApplyRun {
       case 'time':
       case 'hash':
         return { logTimeMs, results: [] };
+      case 'journal':
+        this.state.isNew = true;
+        this.state.hasJournal = true;
+        return { logTimeMs, results: [] };
       case 'found':
         // The first one decides, also when a leader that knew no better proposes it again (D30).
         this.state.founding ??= command.slots;

@@ -13,6 +13,7 @@
  *   step (6)      of a migration, as in migration-step.ts
  *   pin (7)       a step of a pin, as in pin-step.ts
  *   runs (8)      effects of planned work, as in run.ts
+ *   journal (9)   (nothing)
  *   operation   = kind u8: put (1) key, value, ttl u64, condition, flags u8 (1: return previous)
  *                          delete (2) key, condition, flags; increment (3) key, delta i64 as f64, ttl u64
  *                          transaction (4) counts u32 x 3, compares, then, else; get (5) key
@@ -44,6 +45,7 @@ const commandKind = {
   step: 6,
   pin: 7,
   runs: 8,
+  journal: 9,
 } as const;
 const operationKind = { put: 1, delete: 2, increment: 3, transaction: 4, get: 5 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
@@ -89,7 +91,9 @@ export type Command =
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /** From cluster level 4 on. */
-  | { readonly kind: 'runs'; readonly logTimeMs: number; readonly runs: readonly Run[] };
+  | { readonly kind: 'runs'; readonly logTimeMs: number; readonly runs: readonly Run[] }
+  /** From cluster level 4 on: later commands may use the slot journal. */
+  | { readonly kind: 'journal'; readonly logTimeMs: number };
 
 /** A command of an unknown version or kind: this program is too old for the log, and must stop (D16). */
 export class UnknownCommand extends Error {
@@ -172,6 +176,10 @@ export function encodeTime(logTimeMs: number): Uint8Array {
   return begin(commandKind.time, logTimeMs).take();
 }
 
+export function encodeJournal(logTimeMs: number): Uint8Array {
+  return begin(commandKind.journal, logTimeMs).take();
+}
+
 export function encodeFound(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
   const writer = begin(commandKind.found, logTimeMs);
   encodeSpans(writer, slots);
@@ -246,6 +254,8 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
       return { kind: 'expire', logTimeMs, due: reader.list(() => decodeDue(reader)) };
     case commandKind.time:
       return { kind: 'time', logTimeMs };
+    case commandKind.journal:
+      return { kind: 'journal', logTimeMs };
     case commandKind.found:
       return { kind: 'found', logTimeMs, slots: decodeSpans(reader) };
     case commandKind.hash:

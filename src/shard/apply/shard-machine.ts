@@ -16,7 +16,7 @@ import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Applied, Leadership, ResultRoom, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { isPin, type Segment } from '../../slots/pins.js';
-import { anySlot, slotCount, slotOf, type Slot } from '../../slots/slot.js';
+import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import { ApplyRun } from './apply-run.js';
 import { decodeCommand, decodeSpans, encodeSpans, isHash } from './command-codec.js';
@@ -27,14 +27,9 @@ import { clearLitter } from '../moving/litter.js';
 import { NeededRecords } from './needed-records.js';
 import { Overlay, type RecordName } from './overlay.js';
 import { slotOfKey, segmentOf } from '../moving/slot-of-key.js';
-import {
-  decodeSlotState,
-  encodeSlotState,
-  isServing,
-  SlotOwnership,
-  type SlotState,
-} from '../moving/slot-state.js';
+import { isServing, SlotOwnership, type SlotState } from '../moving/slot-state.js';
 import { initialState, WorkingState, type Visible } from './working-state.js';
+import { SlotJournal } from './slot-journal.js';
 
 const atOnce = (run: () => void): void => {
   run();
@@ -46,14 +41,11 @@ const noWait = (): Promise<void> => Promise.resolve();
 const roomForAll: ResultRoom = () => true;
 
 const noPins: readonly Slot[] = [];
-const nothing: Visible = { logTimeMs: 0, keys: 0, isNew: false };
-/** 2: there are records from cluster level 4 on. */
-const summaryVersions = [1, 2] as const;
+const nothing: Visible = { logTimeMs: 0, keys: 0, isNew: false, hasJournal: false };
+/** 2: there are records from cluster level 4 on; 3: also a slot journal. */
+const summaryVersions = [1, 2, 3] as const;
 const foundingVersion = 1;
-const slotStateName = 'slot/';
 const foundingName = 'founding';
-/** '0' follows '/'. */
-const behindSlotStates = 'slot0';
 
 export class ShardMachine implements StateMachine<CommandResult> {
   readonly range: KeyRange;
@@ -70,6 +62,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
   private readonly summaryKey: Uint8Array;
+  private journal: SlotJournal;
   private visible: Visible = nothing;
   /** The slots the shard was born with; what is told of a slot since is in `slots`. */
   protected founding: readonly SlotSpan[] | undefined;
@@ -89,11 +82,16 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.engine = engine;
     this.prefix = prefix;
     this.range = machineRange(prefix);
+    this.journal = new SlotJournal(prefix);
     this.summaryKey = machineKey(prefix, 'summary');
   }
 
   get logTimeMs(): number {
     return this.visible.logTimeMs;
+  }
+
+  get hasJournal(): boolean {
+    return this.visible.hasJournal;
   }
 
   get keys(): number {
@@ -174,7 +172,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     ]);
     this.founding = founding === undefined ? undefined : decodeFounding(founding);
     this.visible = summary === undefined ? nothing : decodeSummary(summary);
-    await this.loadSlotStates();
+    this.journal = new SlotJournal(this.prefix);
+    const states = await this.journal.load(this.engine, () => new Promise<void>(this.endOfTurn));
+    for (const [slot, state] of states) this.keepState(slot, state);
     await clearLitter(this, this.slots);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
@@ -182,26 +182,6 @@ export class ShardMachine implements StateMachine<CommandResult> {
       if (first !== undefined) this.due.note(slot, first.dueMs);
     }
     for (const [slot, state] of this.slots) this.onOwnership(slot, state);
-  }
-
-  private async loadSlotStates(): Promise<void> {
-    const start = machineKey(this.prefix, slotStateName);
-    const nameStart = start.length;
-    const view = this.engine.iterate({
-      start,
-      end: machineKey(this.prefix, behindSlotStates),
-      pageBytesMax: 256 * 1024,
-    });
-    try {
-      for (let page = await view.next(); page.length > 0; page = await view.next()) {
-        for (const { key, value } of page) {
-          const number = Buffer.from(key.subarray(nameStart)).toString('latin1');
-          this.keepState(anySlot(Number(number)), decodeSlotState(value));
-        }
-      }
-    } finally {
-      await view.close();
-    }
   }
 
   async apply(
@@ -235,10 +215,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
         const result = applyLoaded(run, command, { room, nextTurn });
         results.push(result instanceof Promise ? await result : result);
       } else results.push(await applyInParts({ run, overlay, needed }, command, room));
+      this.journal.add(state.takeEdited(), state, batch);
     }
     overlay.writeTo(batch);
-    for (const [slot, slotState] of state.changed)
-      batch.put(this.slotStateKey(slot), encodeSlotState(slotState));
+    this.journal.writeTo(batch);
     if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
     if (state.founding !== undefined && state.founding !== founding)
       batch.put(machineKey(prefix, foundingName), encodeFounding(state.founding));
@@ -249,9 +229,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** The batch is in the engine: what readers see moves on, in one step with the data (D23). */
   written(): void {
     if (this.working === undefined) return;
-    const { logTimeMs, keys, isNew, founding, changed, due } = this.working;
+    const { logTimeMs, keys, isNew, hasJournal, founding, changed, due } = this.working;
     this.working = undefined;
-    this.visible = { logTimeMs, keys, isNew };
+    this.visible = { logTimeMs, keys, isNew, hasJournal };
     this.founding = founding;
     let hasMoved = false;
     for (const [slot, state] of changed) {
@@ -293,14 +273,6 @@ export class ShardMachine implements StateMachine<CommandResult> {
   ): Uint8Array {
     return slotKey(this.prefix, { slot, instance }, KeyKind.value, key);
   }
-
-  /**
-   * Kept forever (rule D30), so outside of the slot's range: the late clear of an instance, 0 among
-   * them, must not take it along.
-   */
-  private slotStateKey(slot: Slot): Uint8Array {
-    return machineKey(this.prefix, `${slotStateName}${slot}`);
-  }
 }
 
 /** One look at each of these keys, and at some in each turn of the event loop. False: some are left. */
@@ -318,9 +290,9 @@ async function loadPieces(
 }
 
 /** Layout: version u8, log time u64, keys u64. */
-function encodeSummary({ logTimeMs, keys, isNew }: Visible): Uint8Array {
+function encodeSummary({ logTimeMs, keys, isNew, hasJournal }: Visible): Uint8Array {
   const writer = new ByteWriter();
-  writer.u8(summaryVersions[isNew ? 1 : 0]);
+  writer.u8(summaryVersions[hasJournal ? 2 : isNew ? 1 : 0]);
   writer.u64(logTimeMs);
   writer.u64(keys);
   return writer.take();
@@ -331,7 +303,12 @@ function decodeSummary(stored: Uint8Array): Visible {
   const version = reader.u8();
   if (!summaryVersions.some((each) => each === version))
     throw new RangeError(`shard summary of version ${version}`);
-  return { isNew: version > 1, logTimeMs: reader.u64(), keys: reader.u64() };
+  return {
+    isNew: version > 1,
+    hasJournal: version > 2,
+    logTimeMs: reader.u64(),
+    keys: reader.u64(),
+  };
 }
 
 /** Layout: version u8, spans. */

@@ -42,6 +42,8 @@ export interface Visible {
   readonly keys: number;
   /** It has records that programs below cluster level 4 would take for litter: they must refuse it. */
   readonly isNew: boolean;
+  /** Slot states may go into the journal (slot-journal.ts). */
+  readonly hasJournal: boolean;
 }
 
 export interface WorkingStateOptions {
@@ -70,9 +72,12 @@ export class WorkingState {
   logTimeMs: number;
   keys: number;
   isNew: boolean;
+  hasJournal: boolean;
   /** The slots the shard was born with; undefined: it is not born yet, and owns nothing. */
   founding: readonly SlotSpan[] | undefined;
   readonly changed = new Map<Slot, EditedSlot>();
+  /** Slots that the current command has edited. */
+  private edited = new Set<Slot>();
   readonly due = new DueTimes();
   /** Slots whose data died in this batch. */
   private readonly emptied: (SlotInstance & { readonly slot: Slot })[] = [];
@@ -96,6 +101,7 @@ export class WorkingState {
     this.logTimeMs = visible.logTimeMs;
     this.keys = visible.keys;
     this.isNew = visible.isNew;
+    this.hasJournal = visible.hasJournal;
     this.founding = founding;
     this.before = before;
     this.pinsBefore = options.pinsBefore;
@@ -135,8 +141,17 @@ export class WorkingState {
       this.changed.set(slot, state);
       if (isPin(slot) && this.before(slot) === undefined) this.freshPins.push(slot);
     }
+    this.edited.add(slot);
     this.last = { slot, state };
     return state;
+  }
+
+  /** Ends a command, and returns the slots that it has edited. */
+  takeEdited(): readonly Slot[] {
+    const slots = [...this.edited];
+    this.edited = new Set();
+    this.last = undefined;
+    return slots;
   }
 
   place(slot: Slot): SlotInstance {

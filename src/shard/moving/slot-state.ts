@@ -103,8 +103,8 @@ export const absentSlotState: SlotState = {
   sum: 0,
   ended: 0,
   migration: undefined,
-  pins: [],
   lastPin: 0,
+  pins: [],
 };
 
 /** A slot that this shard was born with, and that was never written. */
@@ -129,8 +129,8 @@ export function copyOfState(state: SlotState): SlotState {
     sum,
     ended,
     migration,
-    pins,
     lastPin,
+    pins,
   };
 }
 
@@ -172,6 +172,11 @@ const ownerships = new Set<number>(Object.values(SlotOwnership));
 
 export function encodeSlotState(state: SlotState): Uint8Array {
   const writer = new ByteWriter();
+  writeSlotState(writer, state);
+  return writer.take();
+}
+
+export function writeSlotState(writer: ByteWriter, state: SlotState): void {
   const isPinless = state.lastPin === 0 && state.pins.length === 0;
   writer.u8(isPinless ? pinlessVersion : version);
   writer.u8(state.ownership);
@@ -186,10 +191,9 @@ export function encodeSlotState(state: SlotState): Uint8Array {
   const { migration } = state;
   writer.bool(migration !== undefined);
   if (migration !== undefined) encodeMigration(writer, migration);
-  if (isPinless) return writer.take();
+  if (isPinless) return;
   writer.u16(state.lastPin);
   encodePins(writer, state.pins);
-  return writer.take();
 }
 
 function encodeMigration(writer: ByteWriter, migration: SlotMigration): void {
@@ -228,12 +232,18 @@ export function decodePins(reader: ByteReader): readonly SlotPin[] {
 /** Throws RangeError for anything else: damage, or data of another version. */
 export function decodeSlotState(stored: Uint8Array): SlotState {
   const reader = new ByteReader(stored);
+  const state = readSlotState(reader);
+  reader.end('slot state');
+  return state;
+}
+
+export function readSlotState(reader: ByteReader): SlotState {
   const found = reader.u8();
   if (found !== version && found !== pinlessVersion)
     throw new RangeError(`slot state of version ${found}, this program knows ${version}`);
   const ownership = reader.u8();
   if (!ownerships.has(ownership)) throw new RangeError(`slot ownership ${ownership}`);
-  const state = {
+  return {
     // One of the numbers of SlotOwnership, as just checked.
     ownership: ownership as SlotOwnership,
     epoch: reader.u64(),
@@ -246,10 +256,8 @@ export function decodeSlotState(stored: Uint8Array): SlotState {
     ended: reader.u64(),
     migration: reader.bool() ? decodeMigration(reader) : undefined,
     lastPin: found === version ? reader.u16() : 0,
-    pins: found === version ? decodePins(reader) : [],
+    pins: found === version ? decodePins(reader) : absentSlotState.pins,
   };
-  reader.end('slot state');
-  return state;
 }
 
 function decodeMigration(reader: ByteReader): SlotMigration {

@@ -1,0 +1,175 @@
+/**
+ * Where the states of slots are stored. Each slot has a record of its own, but writing it costs as much as writing a value.
+ * So a command that changes many slots writes one journal record with all their states instead.
+ *
+ * The newest state in the journal holds; without one, the slot's own record does. When the journal drops its oldest
+ * record, the states that still hold are folded into their own records. All of this follows from the commands alone,
+ * however they are batched, so replicas store the same bytes (R41).
+ *
+ *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
+ */
+import { afterPrefix, machineKey, type Engine, type EngineBatch } from '../../../storage/index.js';
+import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
+import { anySlot, type Slot } from '../../slots/slot.js';
+import type { SlotStates } from '../moving/slot-of-key.js';
+import {
+  decodeSlotState,
+  encodeSlotState,
+  readSlotState,
+  writeSlotState,
+  type SlotState,
+} from '../moving/slot-state.js';
+
+const version = 1;
+/** States are kept forever (D30), so they lie outside of their slots' ranges, which a late clear may delete. */
+const [ownName, journalName] = ['slot/', 'journal/'];
+
+// These numbers decide stored bytes: another value needs another command (D16).
+/** A command with fewer slots writes their own records, unless the journal has one of them. */
+const slotsMin = 4;
+/** States in the journal for each of its slots. With writes spread evenly, one state in 17 is folded. */
+const statesPerSlot = 3;
+const recordsMax = 4096;
+const bytesMax = 4 * MiB;
+
+/** Size of most states with their slot. */
+const usualBytes = 62;
+
+interface JournalRecord {
+  readonly number: number;
+  readonly slots: readonly Slot[];
+  readonly bytes: number;
+}
+
+/** The states of a batch right after one of its commands. */
+interface CommandEnd extends Pick<SlotStates, 'slotState'> {
+  readonly hasJournal: boolean;
+}
+
+export class SlotJournal {
+  private readonly prefix: Uint8Array;
+  /** Oldest first. */
+  private readonly records: JournalRecord[] = [];
+  /** The number of the record with the newest state of each slot. */
+  private readonly newest = new Map<Slot, number>();
+  /** Own records that the current batch writes, each once. */
+  private readonly own = new Map<Slot, Uint8Array>();
+  private states = 0;
+  private bytes = 0;
+
+  constructor(prefix: Uint8Array) {
+    this.prefix = prefix;
+  }
+
+  /** Reads the state of every slot that has one. Only for a new journal. */
+  async load(engine: Engine, nextTurn: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
+    const states = new Map<Slot, SlotState>();
+    await readNumbered(engine, machineKey(this.prefix, ownName), nextTurn, (slot, stored) => {
+      states.set(anySlot(slot), decodeSlotState(stored));
+    });
+    await readNumbered(engine, machineKey(this.prefix, journalName), nextTurn, (number, stored) => {
+      this.append({ number, slots: readStates(stored, states), bytes: stored.length });
+    });
+    return states;
+  }
+
+  /** Stores the states of the slots that one command has changed. */
+  add(slots: readonly Slot[], end: CommandEnd, batch: EngineBatch): void {
+    const isMany = end.hasJournal && slots.length >= slotsMin;
+    if (!isMany && !slots.some((slot) => this.newest.has(slot))) {
+      for (const slot of slots) this.own.set(slot, encodeSlotState(end.slotState(slot)));
+      return;
+    }
+    const number = (this.records.at(-1)?.number ?? 0) + 1;
+    const stored = encodeStates(slots, end);
+    batch.put(this.keyOf(number), stored);
+    this.append({ number, slots, bytes: stored.length });
+    // The journal shrinks little by little: to fold all slots at once would block the event loop.
+    const bytesMin = this.bytes - 2 * stored.length;
+    while (this.isLong && this.bytes > bytesMin) this.foldOldest(end, batch);
+  }
+
+  /** Ends a batch. */
+  writeTo(batch: EngineBatch): void {
+    if (this.own.size === 0) return;
+    for (const [slot, stored] of this.own)
+      batch.put(machineKey(this.prefix, `${ownName}${slot}`), stored);
+    this.own.clear();
+  }
+
+  private get isLong(): boolean {
+    return (
+      this.states > statesPerSlot * this.newest.size ||
+      this.records.length > recordsMax ||
+      this.bytes > bytesMax
+    );
+  }
+
+  private append(record: JournalRecord): void {
+    this.records.push(record);
+    this.states += record.slots.length;
+    this.bytes += record.bytes;
+    for (const slot of record.slots) this.newest.set(slot, record.number);
+  }
+
+  private foldOldest(end: CommandEnd, batch: EngineBatch): void {
+    const record = this.records.shift();
+    if (record === undefined) throw new Error(`an empty slot journal counts ${this.states} states`);
+    this.states -= record.slots.length;
+    this.bytes -= record.bytes;
+    batch.delete(this.keyOf(record.number));
+    for (const slot of record.slots) {
+      if (this.newest.get(slot) !== record.number) continue;
+      this.newest.delete(slot);
+      this.own.set(slot, encodeSlotState(end.slotState(slot)));
+    }
+  }
+
+  private keyOf(number: number): Uint8Array {
+    return machineKey(this.prefix, `${journalName}${String(number).padStart(16, '0')}`);
+  }
+}
+
+function encodeStates(slots: readonly Slot[], end: CommandEnd): Uint8Array {
+  const writer = new ByteWriter(1 + slots.length * usualBytes);
+  writer.u8(version);
+  for (const slot of slots) {
+    writer.u16(slot);
+    writeSlotState(writer, end.slotState(slot));
+  }
+  return writer.take();
+}
+
+/** Puts the states of a journal record into `states`, and returns their slots. */
+function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly Slot[] {
+  const reader = new ByteReader(stored);
+  const found = reader.u8();
+  if (found !== version)
+    throw new RangeError(`slot journal of version ${found}, this program knows ${version}`);
+  const slots: Slot[] = [];
+  while (reader.left > 0) {
+    const slot = anySlot(reader.u16());
+    slots.push(slot);
+    states.set(slot, readSlotState(reader));
+  }
+  return slots;
+}
+
+/** Reads the records whose keys are `start` and a decimal number. */
+async function readNumbered(
+  engine: Engine,
+  start: Uint8Array,
+  nextTurn: () => Promise<void>,
+  take: (number: number, stored: Uint8Array) => void,
+): Promise<void> {
+  const pages = engine.iterate({ start, end: afterPrefix(start), pageBytesMax: 256 * KiB });
+  try {
+    for (let page = await pages.next(), n = 0; page.length > 0; page = await pages.next(), n++) {
+      if (n > 0) await nextTurn();
+      for (const { key, value } of page)
+        take(Number(asBuffer(key).toString('latin1', start.length)), value);
+    }
+  } finally {
+    await pages.close();
+  }
+}
