@@ -4,7 +4,7 @@
 import { join } from 'node:path';
 import { nodeId, type NodeId } from '../../raft/index.js';
 import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../../storage/index.js';
-import { MiB } from '../bytes.js';
+import { KiB, MiB } from '../bytes.js';
 import type { NodeCalls } from '../router/forwarder.js';
 import { fetchTopology, joinCluster, type Joined } from './joining.js';
 import { stepBytesMax } from '../config/limits.js';
@@ -87,6 +87,7 @@ async function openStorage(
         directory: join(config.dataDirectory, 'raft-log'),
         mustExist: hasData || identity.hasMetPeers,
         ...segmentSizes(config),
+        aheadBytesMax: 256 * KiB,
         tailBytesMax: 4 * MiB,
         onFailure: options.onFatal,
         onWrite: (bytes) => meters.writing(bytes),

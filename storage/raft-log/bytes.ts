@@ -40,6 +40,11 @@ export class ByteSink {
     this.used += count;
   }
 
+  zeros(count: number): void {
+    this.skip(count);
+    this.bytes.fill(0, this.used - count, this.used);
+  }
+
   u8(value: number): void {
     this.reserve(1);
     this.view.setUint8(this.used, value);

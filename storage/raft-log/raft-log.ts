@@ -64,6 +64,7 @@ export class RaftLog {
       state: log.state,
       writeNumber: log.writeNumber,
       segmentBytes: options.segmentBytes,
+      aheadBytesMax: options.aheadBytesMax ?? 0,
       schedule,
       onTurn: () => {
         this.startUpkeep();
@@ -233,7 +234,7 @@ export class RaftLog {
       };
       this.writer.enqueue({ records: [{ kind: 'closed' }], bytes: 0, onDurable: resolve, onLost });
     });
-    await this.writer.idle();
+    await this.writer.close();
     await this.segments.close();
   }
 

@@ -20,6 +20,8 @@ export interface RaftLogOptions {
   readonly mustExist?: boolean;
   /** A segment is sealed when it has grown past this. */
   readonly segmentBytes: number;
+  /** Zeros that a small write may put behind itself, for the next ones to overwrite; undefined: none. */
+  readonly aheadBytesMax?: number;
   /** Entries of a group's tail kept for its first window, bytes. */
   readonly tailBytesMax: number;
   /** Segments a lagging group may hold back before its live entries are copied forward. */

@@ -18,6 +18,8 @@ import type { SegmentSet } from './segment-set.js';
 
 /** One synced write takes about this much from the queue: bounds the wait of those behind it. */
 const turnBytesMax = 4_194_304;
+/** Zeros pay where they make room for at least so many writes. */
+const writesAheadMin = 8;
 
 /** Something to be made durable as a whole. */
 export interface PendingWrite {
@@ -43,6 +45,7 @@ export interface WriterOptions {
   /** Number of the last write on disk. */
   readonly writeNumber: number;
   readonly segmentBytes: number;
+  readonly aheadBytesMax: number;
   /** As in RaftLogDependencies. */
   readonly schedule: (run: () => void) => void;
   /** After each turn: what is durable has changed. */
@@ -62,6 +65,8 @@ export class LogWriter {
   private queue: PendingWrite[] = [];
   private first: LateWrite | undefined;
   private writeNumber: number;
+  /** End of the zeros behind the frames of the active segment; there are none once the frames have reached it. */
+  private zerosEnd = 0;
   private loop: Promise<void> | undefined;
   private failure: Error | undefined;
 
@@ -103,9 +108,12 @@ export class LogWriter {
     return true;
   }
 
-  /** Resolves when no write is under way. */
-  async idle(): Promise<void> {
+  /** Waits for the last write, and cuts off the zeros behind it. */
+  async close(): Promise<void> {
     await this.loop;
+    const { file, size } = this.options.segments.active;
+    if (this.failure !== undefined || this.zerosEnd <= size) return;
+    await file.truncateDurably(size).catch((error: unknown) => this.fail(error));
   }
 
   private wake(): void {
@@ -193,11 +201,13 @@ export class LogWriter {
       }
     }
     if (records.length === 0) return;
-    const durable = this.options.onWrite?.(this.sink.length);
+    const bytes = this.sink.length;
+    this.addZeros(writeStart + bytes);
+    const durable = this.options.onWrite?.(bytes);
     await active.file.writeDurably(this.sink.written(), writeStart);
     durable?.();
-    this.wrote(this.sink.length);
-    active.size = writeStart + this.sink.length;
+    this.wrote(bytes);
+    active.size = writeStart + bytes;
     offsets.push(active.size);
     for (let i = 0; i < records.length; i++) {
       const record = records[i];
@@ -205,6 +215,19 @@ export class LogWriter {
       const length = (offsets[i + 1] ?? 0) - offset;
       if (record !== undefined) state.apply(record, { segment: active.id, offset, length });
     }
+  }
+
+  /**
+   * Lets a small write that makes the file longer bring room for the next ones. Their syncs then change neither the size
+   * of the file nor its blocks, and take half as long. Recovery cuts zeros off like an incomplete write. It allows that
+   * in the last segment only, so they end where a segment is full.
+   */
+  private addZeros(end: number): void {
+    const { aheadBytesMax, segmentBytes } = this.options;
+    const zeros = Math.min(aheadBytesMax, segmentBytes - end, Math.floor(end / 2));
+    if (end <= this.zerosEnd || zeros < writesAheadMin * this.sink.length) return;
+    this.sink.zeros(zeros);
+    this.zerosEnd = end + zeros;
   }
 
   private async roll(): Promise<void> {
@@ -215,6 +238,7 @@ export class LogWriter {
       checkpoint: state.checkpoint(),
     });
     segments.add(next);
+    this.zerosEnd = 0;
     this.wrote(next.size);
   }
 
