@@ -51,6 +51,7 @@ export class Core {
   tick(stalled: boolean): void {
     const { role, replica } = this;
     replica.ticks++;
+    replica.pace.tick();
     this.stalled = stalled;
     if (role.kind === 'leader') {
       if (stalled || role.tick() === 'stepDown') this.becomeFollower(noReplica);

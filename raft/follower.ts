@@ -11,6 +11,9 @@ import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from '
 import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId } from './types.js';
 
+/** More is applied at once: the next append would wait for it too long. */
+const putOffMax = { entries: 32, bytes: 32 * 1024 } as const;
+
 /** A read of this member's clients that has been sent on to the leader. */
 interface AskedRead {
   readonly context: string;
@@ -208,6 +211,7 @@ export class Follower {
    */
   askReadIndex(context: string): void {
     const { id: from, leader: to, term } = this.replica;
+    this.replica.pace.hurry();
     this.asked.push({ context, sinceTick: this.replica.ticks });
     this.replica.send({ type: 'readIndex', from, to, term, context });
   }
@@ -240,6 +244,15 @@ export class Follower {
     for (const { context } of this.asked)
       this.replica.readStates.push({ context, index: undefined });
     this.asked = [];
+  }
+
+  /** A few small entries are committed, and may wait for more (commit-pace.ts). A quiet group gets no tick that would end the wait. */
+  get putsOffApplying(): boolean {
+    const { log, pace } = this.replica;
+    const count = log.appliable - log.applyingIndex;
+    if (pace.isPrompt || this.quiet || count > putOffMax.entries) return false;
+    const entries = log.entries(log.applyingIndex + 1, log.appliable, putOffMax.bytes);
+    return entries !== 'belowWindow' && entries.length === count;
   }
 
   /** Bounded by `readsMax`, like those of a leader. */

@@ -18,3 +18,4 @@ export {
   isVoter,
   membershipOf,
 } from './membership.js';
+export { newGroupState } from './new-group.js';

@@ -407,6 +407,7 @@ export class Leader {
     if (!isMember(replica.membership, from)) {
       replica.drop('readOfStranger');
     } else if (this.servesReads && this.reads.length < readsMax) {
+      replica.pace.hurry();
       this.reads.add({ context, from });
     } else {
       this.answerRead({ context, from }, undefined);

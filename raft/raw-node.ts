@@ -27,7 +27,6 @@ import {
   type Entry,
   type Generation,
   type LogIndex,
-  type Membership,
   type MembershipAt,
   type ReplicaId,
   type SnapshotMeta,
@@ -42,26 +41,6 @@ import {
  * more under puts in batches (p99.9 of its delay 290 to 450 ms, now 40 to 50).
  */
 const applyBytesMax = 64 * 1024;
-
-/**
- * The state of a group that never ran: an empty log and the first membership at index 0. Every first
- * member must be given the same membership, since no entry of the log brings it: two first ones that
- * share no majority would be two groups. A replica added later begins with `membershipOf([])`, and
- * with the generation that its group has by then.
- */
-export function newGroupState(membership: Membership, generation: Generation = 0): RestoredState {
-  return {
-    generation,
-    hardState: { term: 0, vote: noReplica, commit: 0 },
-    firstIndex: 1,
-    lastIndex: 0,
-    termRuns: [{ from: 0, term: 0 }],
-    memberships: [{ index: 0, membership }],
-    tail: [],
-    appliedIndex: 0,
-    restoring: false,
-  };
-}
 
 /**
  * One member. Not re-entrant and not shared: all calls come from one driver, none from within another.
@@ -330,7 +309,9 @@ export class RawNode {
     if (needsSnapshot || restoring !== undefined || log.applyingIndex > log.appliedIndex)
       return false;
     if (this.fetchedToApply.length > 0) return true;
-    return !this.fetchingToApply && log.applyingIndex < log.appliable;
+    if (this.fetchingToApply || log.applyingIndex >= log.appliable) return false;
+    const { role } = this.core;
+    return role.kind !== 'follower' || !role.putsOffApplying;
   }
 
   /**
@@ -401,6 +382,7 @@ export class RawNode {
     const last = committed[committed.length - 1];
     if (last === undefined) return [];
     log.applyingIndex = last.index;
+    if (!this.isLeader) this.replica.pace.use();
     this.applyingSince = this.replica.ticks;
     return committed;
   }

@@ -31,6 +31,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from './types.js';
+import { CommitPace } from './commit-pace.js';
 
 type Restore = SnapshotMeta & { readonly from: ReplicaId };
 
@@ -46,6 +47,7 @@ export class Replica {
    */
   outdatedBy: Generation = 0;
   readonly random: Random;
+  readonly pace: CommitPace;
   /** Only `enterTerm` changes these two: a new term begins without a vote. */
   term: Term;
   vote: ReplicaId;
@@ -95,6 +97,7 @@ export class Replica {
   constructor(options: RaftOptions, state: RestoredState) {
     this.id = options.id;
     this.options = options;
+    this.pace = new CommitPace(options);
     this.generation = state.generation;
     this.random = new Random(options.seed);
     this.hardState = state.hardState;

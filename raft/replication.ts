@@ -85,10 +85,16 @@ export class Replication {
     return this.peers.every(({ match, active }) => match === lastIndex && active);
   }
 
+  /** The commit index has risen, and that is worth messages of its own now. */
+  private get hasNews(): boolean {
+    const { log, pace } = this.replica;
+    return this.toldCommit < log.commitIndex && pace.isPrompt;
+  }
+
   /** Would `flush` send anything now? Costs O(members). */
   get needsFlush(): boolean {
     const { log } = this.replica;
-    if (this.toldCommit < log.commitIndex) return true;
+    if (this.hasNews) return true;
     for (const peer of this.peers) {
       if (peer.next <= log.lastIndex && !this.isPaused(peer)) return true;
     }
@@ -101,7 +107,8 @@ export class Replication {
    * write at the same time as we do (thesis §10.2.1).
    */
   flush(): void {
-    const { log } = this.replica;
+    const { log, pace } = this.replica;
+    const { hasNews } = this;
     for (const peer of this.peers) {
       let told = false;
       while (peer.next <= log.lastIndex && !this.isPaused(peer)) {
@@ -110,9 +117,10 @@ export class Replication {
       }
       // News of the commit index, for those who have nothing else coming. The next heartbeat would
       // bring it as well; a follower that waits to answer a read would wait that long.
-      if (!told && this.toldCommit < log.commitIndex && peer.state === 'replicate')
-        this.sendAppend(peer, peer.next - 1);
+      if (!told && hasNews && peer.state === 'replicate') this.sendAppend(peer, peer.next - 1);
     }
+    if (!hasNews) return;
+    pace.use();
     this.toldCommit = log.commitIndex;
   }
 
