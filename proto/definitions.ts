@@ -86,9 +86,25 @@ export function codecOf<T extends object>(name: string): Codec<T> {
   return codecFor(root.lookupType(name));
 }
 
+/**
+ * Messages are written into one buffer and copied out of it. A writer of their own would begin with 128 bytes, and copy
+ * all that it has each time it doubles.
+ */
+let sharedWriter: protobuf.Writer | undefined;
+const sharedBytesMax = 256 * 1024;
+
+function encoded(type: protobuf.Type, message: object): Uint8Array {
+  const writer = sharedWriter ?? protobuf.Writer.create();
+  // After a throw the writer has half a message, and is not used again.
+  sharedWriter = undefined;
+  const bytes = type.encode(message, writer).finish();
+  if (bytes.length <= sharedBytesMax) sharedWriter = writer.reset();
+  return bytes;
+}
+
 function codecFor<T extends object>(type: protobuf.Type): Codec<T> {
   return {
-    encode: (message) => type.encode(message).finish(),
+    encode: (message) => encoded(type, message),
     // A decoder: protobufjs fills exactly the fields that the .proto file declares.
     decode: (bytes) => type.decode(bytes) as unknown as T,
   };
@@ -116,6 +132,9 @@ export function callOf<Request extends object, Reply extends object>(
   };
 }
 
+const viewOf = (bytes: Uint8Array): Buffer =>
+  Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
+
 function methodOf(
   service: protobuf.Service,
   method: protobuf.Method,
@@ -126,9 +145,9 @@ function methodOf(
     path: `/${service.fullName.replace(/^\./, '')}/${method.name}`,
     requestStream: method.requestStream ?? false,
     responseStream: method.responseStream ?? false,
-    requestSerialize: (message) => Buffer.from(request.encode(message)),
+    requestSerialize: (message) => viewOf(request.encode(message)),
     requestDeserialize: (bytes) => request.decode(bytes),
-    responseSerialize: (message) => Buffer.from(reply.encode(message)),
+    responseSerialize: (message) => viewOf(reply.encode(message)),
     responseDeserialize: (bytes) => reply.decode(bytes),
     originalName: method.name.charAt(0).toLowerCase() + method.name.slice(1),
   };

@@ -19,7 +19,6 @@ function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) 
   const count = voters.length;
   // No voters, no restriction: the other half of a configuration that is not joint.
   if (count === 0) return Infinity;
-  scratch.length = count;
   for (let n = 0; n < count; n++) {
     const id = voters[n];
     // Insertion sort, descending: groups have a handful of members.

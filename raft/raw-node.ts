@@ -326,11 +326,14 @@ export class RawNode {
     const { replica } = this;
     const { role } = this.core;
     if (role.kind === 'leader') role.flush();
-    const batch = this.takePersistBatch();
+    const { hardState, entries, logReset, messagesAfterPersist } = this.takePersistBatch();
     const committed = this.takeCommitted();
     const ready: Ready = {
       messages: replica.messages,
-      ...batch,
+      hardState,
+      entries,
+      logReset,
+      messagesAfterPersist,
       committed,
       readStates: replica.readStates,
       fetches: replica.fetches,

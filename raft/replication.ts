@@ -73,8 +73,8 @@ export class Replication {
     const { id: from, term, log } = this.replica;
     for (const peer of this.peers) {
       const commit = Math.min(peer.match, log.commitIndex);
-      const head = { type: 'heartbeat', from, to: peer.id, term } as const;
-      this.replica.send({ ...head, commit, round: this.round, quiet });
+      const { round } = this;
+      this.replica.send({ type: 'heartbeat', from, to: peer.id, term, commit, round, quiet });
     }
     return this.round;
   }

@@ -235,7 +235,8 @@ class BatchRun {
     const body = bodyIn(message);
     if (this.call.access !== undefined) checkOperation(this.call.access, body);
     const { key, header } = body.request;
-    const [home, slot] = [slotOf(key), this.dispatch.slotOf(key)];
+    const home = slotOf(key);
+    const slot = this.dispatch.slotOf(key);
     const own = positionsOf(header, this.dispatch.clusterId, home);
     if (isWrite(body)) {
       writes.push({ at, what: writeOf(body, this.limits), key, home, slot });
@@ -267,7 +268,9 @@ class BatchRun {
   private write(share: readonly Placed<Write>[]): void {
     const [first] = share;
     if (first === undefined) return;
-    const request = { ...this.asked(share, this.writeRoom), writes: share.map(({ what }) => what) };
+    const request = Object.assign(this.asked(share, this.writeRoom), {
+      writes: share.map(({ what }) => what),
+    });
     this.dispatch.write(request, (error, result) => {
       if (error?.code === 'KV_DISK_FULL') this.writeWhatShrinks(share, error);
       else if (error !== undefined)
@@ -329,11 +332,10 @@ class BatchRun {
   private read(share: readonly Placed<Read>[]): void {
     const [first] = share;
     if (first === undefined) return;
-    const request = {
-      ...this.asked(share, this.room),
+    const request = Object.assign(this.asked(share, this.room), {
       keys: share.map(({ what }) => what.key),
       level: joined(share.map(({ what }) => what.level)),
-    };
+    });
     this.dispatch.read(request, (error, result) => {
       // Whose token was it?
       if (error?.code === 'KV_TOKEN_MISMATCH' && share.length > 1)
@@ -389,7 +391,7 @@ class BatchRun {
       slot: () => first?.slot ?? (0 as Slot),
     };
     const severalSlots = share.some(({ slot }) => slot !== first?.slot);
-    return { ...asked, wantPositions, destination, severalSlots };
+    return Object.assign(asked, { wantPositions, destination, severalSlots });
   }
 
   private wantsToken(at: number): boolean {

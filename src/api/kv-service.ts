@@ -202,8 +202,9 @@ export class KvService {
     logTimeMs: number,
     seen: () => readonly SlotPosition[],
   ): ReplyHeader {
-    const token = tokenFor(asked, this.dispatch.clusterId, seen);
-    return { mapVersion: this.dispatch.mapVersion(), logTimeMs, ...token };
+    const { token } = tokenFor(asked, this.dispatch.clusterId, seen);
+    const mapVersion = this.dispatch.mapVersion();
+    return token === undefined ? { mapVersion, logTimeMs } : { mapVersion, logTimeMs, token };
   }
 }
 

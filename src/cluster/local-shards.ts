@@ -167,6 +167,7 @@ export class LocalShards {
     const group = this.shards.get(id)?.group;
     if (group === undefined) return true;
     const { membership } = group.membership;
+    if (!membership.members.some(({ node }) => this.options.isDiskFull(node))) return true;
     const isRoomAt = (replica: ReplicaId): boolean =>
       membership.members.some(
         (member) => member.id === replica && !this.options.isDiskFull(member.node),

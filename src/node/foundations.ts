@@ -197,7 +197,7 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
     log,
     registry: identity,
     onFrame: (bytes) => {
-      meters.frameBytes.observe(bytes);
+      meters.frameBytes.add(bytes);
     },
     dial: tls.dial,
     tls: tls.ports,

@@ -4,6 +4,7 @@
  */
 
 import { uptime } from 'node:os';
+import { performance } from 'node:perf_hooks';
 import { SteadyTime } from './steady-time.js';
 
 /** Stops a timer; calling it twice, or after it fired, does nothing. */

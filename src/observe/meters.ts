@@ -1,8 +1,9 @@
 /** What is counted where it happens: durations and sizes, of which only buckets are kept. */
-import { Counter, Histogram } from 'prom-client';
+import { Counter } from 'prom-client';
 import { KiB } from '../bytes.js';
 import type { Clock } from './clock.js';
 import { CommandCounts } from './command-counts.js';
+import { Buckets } from './buckets.js';
 
 const callBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
 
@@ -13,13 +14,16 @@ export class Meters {
     help: 'Calls of the client port answered, by method and gRPC status code',
     labelNames: ['method', 'code'] as const,
     registers: [],
+    collect: () => {
+      for (const [method, count] of this.newCalls) this.calls.inc({ method, code: 'OK' }, count);
+      this.newCalls.clear();
+    },
   });
-  readonly callSeconds = new Histogram({
+  readonly callSeconds = new Buckets({
     name: 'quorate_client_request_duration_seconds',
     help: 'From the headers of a call to the end of its reply',
-    labelNames: ['method'] as const,
-    buckets: callBuckets,
-    registers: [],
+    label: 'method',
+    bounds: callBuckets,
   });
   readonly commands = new Counter({
     name: 'quorate_redis_commands_total',
@@ -32,38 +36,36 @@ export class Meters {
         this.commands.inc({ command, error }, count);
     },
   });
-  readonly commandSeconds = new Histogram({
+  readonly commandSeconds = new Buckets({
     name: 'quorate_redis_command_duration_seconds',
     help: 'From the arrival of a Redis command to its reply',
-    labelNames: ['command'] as const,
-    buckets: callBuckets,
-    registers: [],
+    label: 'command',
+    bounds: callBuckets,
   });
-  readonly syncSeconds = new Histogram({
+  readonly syncSeconds = new Buckets({
     name: 'quorate_raft_log_sync_duration_seconds',
     help: 'One write of the Raft log with its fdatasync',
-    buckets: [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1],
-    registers: [],
+    bounds: [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1],
   });
-  readonly syncBytes = new Histogram({
+  readonly syncBytes = new Buckets({
     name: 'quorate_raft_log_sync_size_bytes',
     help: 'Size of one write of the Raft log',
-    buckets: [256, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 4096 * KiB],
-    registers: [],
+    bounds: [256, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 4096 * KiB],
   });
-  readonly frameBytes = new Histogram({
+  readonly frameBytes = new Buckets({
     name: 'quorate_peer_frame_size_bytes',
     help: 'Frames sent to other nodes',
-    buckets: [128, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 8192 * KiB],
-    registers: [],
+    bounds: [128, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 8192 * KiB],
   });
+  /** Calls that have succeeded since the last scrape, by method. */
+  private readonly newCalls = new Map<string, number>();
   private readonly clock: Clock;
 
   constructor(clock: Clock) {
     this.clock = clock;
   }
 
-  get all(): readonly (Counter<string> | Histogram<string>)[] {
+  get all(): readonly (Counter<string> | Buckets)[] {
     const { calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes } =
       this;
     return [calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes];
@@ -72,9 +74,9 @@ export class Meters {
   /** A write of the Raft log begins; the function is to be called when it is durable. */
   writing(bytes: number): () => void {
     const begunMs = this.clock.monotonicMs();
-    this.syncBytes.observe(bytes);
+    this.syncBytes.add(bytes);
     return () => {
-      this.syncSeconds.observe((this.clock.monotonicMs() - begunMs) / 1000);
+      this.syncSeconds.add((this.clock.monotonicMs() - begunMs) / 1000);
     };
   }
 
@@ -84,7 +86,7 @@ export class Meters {
     return (error) => {
       const seconds = (this.clock.monotonicMs() - begunMs) / 1000;
       this.commandCounts.add(command, error, seconds);
-      this.commandSeconds.observe({ command }, seconds);
+      this.commandSeconds.add(seconds, command);
     };
   }
 
@@ -92,8 +94,9 @@ export class Meters {
   calling(method: string): (code: string) => void {
     const begunMs = this.clock.monotonicMs();
     return (code) => {
-      this.calls.inc({ method, code });
-      this.callSeconds.observe({ method }, (this.clock.monotonicMs() - begunMs) / 1000);
+      if (code === 'OK') this.newCalls.set(method, (this.newCalls.get(method) ?? 0) + 1);
+      else this.calls.inc({ method, code });
+      this.callSeconds.add((this.clock.monotonicMs() - begunMs) / 1000, method);
     };
   }
 }

@@ -41,6 +41,8 @@ const announcedCountMax = 1024 * 1024;
 const newline = 0x0a;
 const carriageReturn = 0x0d;
 const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
+/** A loop copies so many bytes in less time than a call into Node takes. */
+const loopBytesMax = 48;
 const digitsMax = 12;
 const none: Buffer = Buffer.alloc(0);
 
@@ -70,8 +72,8 @@ export class CommandReader {
   push(piece: Buffer): readonly ReadCommand[] {
     const found: ReadCommand[] = [];
     if (this.isBroken) return found;
-    const rest = this.bytes.subarray(this.at);
-    this.bytes = rest.length === 0 ? piece : Buffer.concat([rest, piece]);
+    const hasRest = this.at < this.bytes.length;
+    this.bytes = hasRest ? Buffer.concat([this.bytes.subarray(this.at), piece]) : piece;
     this.at = 0;
     try {
       for (let command = this.next(); command !== undefined; command = this.next())
@@ -169,7 +171,8 @@ export class CommandReader {
     if (bytes.length - at < length + 2) return undefined;
     // A copy: a view would keep the whole piece of the socket in memory for a short key.
     const word = Buffer.allocUnsafe(length);
-    bytes.copy(word, 0, at, at + length);
+    if (length > loopBytesMax) bytes.copy(word, 0, at, at + length);
+    else for (let n = 0; n < length; n++) word[n] = bytes[at + n] ?? 0;
     this.words.push(word);
     this.at += length + 2;
     this.length = undefined;

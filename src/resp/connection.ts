@@ -264,7 +264,7 @@ export class RespConnection implements Caller {
     }
     const earlier = isAlone
       ? [...this.last.values()]
-      : slots.flatMap((slot) => this.last.get(slot) ?? []);
+      : slots.map((slot) => this.last.get(slot)).filter((each) => each !== undefined);
     const weight = isAlone ? this.limits.runningMax : Math.max(1, keys.length);
     this.running += weight;
     const reply = this.gather(slots, command, words) ?? this.replyAfter(earlier, command, words);
@@ -295,7 +295,7 @@ export class RespConnection implements Caller {
     command: Command,
     words: readonly Buffer[],
   ): Promise<Reply> | undefined {
-    const [slot = 0 as Slot] = slots;
+    const slot = slots[0] ?? (0 as Slot);
     const earlier = this.last.get(slot);
     const isPlain = 'act' in command && command.waits === undefined;
     if (slots.length !== 1 || earlier === undefined || !isPlain) {
@@ -311,13 +311,14 @@ export class RespConnection implements Caller {
   }
 
   /** Never rejects. */
-  private async replyAfter(
+  private replyAfter(
     earlier: readonly Promise<unknown>[],
     command: Command,
     words: readonly Buffer[],
   ): Promise<Reply> {
-    if (earlier.length > 0) await Promise.all(earlier);
-    if (this.socket.destroyed) return connectionClosed;
+    if (earlier.length > 0)
+      return Promise.all(earlier).then(() => this.replyAfter([], command, words));
+    if (this.socket.destroyed) return Promise.resolve(connectionClosed);
     return carryOut(command, words, this.context);
   }
 

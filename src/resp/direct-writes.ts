@@ -14,12 +14,11 @@ const signs: ReadonlyMap<string, 1 | -1> = new Map([
 ]);
 
 /** Undefined: this form of the command is planned. */
-export function operationOf(
-  name: string,
-  [, key, value, ...options]: Words,
-): WriteOperation | undefined {
+export function operationOf(name: string, words: Words): WriteOperation | undefined {
+  const key = words[1];
+  const value = words[2];
   if (key === undefined) return undefined;
-  if ((name === 'set' || name === 'mset') && value !== undefined && options.length === 0)
+  if ((name === 'set' || name === 'mset') && value !== undefined && words.length === 3)
     return { kind: 'put', key, value, ttlMs: 0, condition, returnPrevious: false };
   const sign = signs.get(name);
   if (sign === undefined) return undefined;

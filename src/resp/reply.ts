@@ -72,12 +72,11 @@ export type RespVersion = 2 | 3;
 
 /** The first word of an error, for example 'WRONGTYPE'; empty: the reply is none. */
 export function errorCodeOf(reply: Reply): string {
+  if (reply.kind !== 'error' && reply.kind !== 'encoded') return '';
   const text =
-    reply.kind === 'encoded'
-      ? Buffer.from(reply.bytes.subarray(0, 64)).toString('latin1')
-      : reply.kind === 'error'
-        ? `-${reply.text}`
-        : '';
+    reply.kind === 'error'
+      ? `-${reply.text}`
+      : Buffer.from(reply.bytes.subarray(0, 64)).toString('latin1');
   return /^-([A-Z]{1,20})\b/.exec(text)?.[1] ?? '';
 }
 
@@ -119,7 +118,7 @@ function encodeBulk(value: Uint8Array): Buffer {
   const head = `$${value.length}\r\n`;
   const end = head.length + value.length;
   const bytes = Buffer.allocUnsafe(end + lineEnd.length);
-  bytes.write(head, 'latin1');
+  for (let at = 0; at < head.length; at++) bytes[at] = head.charCodeAt(at);
   bytes.set(value, head.length);
   bytes.set(lineEnd, end);
   return bytes;

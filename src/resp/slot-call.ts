@@ -15,12 +15,8 @@ const beyondOperation: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_
 
 type Context = Pick<CommandContext, 'store' | 'caller' | 'cluster'>;
 
-/** Rejects with KvError. */
-export async function callSlot(
-  command: SlotCommand,
-  words: Words,
-  context: Context,
-): Promise<Reply> {
+/** Throws KvError, or rejects with it. */
+export function callSlot(command: SlotCommand, words: Words, context: Context): Promise<Reply> {
   const merge = merges.get(command.name);
   // Clients of Redis Cluster split such commands themselves.
   if (merge === undefined || context.cluster !== undefined)
@@ -28,48 +24,37 @@ export async function callSlot(
   return spread(command, words, context, merge);
 }
 
-async function perform(name: string, words: Words, { store, caller }: Context): Promise<Reply> {
-  const short = await shortWay(name, words, store);
-  if (short !== undefined) return short;
+/** Not async: most commands come through here, and each promise costs a tenth of a GET. */
+function perform(name: string, words: Words, context: Context): Promise<Reply> {
+  if (name === 'get') return readValue(words, context);
+  const operation = operationOf(name, words);
+  return operation === undefined ? plan(words, context) : writeValue(operation, words, context);
+}
+
+async function plan(words: Words, { store, caller }: Context): Promise<Reply> {
   const work = workRequest({ commands: [words], version: caller.version }, store.limits);
   const [reply] = await store.perform(work);
   return reply ?? error('ERR internal error: no reply');
 }
 
-/** Undefined: the command has another form, or needs a plan after all. */
-function shortWay(
-  name: string,
-  words: Words,
-  store: CommandContext['store'],
-): Promise<Reply | undefined> | undefined {
-  if (name === 'get') return readValue(words, store);
-  const operation = operationOf(name, words);
-  return operation && writeValue(operation, store);
+function readValue(words: Words, context: Context): Promise<Reply> {
+  return context.store.read(words[1] ?? none).then((kv) => {
+    if (kv === undefined) return nil;
+    // Whether it has expired by now is for the leader to say.
+    return kv.expiresAtMs > 0 ? plan(words, context) : bulk(kv.value);
+  });
 }
 
-async function readValue(
-  [, key = none]: Words,
-  store: CommandContext['store'],
-): Promise<Reply | undefined> {
-  const kv = await store.read(key);
-  if (kv === undefined) return nil;
-  // Whether it has expired by now is for the leader to say.
-  return kv.expiresAtMs > 0 ? undefined : bulk(kv.value);
-}
-
-async function writeValue(
-  operation: WriteOperation,
-  store: CommandContext['store'],
-): Promise<Reply | undefined> {
-  try {
-    const done = await store.write(operation);
-    return done.kind === 'increment' ? integer(done.value) : ok;
-  } catch (problem) {
-    // Counters of Redis have 64 bits, and errors of their own.
-    const { outcome, code } = toKvError(problem);
-    if (outcome === 'notApplied' && beyondOperation.has(code)) return undefined;
-    throw problem;
-  }
+function writeValue(operation: WriteOperation, words: Words, context: Context): Promise<Reply> {
+  return context.store.write(operation).then(
+    (done) => (done.kind === 'increment' ? integer(done.value) : ok),
+    (problem: unknown) => {
+      // Counters of Redis have 64 bits, and errors of their own.
+      const { outcome, code } = toKvError(problem);
+      if (outcome === 'notApplied' && beyondOperation.has(code)) return plan(words, context);
+      throw problem;
+    },
+  );
 }
 
 // ---- keys in several slots

@@ -100,7 +100,7 @@ export class Store {
     const { dispatch } = this.options;
     return this.wait((call, done, fail) => {
       const level = { kind: 'linearizable' } as const;
-      dispatch.read({ ...this.terms(call, keys), keys, level }, (error, result) => {
+      dispatch.read(Object.assign(this.terms(call, keys), { keys, level }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
         else done(keys.map((_, n) => result.refused.get(n) ?? result.values[n]));
       });
@@ -114,7 +114,7 @@ export class Store {
     return this.wait((call, done, fail) => {
       const keys = operations.map(({ key }) => key);
       const writes = operations.map((operation) => ({ operation, session: undefined }));
-      dispatch.write({ ...this.terms(call, keys), writes }, (error, result) => {
+      dispatch.write(Object.assign(this.terms(call, keys), { writes }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
         else done(operations.map((_, n) => answerOf(result.results[n])));
       });
@@ -124,7 +124,8 @@ export class Store {
   private terms(call: CallContext, keys: readonly Uint8Array[]): Routed {
     const { dispatch } = this.options;
     const destination = dispatch.destinationOf(keys[0] ?? noKey);
-    return { ...terms(call, dispatch), destination, severalSlots: keys.length > 1 };
+    // A spread with more fields behind it gives each object a shape of its own, which slows all that reads it.
+    return Object.assign(terms(call, dispatch), { destination, severalSlots: keys.length > 1 });
   }
 
   /** One page of keys, without their values. `slot`: of this slot alone. Rejects with KvError. */

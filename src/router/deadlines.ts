@@ -11,11 +11,14 @@ const resolutionMs = 10;
 export interface Expiring {
   /** Monotonic ms of the node's clock. */
   readonly deadlineMs: number;
+  /** Its position among the waits; only for `Deadlines`. */
+  watchedAt?: number;
   expire(): void;
 }
 
 export class Deadlines {
-  private readonly waiting = new Set<Expiring>();
+  /** Not a Set: the tables that one outgrows keep ended calls alive until a full garbage collection. */
+  private readonly waiting: Expiring[] = [];
   private stop: Cancel | undefined;
   private closed = false;
   /** None of those that wait is due earlier. */
@@ -28,7 +31,7 @@ export class Deadlines {
 
   /** Begins to watch. The owner calls `leave` when its wait is over. */
   enter(wait: Expiring): void {
-    this.waiting.add(wait);
+    if (!this.has(wait)) wait.watchedAt = this.waiting.push(wait) - 1;
     this.soonestMs = Math.min(this.soonestMs, wait.deadlineMs);
     if (this.closed) return;
     this.stop ??= this.clock.every(resolutionMs, () => {
@@ -37,21 +40,29 @@ export class Deadlines {
   }
 
   leave(wait: Expiring): void {
-    this.waiting.delete(wait);
+    if (!this.has(wait)) return;
+    const last = this.waiting.pop();
+    if (last === undefined || last === wait) return;
+    last.watchedAt = wait.watchedAt ?? 0;
+    this.waiting[last.watchedAt] = last;
+  }
+
+  private has(wait: Expiring): boolean {
+    return this.waiting.at(wait.watchedAt ?? 0) === wait;
   }
 
   get size(): number {
-    return this.waiting.size;
+    return this.waiting.length;
   }
 
   close(): void {
     this.closed = true;
     this.stop?.();
-    this.waiting.clear();
+    this.waiting.length = 0;
   }
 
   private expireDue(): void {
-    if (this.waiting.size === 0) {
+    if (this.waiting.length === 0) {
       this.stop?.();
       this.stop = undefined;
       return;
@@ -59,12 +70,15 @@ export class Deadlines {
     const now = this.clock.monotonicMs();
     if (now < this.soonestMs) return;
     this.soonestMs = Number.POSITIVE_INFINITY;
+    const due: Expiring[] = [];
     for (const wait of this.waiting) {
-      if (wait.deadlineMs > now) {
-        this.soonestMs = Math.min(this.soonestMs, wait.deadlineMs);
-        continue;
-      }
-      this.waiting.delete(wait);
+      if (wait.deadlineMs <= now) due.push(wait);
+      else this.soonestMs = Math.min(this.soonestMs, wait.deadlineMs);
+    }
+    for (const wait of due.sort((a, b) => a.deadlineMs - b.deadlineMs)) {
+      // The end of one wait may have ended another.
+      if (!this.has(wait)) continue;
+      this.leave(wait);
       wait.expire();
     }
   }

@@ -34,6 +34,7 @@ export function outcomeOfResult(
   result: Exclude<WriteResult, { readonly kind: 'refused' }>,
   room: ValueRoom | undefined,
 ): WriteOutcome {
+  if (result.kind !== 'transaction' && result.kind !== 'leftOut') return result;
   const { bytes: size, bytesMax: limit } = room ?? { bytes: 0, bytesMax: 0 };
   const told = (each: OperationResult): OperationOutcome =>
     each.kind === 'leftOut' ? { kind: 'failed', error: leftOut(each.of, { size, limit }) } : each;

@@ -23,6 +23,8 @@ import { isServing, type SlotState } from './moving/slot-state.js';
 /** Bytes of values read in one turn of the event loop, about: reading 1 MiB costs 1 to 5 ms. */
 const bytesPerTurn = 1024 * 1024;
 
+const noneRefused: ReadonlyMap<number, KvError> = new Map();
+
 export interface ReadResult {
   /** In the order of the keys; of a key that is refused it means nothing. */
   readonly values: readonly (KeyValue | undefined)[];
@@ -110,13 +112,13 @@ export class ShardReads {
     await this.answerReady();
   }
 
-  private whenReadable({ level, ...read }: AskedRead): void {
+  private whenReadable({ keys, level, room, done }: AskedRead): void {
     this.gate.whenReadable(level, (error, lease) => {
       if (error !== undefined) {
-        read.done(error, undefined);
+        done(error, undefined);
         return;
       }
-      this.ready.push({ ...read, lease });
+      this.ready.push({ keys, room, done, lease });
       if (this.ready.length === 1) queueMicrotask(() => void this.answerReady());
     });
   }
@@ -129,7 +131,7 @@ export class ShardReads {
     this.ready = [];
     try {
       while (reads.length > 0) {
-        await this.lookFurther(reads.flatMap(({ looks }) => looks.filter(isDue)));
+        await this.lookFurther(dueLooks(reads));
         // Meanwhile a slot may have been frozen, moved and deleted: it is checked again, and so is a
         // lease (rules D23, R30). A snapshot that is being installed leaves a part of the state.
         const replaced = this.gate.replacedSince(loads);
@@ -148,8 +150,8 @@ export class ShardReads {
     }
   }
 
-  private begin(read: ReadyRead): BegunRead {
-    return { ...read, looks: read.keys.map((key) => this.lookAt(key, read.room)) };
+  private begin({ keys, room, done, lease }: ReadyRead): BegunRead {
+    return { keys, room, done, lease, looks: keys.map((key) => this.lookAt(key, room)) };
   }
 
   private lookAt(key: Uint8Array, room: ValueRoom | undefined): Look {
@@ -175,7 +177,7 @@ export class ShardReads {
 
   private answer(read: BegunRead): void {
     const { lease, done, looks, room } = read;
-    const refused = new Map<number, KvError>();
+    let refused: Map<number, KvError> | undefined;
     for (const [n, look] of looks.entries()) {
       const isLeftOut = look.seen === undefined && room !== undefined;
       const refusal =
@@ -183,10 +185,10 @@ export class ShardReads {
         (isLeftOut ? noRoom(room.bytes, room.bytesMax) : undefined) ??
         (look.seen?.kv?.type ? wrongType() : undefined);
       if (refusal === undefined) continue;
-      refused.set(n, refusal);
+      (refused ??= new Map()).set(n, refusal);
       giveBack(look);
     }
-    const whole = refused.size === looks.length ? refused.get(0) : undefined;
+    const whole = refused?.size === looks.length ? refused.get(0) : undefined;
     if (whole !== undefined) {
       done(whole, undefined);
     } else if (lease?.holds() === false) {
@@ -199,7 +201,12 @@ export class ShardReads {
           throw new RangeError(`a read of ${looks.length} keys, not ${place}`);
         return this.gate.positionsOf(look.slot, look.seen?.expiredAtMs ?? 0);
       };
-      done(undefined, { values, refused, positionsAt, logTimeMs: this.sources.nowMs() });
+      done(undefined, {
+        values,
+        refused: refused ?? noneRefused,
+        positionsAt,
+        logTimeMs: this.sources.nowMs(),
+      });
     }
   }
 }
@@ -233,4 +240,10 @@ function giveBack(look: Look): void {
 /** The engine is still to be asked for it: no value was seen, and there is room for one. */
 function isDue({ seen, room }: Look): boolean {
   return seen === undefined && (room === undefined || room.bytes < room.bytesMax);
+}
+
+function dueLooks(reads: readonly BegunRead[]): readonly Look[] {
+  const due: Look[] = [];
+  for (const { looks } of reads) for (const look of looks) if (isDue(look)) due.push(look);
+  return due;
 }

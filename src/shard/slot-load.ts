@@ -1,6 +1,7 @@
 /** How often each slot is read and written, as the leader sees it: to find the hot ones. */
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
+import { SlotTable } from '../slots/slot-table.js';
 
 /** Operations are counted for so long before they count as a rate, ms. */
 const windowMs = 10_000;
@@ -10,9 +11,9 @@ export class SlotLoad {
   private startedMs: number;
   /** Operations since the start of the node. */
   total = 0;
-  private current = new Map<Slot, number>();
+  private current = new SlotTable<number>();
   /** Counts of the last whole window. */
-  private before: ReadonlyMap<Slot, number> = new Map();
+  private before = new SlotTable<number>();
 
   constructor(clock: Clock) {
     this.clock = clock;
@@ -28,8 +29,8 @@ export class SlotLoad {
   turn(): void {
     const passedMs = this.clock.monotonicMs() - this.startedMs;
     if (passedMs < windowMs) return;
-    this.before = passedMs < 2 * windowMs ? this.current : new Map();
-    this.current = new Map();
+    this.before = passedMs < 2 * windowMs ? this.current : new SlotTable();
+    this.current = new SlotTable();
     this.startedMs += Math.floor(passedMs / windowMs) * windowMs;
   }
 

@@ -37,11 +37,11 @@ export const writeKinds = operationKinds.filter((kind): kind is WriteKind => isW
 
 /** Undefined for a message without an operation, or with one that this version does not know. */
 export function bodyOf(message: OperationMessage): OperationBody | undefined {
-  for (const kind of operationKinds) {
-    const request = message[kind];
-    // The pair is of one kind, which the compiler cannot follow through the loop.
-    if (request) return { kind, request } as OperationBody;
-  }
+  // By name: a loop over the kinds takes five times as long. A test asks for each kind.
+  if (message.get) return { kind: 'get', request: message.get };
+  if (message.put) return { kind: 'put', request: message.put };
+  if (message.delete) return { kind: 'delete', request: message.delete };
+  if (message.increment) return { kind: 'increment', request: message.increment };
   return undefined;
 }
 
@@ -51,10 +51,10 @@ export function isWrite(body: OperationBody): body is WriteBody {
 
 /** Undefined for an error, and for a result that this version does not know. */
 export function resultOf(message: OperationResultMessage): ResultBody | undefined {
-  for (const kind of operationKinds) {
-    const reply = message[kind];
-    if (reply) return { kind, reply } as ResultBody;
-  }
+  if (message.get) return { kind: 'get', reply: message.get };
+  if (message.put) return { kind: 'put', reply: message.put };
+  if (message.delete) return { kind: 'delete', reply: message.delete };
+  if (message.increment) return { kind: 'increment', reply: message.increment };
   return undefined;
 }
 

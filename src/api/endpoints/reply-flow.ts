@@ -100,7 +100,8 @@ export class ReplyFlow {
 
   /** The call is over, also one that never ran. `bytes`: of its reply, if it has one. */
   end(call: FlowingCall, bytes?: number): void {
-    if (this.lineOf(call).delete(call)) return;
+    const line = this.lineOf(call);
+    if (line.size > 0 && line.delete(call)) return;
     this.room.end(call.mayBeLarge, bytes);
     if (this.room.isFull) this.watch();
     this.runSoon();

@@ -95,6 +95,7 @@ const pathsWithValues: ReadonlySet<string> = new Set(
 
 export class UnaryCall implements CallContext, Expiring, FlowingCall {
   deadlineMs = 0;
+  watchedAt = 0;
   forwarded = false;
   access: Access | undefined;
   private accessNow: CallHead['accessNow'];
@@ -142,7 +143,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
   /** A piece of the body, which is kept until the call ends. */
   onData(chunk: Buffer): void {
     if (this.ended) return;
-    this.bytes += chunk.byteLength;
+    this.bytes += chunk.length;
     if (this.bytes > this.bytesMax + framePrefixBytes) {
       this.fail(tooLarge('request', this.bytes - framePrefixBytes, this.bytesMax));
       return;
@@ -191,7 +192,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
     if (this.request === undefined) return;
     this.method(this.request, this, (error, reply) => {
       if (error !== undefined) this.fail(error);
-      else if (reply !== undefined && this.leave(reply.byteLength)) this.answers.reply(reply);
+      else if (reply !== undefined && this.leave(reply.length)) this.answers.reply(reply);
     });
   }
 

@@ -33,11 +33,13 @@ export class FrameReader {
   push(chunk: Buffer): void {
     let at = this.readPreface(chunk);
     at = this.complete(chunk, at);
+    // `subarray` would ask for these with each frame, and take twice as long.
+    const { buffer, byteOffset } = chunk;
     while (chunk.length - at >= headBytes) {
       const head = readHead(chunk, at);
       const end = at + headBytes + head.length;
       if (end > chunk.length) break;
-      this.onFrame(head, chunk.subarray(at + headBytes, end));
+      this.onFrame(head, Buffer.from(buffer, byteOffset + at + headBytes, head.length));
       at = end;
     }
     if (at < chunk.length) this.keep(chunk, at);

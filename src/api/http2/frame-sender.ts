@@ -185,7 +185,7 @@ export class FrameSender {
       const length = Math.min(allowed, frameBytesMax);
       const { out, at } = this.options.slab.add(headBytes + length);
       writeHead(out, at, { length, type: FrameType.DATA, flags: 0, streamId: stream.id });
-      takeBody(stream, out.subarray(at + headBytes, at + headBytes + length));
+      takeBody(stream, out, at + headBytes, length);
       allowed -= length;
     }
     const sent = before - stream.bodyBytes;
@@ -198,9 +198,9 @@ export class FrameSender {
   private putBlock(streamId: number, block: Uint8Array, endStream: number): void {
     const whole = this.firstBlock ? Buffer.concat([noTable, block]) : block;
     this.firstBlock = false;
-    for (let from = 0; from === 0 || from < whole.byteLength; from += frameBytesMax) {
-      const length = Math.min(whole.byteLength - from, frameBytesMax);
-      const last = from + length === whole.byteLength ? Flag.END_HEADERS : 0;
+    for (let from = 0; from === 0 || from < whole.length; from += frameBytesMax) {
+      const length = Math.min(whole.length - from, frameBytesMax);
+      const last = from + length === whole.length ? Flag.END_HEADERS : 0;
       const type = from === 0 ? FrameType.HEADERS : FrameType.CONTINUATION;
       const { out, at } = this.options.slab.add(headBytes + length);
       writeHead(out, at, { length, type, flags: last | (from === 0 ? endStream : 0), streamId });
@@ -224,23 +224,25 @@ function copyOf(piece: Buffer): Buffer {
 }
 
 function put(slab: Slab, frame: Uint8Array): void {
-  const { out, at } = slab.add(frame.byteLength);
+  const { out, at } = slab.add(frame.length);
   out.set(frame, at);
 }
 
-/** Fills `out` from the front of the waiting body. */
-function takeBody(stream: ServerStream, out: Buffer): void {
-  let at = 0;
+/** Moves `bytes` from the front of the waiting body to `out`. */
+function takeBody(stream: ServerStream, out: Buffer, from: number, bytes: number): void {
+  const end = from + bytes;
+  let at = from;
   let used = 0;
-  while (at < out.length) {
+  while (at < end) {
     const piece = stream.body[used];
     if (piece === undefined) break;
-    const length = Math.min(piece.byteLength, out.length - at);
-    out.set(length === piece.byteLength ? piece : piece.subarray(0, length), at);
+    const length = Math.min(piece.length, end - at);
+    out.set(length === piece.length ? piece : piece.subarray(0, length), at);
     at += length;
-    if (length === piece.byteLength) used += 1;
+    if (length === piece.length) used += 1;
     else stream.body[used] = piece.subarray(length);
   }
-  stream.body.splice(0, used);
-  stream.bodyBytes -= out.length;
+  if (used === stream.body.length) stream.body = [];
+  else stream.body.splice(0, used);
+  stream.bodyBytes -= bytes;
 }

@@ -21,12 +21,17 @@ export interface HpackLimits {
 
 /** Largest shift of an integer's continuation: 28 bits, more than any limit here. */
 const integerShiftMax = 21;
+/** Entry of `:path` in the static table. */
+const pathIndex = 4;
+const [pathsMax, pathBytesMax] = [16, 64];
 
 export class HpackDecoder {
   private readonly limits: HpackLimits;
   private readonly table: DynamicTable;
   private block: Buffer = Buffer.alloc(0);
   private at = 0;
+  /** Paths of this connection, each with the bytes that it came in, its length first. */
+  private readonly paths: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
 
   constructor(limits: HpackLimits) {
     this.limits = limits;
@@ -84,8 +89,25 @@ export class HpackDecoder {
 
   private readLiteral(prefixBits: number): HeaderField {
     const index = this.readInteger(prefixBits);
+    if (index === pathIndex) return this.readPath();
     const name = index === 0 ? this.readString() : this.entry(index).name;
     return newField(name, this.readString());
+  }
+
+  /** Clients that use nghttp2 send the path anew with every call. To recognise it is quicker than to decode and check it. */
+  private readPath(): HeaderField {
+    const { block, at: from, paths } = this;
+    for (const { bytes, field } of paths) {
+      let same = 0;
+      while (same < bytes.length && bytes[same] === block[from + same]) same++;
+      if (same < bytes.length) continue;
+      this.at += same;
+      return field;
+    }
+    const field = newField(':path', this.readString());
+    if (paths.length < pathsMax && this.at - from <= pathBytesMax)
+      paths.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
+    return field;
   }
 
   private entry(index: number): HeaderField {

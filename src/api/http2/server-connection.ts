@@ -106,6 +106,8 @@ export class ServerConnection implements StreamPort {
         if (!stream.remoteEnded) this.rememberCut(stream.id);
         this.close(stream);
         stream.consumer?.onSent?.();
+        // Old tables of `streams` keep the stream until a full garbage collection; its call can go now.
+        stream.consumer = undefined;
       },
       onFull: (what) => {
         this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, what));

@@ -70,7 +70,7 @@ export class ServerStream {
   sendBody(bytes: Uint8Array): void {
     if (this.closed) return;
     this.body.push(bytes);
-    this.bodyBytes += bytes.byteLength;
+    this.bodyBytes += bytes.length;
     this.port.sendSoon(this);
   }
 

@@ -30,6 +30,7 @@ import { slotOfKey, segmentOf } from '../moving/slot-of-key.js';
 import { isServing, SlotOwnership, type SlotState } from '../moving/slot-state.js';
 import { initialState, WorkingState, type Visible } from './working-state.js';
 import { SlotJournal } from './slot-journal.js';
+import { SlotTable } from '../../slots/slot-table.js';
 
 const atOnce = (run: () => void): void => {
   run();
@@ -66,7 +67,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private visible: Visible = nothing;
   /** The slots the shard was born with; what is told of a slot since is in `slots`. */
   protected founding: readonly SlotSpan[] | undefined;
-  private readonly slots = new Map<Slot, SlotState>();
+  private readonly slots = new SlotTable<SlotState>();
   /** Those that are on their way somewhere, from here or to here. */
   private readonly moving = new Set<Slot>();
   /** By hash slot: pins that are here, or were. */
@@ -140,7 +141,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   get untouchedSlots(): number {
     let untouched = 0;
     for (const { first, last } of this.founding ?? []) untouched += last - first + 1;
-    for (const slot of this.slots.keys())
+    for (const [slot] of this.slots)
       if (slot < slotCount && isServing(initialState(this.founding, slot))) untouched--;
     return untouched;
   }
@@ -175,7 +176,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal = new SlotJournal(this.prefix);
     const states = await this.journal.load(this.engine, () => new Promise<void>(this.endOfTurn));
     for (const [slot, state] of states) this.keepState(slot, state);
-    await clearLitter(this, this.slots);
+    await clearLitter(this, states);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
       const [first] = await firstDue(this.engine, this.prefix, { slot, instance }, 1);

@@ -19,6 +19,7 @@ import {
   writeSlotState,
   type SlotState,
 } from '../moving/slot-state.js';
+import { SlotTable } from '../../slots/slot-table.js';
 
 const version = 1;
 /** States are kept forever (D30), so they lie outside of their slots' ranges, which a late clear may delete. */
@@ -51,7 +52,7 @@ export class SlotJournal {
   /** Oldest first. */
   private readonly records: JournalRecord[] = [];
   /** The number of the record with the newest state of each slot. */
-  private readonly newest = new Map<Slot, number>();
+  private readonly newest = new SlotTable<number>();
   /** Own records that the current batch writes, each once. */
   private readonly own = new Map<Slot, Uint8Array>();
   private states = 0;
@@ -76,7 +77,7 @@ export class SlotJournal {
   /** Stores the states of the slots that one command has changed. */
   add(slots: readonly Slot[], end: CommandEnd, batch: EngineBatch): void {
     const isMany = end.hasJournal && slots.length >= slotsMin;
-    if (!isMany && !slots.some((slot) => this.newest.has(slot))) {
+    if (!isMany && !slots.some((slot) => this.newest.get(slot) !== undefined)) {
       for (const slot of slots) this.own.set(slot, encodeSlotState(end.slotState(slot)));
       return;
     }
@@ -120,7 +121,7 @@ export class SlotJournal {
     batch.delete(this.keyOf(record.number));
     for (const slot of record.slots) {
       if (this.newest.get(slot) !== record.number) continue;
-      this.newest.delete(slot);
+      this.newest.set(slot, undefined);
       this.own.set(slot, encodeSlotState(end.slotState(slot)));
     }
   }

@@ -1,0 +1,75 @@
+/**
+ * A histogram for hot paths. That of prom-client checks and hashes its labels with each observation, which takes 1 us. This
+ * one only counts, and gives prom-client its figures when they are scraped.
+ */
+import { Histogram, type MetricObjectWithValues, type MetricValueWithName } from 'prom-client';
+
+export interface BucketsOptions {
+  readonly name: string;
+  readonly help: string;
+  /** Name of its one label, if it has one. */
+  readonly label?: string;
+  /** Upper bounds, ascending. */
+  readonly bounds: readonly number[];
+}
+
+interface Series {
+  sum: number;
+  /** One for each bound, and one for what is above all. */
+  readonly counts: Float64Array;
+}
+
+export class Buckets extends Histogram {
+  private readonly options: BucketsOptions;
+  private readonly series = new Map<string, Series>();
+
+  constructor(options: BucketsOptions) {
+    super({ name: options.name, help: options.help, registers: [] });
+    this.options = options;
+    if (options.label === undefined) this.seriesOf('');
+  }
+
+  add(value: number, label = ''): void {
+    const series = this.seriesOf(label);
+    const { bounds } = this.options;
+    let at = 0;
+    while (at < bounds.length && value > (bounds[at] ?? 0)) at++;
+    series.counts[at] = (series.counts[at] ?? 0) + 1;
+    series.sum += value;
+  }
+
+  /** Called by prom-client for each scrape. */
+  getForPromString(): Pick<
+    MetricObjectWithValues<MetricValueWithName<string>>,
+    'name' | 'help' | 'values'
+  > & { readonly type: 'histogram' } {
+    const { name, help, label, bounds } = this.options;
+    const values: MetricValueWithName<string>[] = [];
+    for (const [each, { sum, counts }] of this.series) {
+      const labels = label === undefined ? {} : { [label]: each };
+      let value = 0;
+      for (const [at, count] of counts.entries()) {
+        value += count;
+        values.push({
+          metricName: `${name}_bucket`,
+          labels: { le: bounds[at] ?? '+Inf', ...labels },
+          value,
+        });
+      }
+      values.push(
+        { metricName: `${name}_sum`, labels, value: sum },
+        { metricName: `${name}_count`, labels, value },
+      );
+    }
+    return { name, help, type: 'histogram', values };
+  }
+
+  private seriesOf(label: string): Series {
+    let series = this.series.get(label);
+    if (series === undefined) {
+      series = { sum: 0, counts: new Float64Array(this.options.bounds.length + 1) };
+      this.series.set(label, series);
+    }
+    return series;
+  }
+}
