@@ -20,6 +20,7 @@ import { planInstances, runInstances } from './instances/service.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
 import type { QuorateNode } from './node/node.js';
+import { tuneRuntime } from './node/runtime.js';
 
 /** Exit codes of a server: 1 for a failure while it runs, 2 for wrong options or a wrong place. */
 const exitCode = { failed: 1, usage: 2 } as const;
@@ -116,6 +117,7 @@ async function serve(
   untilStop: (node: QuorateNode, log: Log) => Promise<void>,
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
+  tuneRuntime();
   let node: QuorateNode;
   try {
     // Loaded only here: a supervisor needs neither RocksDB nor the services.

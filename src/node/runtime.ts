@@ -1,0 +1,24 @@
+/** Fits the garbage collector of V8 to a node: a small heap, many buffers, and objects that live as long as a call. */
+import { setFlagsFromString } from 'node:v8';
+import { KiB } from '../bytes.js';
+
+const flags = [
+  // Buffers count against the limit of the heap. By default a busy follower marks its whole heap twice a second.
+  '--heap-growing-percent=300',
+  // With a thousand calls in flight V8 takes their objects for long-lived, and only a full collection frees them.
+  '--no-allocation-site-pretenuring',
+  // Helper threads spend more time waiting for each other than the small collections take.
+  '--no-parallel-scavenge',
+];
+
+/** Changes the whole process. A flag that Node.js was started with stays as it is. */
+export function tuneRuntime(): void {
+  const given = process.execArgv.map(nameOf);
+  for (const flag of flags) if (!given.includes(nameOf(flag))) setFlagsFromString(flag);
+  // Each pool is memory outside of the heap, which costs microseconds to get and to free.
+  Buffer.poolSize = Math.max(Buffer.poolSize, 32 * KiB);
+}
+
+function nameOf(flag: string): string {
+  return flag.replaceAll('_', '-').replace(/^--(no-)?|=.*/g, '');
+}
