@@ -111,7 +111,7 @@ export class KvService {
         }
         const { values, logTimeMs, positionsAt } = result;
         const header = this.header(request.header, logTimeMs, () => positionsAt(0));
-        const [found] = values;
+        const found = values[0];
         const kv =
           found !== undefined && request.withoutValue === true
             ? { ...found, value: new Uint8Array() }
@@ -124,22 +124,14 @@ export class KvService {
   /** A put, delete or increment as a call of its own. */
   private single(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeCalls[kind];
+    const encode: WriteCall['reply'] = (result, header) =>
+      reply.encode(resultMessage(expectKind(result, kind), header)[kind] ?? {});
     return (bytes, call, done) => {
       const request = decoded(codecs, bytes);
       const body = { kind, request } as WriteBody;
       const write = writeOf(body, this.limits);
       if (call.access !== undefined) checkOperation(call.access, body);
-      this.write(
-        call,
-        {
-          header: request.header,
-          write,
-          key: request.key,
-          reply: (result, header) =>
-            reply.encode(resultMessage(expectKind(result, kind), header)[kind] ?? {}),
-        },
-        done,
-      );
+      this.write(call, { header: request.header, write, key: request.key, reply: encode }, done);
     };
   }
 
@@ -176,7 +168,7 @@ export class KvService {
   }
 
   private write(call: CallContext, called: WriteCall, done: UnaryDone): void {
-    const { header, write, key } = called;
+    const { header, write, key, reply } = called;
     // Names no condition of a write, but it must be of this cluster.
     positionsOf(header, this.dispatch.clusterId);
     const destination = this.dispatch.destinationOf(key);
@@ -184,14 +176,14 @@ export class KvService {
     this.dispatch.write(
       { call, redirect, mapVersion, wantPositions, destination, writes: [write] },
       (error, result) => {
-        const [first] = result?.results ?? [];
+        const first = result?.results[0];
         const failed = first?.kind === 'failed' ? first.error : error;
         if (failed !== undefined) done(this.dispatch.explain(failed, destination), undefined);
         else if (result === undefined || first === undefined)
           done(toKvError(new Error('a command of one write has no result')), undefined);
         else {
           const seen = (): readonly SlotPosition[] => result.positionsOf(key);
-          done(undefined, called.reply(first, this.header(header, result.logTimeMs, seen)));
+          done(undefined, reply(first, this.header(header, result.logTimeMs, seen)));
         }
       },
     );

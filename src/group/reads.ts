@@ -20,7 +20,7 @@ interface WaitingRead {
 
 interface Confirmed {
   readonly index: LogIndex;
-  readonly reads: readonly WaitingRead[];
+  readonly reads: WaitingRead[];
   readonly holds: () => boolean;
 }
 
@@ -42,7 +42,7 @@ export interface ReadsOptions {
 
 export class Reads {
   private gathered: WaitingRead[] = [];
-  private readonly asked = new Map<string, readonly WaitingRead[]>();
+  private readonly asked = new Map<string, WaitingRead[]>();
   /** Confirmed, waiting for the applied index; in order of arrival. */
   private confirmed: Confirmed[] = [];
   private waitingLength = 0;
@@ -96,7 +96,7 @@ export class Reads {
       );
   }
 
-  private askFor(reads: readonly WaitingRead[], lease: boolean): void {
+  private askFor(reads: WaitingRead[], lease: boolean): void {
     const { node, accountTime } = this.options;
     const context = `${this.options.contextPrefix}-${++this.contexts}`;
     if (lease) accountTime();
@@ -154,7 +154,9 @@ export class Reads {
     this.confirmed = this.confirmed.filter((each) => each.index > applied);
     for (const { index, reads, holds } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
-      for (const read of reads) this.finish(read, { kind: 'ready', index, holds });
+      const outcome = { kind: 'ready', index, holds } as const;
+      // Emptied, because old tables of `asked` keep the list until a full garbage collection.
+      for (const read of reads.splice(0)) this.finish(read, outcome);
     }
   }
 

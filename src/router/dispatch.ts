@@ -170,6 +170,19 @@ export interface WorkRequest<T> extends Routed {
 
 export type Done<T> = (error: KvError | undefined, result: T | undefined) => void;
 
+type KnownRoute = Exclude<Route, { kind: 'none' }>;
+
+/** Makes one attempt. */
+type Act<Q, T> = (route: KnownRoute, answer: Done<T>, request: Q) => void;
+
+interface Attempts<Q, T> {
+  readonly request: Q;
+  readonly done: Done<T>;
+  readonly act: Act<Q, T>;
+  /** Monotonic ms after which no attempt begins. */
+  readonly untilMs: number;
+}
+
 export class Dispatch {
   readonly clusterId: string;
   readonly mapVersion: () => number;
@@ -248,28 +261,35 @@ export class Dispatch {
   }
 
   write(request: WriteRequest, done: Done<WriteResults>): void {
-    const { writes, call, destination } = request;
-    const grows = writes.some(({ operation }) => growsData(operation));
+    this.persevere(request, done, this.attemptWrite);
+  }
+
+  private readonly attemptWrite: Act<WriteRequest, WriteResults> = (route, answer, request) => {
+    if (route.kind === 'remote' || !route.shard.isLeader) this.passOnWrite(route, answer, request);
+    else if (
+      this.options.diskFull(route.shard.id) &&
+      request.writes.some(({ operation }) => growsData(operation))
+    )
+      answer(diskFull(), undefined);
+    else {
+      route.shard.write(request.writes, request.call, (error, written) => {
+        const result = written && this.outcomesOf(written, request);
+        const first = result?.results[0];
+        // No write was for this shard, or none is now: treated like an error.
+        if (first?.kind === 'failed' && result?.results.every(isMisrouted) === true)
+          answer(this.explain(first.error, request.destination), undefined);
+        else answer(error, result);
+      });
+    }
+  };
+
+  private passOnWrite(route: KnownRoute, answer: Done<WriteResults>, request: WriteRequest): void {
+    const { writes } = request;
     const onward = (): Onward<WriteResults> => onwardWrites(writes, this.terms(request));
-    this.persevere(request, done, (route, answer) => {
-      const told: Done<WriteResults> = (error, result) => {
-        for (const [n, each] of result?.results.entries() ?? [])
-          if (each.kind === 'failed') this.learn(homeOf(writes[n]), each.error.fields);
-        answer(error, result);
-      };
-      if (route.kind === 'remote') this.passOnTo(route.shard, request, onward, told);
-      else if (!route.shard.isLeader) this.passOn(route.shard.leaderNode, request, onward, told);
-      else if (grows && this.options.diskFull(route.shard.id)) answer(diskFull(), undefined);
-      else {
-        route.shard.write(writes, call, (error, written) => {
-          const result = written && this.outcomesOf(written, request);
-          const [first] = result?.results ?? [];
-          // No write was for this shard, or none is now: treated like an error.
-          if (first?.kind === 'failed' && result?.results.every(isMisrouted) === true)
-            answer(this.explain(first.error, destination), undefined);
-          else answer(error, result);
-        });
-      }
+    this.passOnBy(route, request, onward, (error, result) => {
+      for (const [n, each] of result?.results.entries() ?? [])
+        if (each.kind === 'failed') this.learn(homeOf(writes[n]), each.error.fields);
+      answer(error, result);
     });
   }
 
@@ -294,26 +314,31 @@ export class Dispatch {
 
   /** Any replica reads for itself, also a follower's, unless log time is asked for. */
   read(request: ReadRequest, done: Done<ReadResult>): void {
-    const { keys, level, call, wantLogTime = false, withoutValue = false } = request;
+    this.persevere(request, done, this.attemptRead);
+  }
+
+  private readonly attemptRead: Act<ReadRequest, ReadResult> = (route, answer, request) => {
+    const { keys, level, call, wantLogTime = false } = request;
+    if (route.kind === 'remote' || (wantLogTime && !route.shard.isLeader))
+      this.passOnRead(route, answer, request);
+    else if (!wantLogTime) route.shard.read(keys, level, call, answer);
+    else {
+      route.shard.read(keys, level, call, (error, result) => {
+        // A new leader has not logged its time yet, and a deposed one may no longer use its own.
+        if (result?.logTimeMs === 0) answer(notLeader(undefined, undefined), undefined);
+        else answer(error, result);
+      });
+    }
+  };
+
+  private passOnRead(route: KnownRoute, answer: Done<ReadResult>, request: ReadRequest): void {
+    const { keys, level, wantLogTime = false, withoutValue = false } = request;
     const onward = (): Onward<ReadResult> =>
       onwardRead({ keys, level, wantLogTime, withoutValue }, this.terms(request));
-    this.persevere(request, done, (route, answer) => {
-      const told: Done<ReadResult> = (error, result) => {
-        for (const [n, { fields }] of result?.refused ?? [])
-          this.learn(slotOf(keys[n] ?? noKey), fields);
-        answer(error, result);
-      };
-      if (route.kind === 'remote') this.passOnTo(route.shard, request, onward, told);
-      else if (wantLogTime && !route.shard.isLeader)
-        this.passOn(route.shard.leaderNode, request, onward, told);
-      else {
-        route.shard.read(keys, level, call, (error, result) => {
-          // A new leader has not logged its time yet, and a deposed one may no longer use its own.
-          if (wantLogTime && result?.logTimeMs === 0)
-            answer(notLeader(undefined, undefined), undefined);
-          else answer(error, result);
-        });
-      }
+    this.passOnBy(route, request, onward, (error, result) => {
+      for (const [n, { fields }] of result?.refused ?? [])
+        this.learn(slotOf(keys[n] ?? noKey), fields);
+      answer(error, result);
     });
   }
 
@@ -331,7 +356,7 @@ export class Dispatch {
     };
     this.persevere({ ...request, destination }, explained, (route, answer) => {
       if (route.kind === 'remote')
-        this.passOnTo(route.shard, { ...request, destination }, onward, answer);
+        this.passOnBy(route, { ...request, destination }, onward, answer);
       else route.shard.scan(request.page, request.call, answer);
     });
   }
@@ -341,9 +366,8 @@ export class Dispatch {
     const { work, isRead, grows, call } = request;
     const onward = (): Onward<T> => request.onward(this.terms(request));
     this.persevere(request, done, (route, answer) => {
-      if (route.kind === 'remote') this.passOnTo(route.shard, request, onward, answer);
-      else if (!isRead && !route.shard.isLeader)
-        this.passOn(route.shard.leaderNode, request, onward, answer);
+      if (route.kind === 'remote' || (!isRead && !route.shard.isLeader))
+        this.passOnBy(route, request, onward, answer);
       else if (grows && this.options.diskFull(route.shard.id)) answer(diskFull(), undefined);
       else {
         const { shard } = route;
@@ -368,36 +392,48 @@ export class Dispatch {
   }
 
   /** Attempts, each by the route of its moment, until there is an answer or no point in another. */
-  private persevere<T>(
-    request: Routed,
-    done: Done<T>,
-    act: (route: Exclude<Route, { kind: 'none' }>, answer: Done<T>) => void,
-  ): void {
-    const patience = new Patience(this.options.clock, request);
-    const { home, slot: placed } = request.destination;
+  private persevere<Q extends Routed, T>(request: Q, done: Done<T>, act: Act<Q, T>): void {
     this.onMapVersion(request.mapVersion);
-    let hinted: Slot | undefined;
-    const attempt = (): void => {
-      const slot = hinted ?? placed();
-      const answer: Done<T> = (error, result) => {
-        hinted = error && this.hinted(home, error.fields);
-        if (error === undefined) done(undefined, result);
-        else if (!patience.again(error, attempt))
-          done(isForCaller(error, request) ? error : leaderless(error), undefined);
-      };
-      const route = this.options.routeOf(slot);
-      if (route.kind === 'none') answer(route.error, undefined);
-      else act(route, answer);
-    };
-    attempt();
+    const { patienceMs = leaderlessMsMax, call, destination } = request;
+    const untilMs = Math.min(call.deadlineMs, this.options.clock.monotonicMs() + patienceMs);
+    this.attempt({ request, done, act, untilMs }, destination.slot());
   }
 
-  private passOnTo<T>(
-    shard: RemoteShard,
+  /** Makes one closure only: what a call holds while it waits is copied by each garbage collection. */
+  private attempt<Q extends Routed, T>(attempts: Attempts<Q, T>, slot: Slot): void {
+    const answer: Done<T> = (error, result) => {
+      if (error === undefined) attempts.done(undefined, result);
+      else this.afterFailure(attempts, error);
+    };
+    const route = this.options.routeOf(slot);
+    if (route.kind === 'none') answer(route.error, undefined);
+    else attempts.act(route, answer, attempts.request);
+  }
+
+  private afterFailure<Q extends Routed, T>(attempts: Attempts<Q, T>, error: KvError): void {
+    const { request, done, untilMs } = attempts;
+    const { clock } = this.options;
+    if (!isWorthRepeating(error, request) || clock.monotonicMs() + retryMs >= untilMs) {
+      done(isForCaller(error, request) ? error : leaderless(error), undefined);
+      return;
+    }
+    const hinted = this.hinted(request.destination.home, error.fields);
+    clock.after(retryMs, () => {
+      if (!request.call.ended) this.attempt(attempts, hinted ?? request.destination.slot());
+    });
+  }
+
+  private passOnBy<T>(
+    route: KnownRoute,
     request: Routed,
     onward: () => Onward<T>,
     done: Done<T>,
   ): void {
+    if (route.kind === 'local') {
+      this.passOn(route.shard.leaderNode, request, onward, done);
+      return;
+    }
+    const { shard } = route;
     const node = shard.bestNode;
     this.passOn(node, request, onward, (error, result) => {
       const { leaderNode = 0 } = error?.fields ?? {};
@@ -466,39 +502,17 @@ function unreadableReply(cause: unknown): KvError {
   return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }
 
-/** Decides whether a failed attempt is worth another one, and when. */
-class Patience {
-  private readonly clock: Clock;
-  private readonly call: CallContext;
-  private readonly redirect: boolean;
-  private readonly severalSlots: boolean;
-  private readonly untilMs: number;
-
-  constructor(
-    clock: Clock,
-    { call, redirect, severalSlots = false, patienceMs = leaderlessMsMax }: Routed,
-  ) {
-    this.clock = clock;
-    this.call = call;
-    this.redirect = redirect;
-    this.severalSlots = severalSlots;
-    this.untilMs = Math.min(call.deadlineMs, clock.monotonicMs() + patienceMs);
-  }
-
-  /** True when `attempt` will be called again later; false: give the error to the client. */
-  again(error: KvError, attempt: () => void): boolean {
-    if (!isPassing(error) || this.call.ended) return false;
-    if (this.severalSlots && isMisrouting(error)) return false;
-    // A forwarded request is answered at once: its first node does the waiting (rule D41). A client
-    // that asked for redirects goes to the leader or the owner itself.
-    // A slot on its way must not hold up what shares a batch with it: that client tries it again alone.
-    if (this.call.forwarded || (this.redirect && error.code !== 'KV_UNAVAILABLE')) return false;
-    if (this.clock.monotonicMs() + retryMs >= this.untilMs) return false;
-    this.clock.after(retryMs, () => {
-      if (!this.call.ended) attempt();
-    });
-    return true;
-  }
+/** Decides whether a failed attempt is worth another one. */
+function isWorthRepeating(
+  error: KvError,
+  { call, redirect, severalSlots = false }: Routed,
+): boolean {
+  if (!isPassing(error) || call.ended) return false;
+  // A slot on its way must not hold up what shares a batch with it: that client tries it again alone.
+  if (severalSlots && isMisrouting(error)) return false;
+  // A forwarded request is answered at once: its first node does the waiting (rule D41). A client
+  // that asked for redirects goes to the leader or the owner itself.
+  return !call.forwarded && (!redirect || error.code === 'KV_UNAVAILABLE');
 }
 
 /**

@@ -5,7 +5,7 @@
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import { toKvError } from '../wire/status.js';
 import { belowLevel } from '../config/level.js';
-import type { KvError } from '../errors.js';
+import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
@@ -54,6 +54,8 @@ export interface Written extends CommandResult {
   /** Asked in the callback: later it may tell of more than the command has seen. */
   readonly positionsOf: (key: Uint8Array) => readonly SlotPosition[];
 }
+
+type WrittenDone = (error: KvError | undefined, result: Written | undefined) => void;
 
 /** The little a shard needs of the call it works for. */
 export interface ShardCall {
@@ -244,11 +246,7 @@ export class Shard {
   }
 
   /** All of them in one command, each with a result of its own. */
-  write(
-    writes: readonly Write[],
-    call: ShardCall,
-    done: (error: KvError | undefined, result: Written | undefined) => void,
-  ): void {
+  write(writes: readonly Write[], call: ShardCall, done: WrittenDone): void {
     if (!this.leading) {
       // Elected, but without a time of its own yet: a stamp of the old log time could be years late.
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
@@ -258,36 +256,17 @@ export class Shard {
       done(notFounded(), undefined);
       return;
     }
-    if (this.planner.isHolding) {
-      const slots = writes.map((write) => servedSlotOf(write, this.machine).slot);
-      const again = (): void => {
-        // Its caller was told that nothing was applied.
-        if (call.ended === true) return;
-        try {
-          this.write(writes, call, done);
-        } catch (error) {
-          done(toKvError(error), undefined);
-        }
-      };
-      if (this.planner.defer(slots, again)) return;
-    }
-    this.load.turn();
-    const logTimeMs = this.time.now(this.machine.logTimeMs);
-    const stamped = writes.map((write) => this.stampSession(write, logTimeMs));
-    const wrong = stamped.find(
-      (write) => (write.session?.notAfterMs ?? 0) > logTimeMs + sessionMsMax + sessionSlackMs,
-    );
-    if (wrong?.session !== undefined) {
-      done(tooFarAhead(wrong.session, logTimeMs), undefined);
+    if (this.planner.isHolding && this.defer(writes, call, done)) return;
+    const hasSessions = writes.some(({ session }) => session !== undefined);
+    const stamped = hasSessions ? this.stampSessions(writes) : writes;
+    if (stamped instanceof KvError) {
+      done(stamped, undefined);
       return;
     }
+    this.load.turn();
     const refusals = this.refusalsOf(writes);
-    const positionsAt =
-      (timeMs: number) =>
-      (key: Uint8Array): readonly SlotPosition[] =>
-        this.gate.positionsOf(this.machine.slotOf(key), timeMs);
     if (refusals !== undefined) {
-      done(undefined, { logTimeMs, results: refusals, positionsOf: positionsAt(logTimeMs) });
+      done(undefined, this.written({ logTimeMs: this.nowMs, results: refusals }));
       return;
     }
     this.considerJournal(writes.length);
@@ -295,12 +274,33 @@ export class Shard {
     const { room = { bytesMax: Infinity, bytes: 0 } } = call;
     this.turnWrites.add(stamped, room, (outcome) => {
       if (outcome.kind === 'applied') {
-        const { results, logTimeMs: appliedMs } = outcome;
-        done(undefined, { logTimeMs: appliedMs, results, positionsOf: positionsAt(appliedMs) });
+        done(undefined, this.written(outcome));
         return;
       }
       if (outcome.kind === 'notApplied') call.mayHaveApplied = false;
       done(writeError(outcome), undefined);
+    });
+  }
+
+  private written({ logTimeMs, results }: CommandResult): Written {
+    return {
+      logTimeMs,
+      results,
+      positionsOf: (key) => this.gate.positionsOf(this.machine.slotOf(key), logTimeMs),
+    };
+  }
+
+  /** Lets writes wait for the planner, if it holds one of their slots. */
+  private defer(writes: readonly Write[], call: ShardCall, done: WrittenDone): boolean {
+    const slots = writes.map((write) => servedSlotOf(write, this.machine).slot);
+    return this.planner.defer(slots, () => {
+      // Its caller was told that nothing was applied.
+      if (call.ended === true) return;
+      try {
+        this.write(writes, call, done);
+      } catch (error) {
+        done(toKvError(error), undefined);
+      }
     });
   }
 
@@ -413,10 +413,17 @@ export class Shard {
     return { engine, prefix, slot, instance: this.machine.slotState(slot).instance };
   }
 
-  private stampSession(write: Write, logTimeMs: number): Write {
-    const { session } = write;
-    if (session === undefined || session.notAfterMs !== 0) return write;
-    return { ...write, session: { ...session, notAfterMs: logTimeMs + sessionMsMax } };
+  /** Gives each session without a last moment the latest one, and refuses one that lies too far ahead. */
+  private stampSessions(writes: readonly Write[]): readonly Write[] | KvError {
+    const logTimeMs = this.nowMs;
+    const notAfterMs = logTimeMs + sessionMsMax;
+    for (const { session } of writes)
+      if (session !== undefined && session.notAfterMs > notAfterMs + sessionSlackMs)
+        return tooFarAhead(session, logTimeMs);
+    return writes.map((write) => {
+      const { operation, session } = write;
+      return session?.notAfterMs === 0 ? { operation, session: { ...session, notAfterMs } } : write;
+    });
   }
 
   /** Calls back with the index at which every replica takes the hash of its state. */

@@ -114,7 +114,8 @@ export class TurnWrites {
         return;
       }
       const { logTimeMs, results } = outcome.result;
-      for (const { from, count, done } of parts)
+      // Emptied, because old tables of the group's proposals keep this closure until a full garbage collection.
+      for (const { from, count, done } of parts.splice(0))
         done({ kind: 'applied', logTimeMs, results: results.slice(from, from + count) });
     };
     this.group.propose(encoder.take(this.nowMs()), done, (n, bytes) => takes(rooms[n], bytes));

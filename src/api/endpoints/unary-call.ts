@@ -157,6 +157,8 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
     if (this.ended) return;
     const first = this.first ?? Buffer.alloc(0);
     const body = this.rest === undefined ? first : Buffer.concat([first, ...this.rest]);
+    this.first = undefined;
+    this.rest = undefined;
     try {
       const { bytes, isCompressed } = messageIn(body);
       if (!isCompressed) this.start(bytes);

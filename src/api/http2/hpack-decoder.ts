@@ -21,17 +21,17 @@ export interface HpackLimits {
 
 /** Largest shift of an integer's continuation: 28 bits, more than any limit here. */
 const integerShiftMax = 21;
-/** Entry of `:path` in the static table. */
-const pathIndex = 4;
-const [pathsMax, pathBytesMax] = [16, 64];
+/** Entries of the static table for `:path` and `content-length`. No secrets: the time of a comparison would tell of them. */
+const repeated: readonly number[] = [4, 28];
+const [knownMax, knownBytesMax] = [16, 128];
 
 export class HpackDecoder {
   private readonly limits: HpackLimits;
   private readonly table: DynamicTable;
   private block: Buffer = Buffer.alloc(0);
   private at = 0;
-  /** Paths of this connection, each with the bytes that it came in, its length first. */
-  private readonly paths: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
+  /** The first literals of this connection, each with the bytes that its value came in, length included. */
+  private readonly known: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
 
   constructor(limits: HpackLimits) {
     this.limits = limits;
@@ -89,24 +89,25 @@ export class HpackDecoder {
 
   private readLiteral(prefixBits: number): HeaderField {
     const index = this.readInteger(prefixBits);
-    if (index === pathIndex) return this.readPath();
+    if (repeated.includes(index)) return this.readValue(this.entry(index).name);
     const name = index === 0 ? this.readString() : this.entry(index).name;
     return newField(name, this.readString());
   }
 
   /** Clients that use nghttp2 send the path anew with every call. To recognise it is quicker than to decode and check it. */
-  private readPath(): HeaderField {
-    const { block, at: from, paths } = this;
-    for (const { bytes, field } of paths) {
+  private readValue(name: string): HeaderField {
+    const { block, at: from, known } = this;
+    for (const { bytes, field } of known) {
+      if (field.name !== name) continue;
       let same = 0;
       while (same < bytes.length && bytes[same] === block[from + same]) same++;
       if (same < bytes.length) continue;
       this.at += same;
       return field;
     }
-    const field = newField(':path', this.readString());
-    if (paths.length < pathsMax && this.at - from <= pathBytesMax)
-      paths.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
+    const field = newField(name, this.readString());
+    if (known.length < knownMax && this.at - from <= knownBytesMax)
+      known.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
     return field;
   }
 

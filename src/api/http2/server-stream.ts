@@ -69,7 +69,9 @@ export class ServerStream {
   /** Is sent as the peer has room; `bytes` is not changed afterwards. */
   sendBody(bytes: Uint8Array): void {
     if (this.closed) return;
-    this.body.push(bytes);
+    // The first `push` would make room for 17 pieces.
+    if (this.body.length === 0) this.body = [bytes];
+    else this.body.push(bytes);
     this.bodyBytes += bytes.length;
     this.port.sendSoon(this);
   }
