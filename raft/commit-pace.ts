@@ -20,8 +20,8 @@ export class CommitPace {
 
   /** The next commit is to be told, or applied, at once. */
   get isPrompt(): boolean {
-    const { promptCommitsMax = Infinity } = this.options;
-    return this.used < promptCommitsMax || this.hurriedTicks > 0;
+    const { busyAfter = Infinity } = this.options;
+    return this.used < busyAfter || this.hurriedTicks > 0;
   }
 
   use(): void {

@@ -33,6 +33,7 @@ import {
   type Membership,
   type ReplicaId,
 } from './types.js';
+import { QuickQuorum } from './quick-quorum.js';
 
 const noData = new Uint8Array(0);
 
@@ -55,6 +56,7 @@ export class Leader {
   quiet = false;
   /** Highest round that a quorum has answered. Never above `replication.round`. */
   private confirmedRound = 0;
+  private readonly quick: QuickQuorum;
   private readonly reads = new ReadRounds();
   /**
    * Index of the no-op of this term: until it is committed, the commit index is unknown (R04). Or of
@@ -74,6 +76,7 @@ export class Leader {
   constructor(replica: Replica) {
     this.replica = replica;
     this.lease = new Lease(replica.options.leaseTicks);
+    this.quick = new QuickQuorum(replica.options);
     replica.leader = replica.id;
     this.replication = new Replication(replica);
     this.readsFrom = this.append(EntryKind.noop, noData);
@@ -107,7 +110,7 @@ export class Leader {
       }
       for (const peer of this.replication.peers) peer.active = false;
     }
-    if (this.heartbeatElapsed >= options.heartbeatTicks) this.beginRound();
+    if (this.quick.tick() || this.heartbeatElapsed >= options.heartbeatTicks) this.beginRound();
     return undefined;
   }
 
@@ -171,10 +174,10 @@ export class Leader {
    * anything is sent, so an answer can only come from after the read arrived (thesis §6.4, steps 2
    * and 3). The lease, too, is counted from here and not from the answers (R32).
    */
-  private beginRound(): void {
+  private beginRound(only?: readonly Progress[]): void {
     const { log, now } = this.replica;
-    this.heartbeatElapsed = 0;
-    const round = this.replication.beginRound({ quiet: false });
+    if (only === undefined) this.heartbeatElapsed = 0;
+    const round = this.replication.beginRound({ quiet: false }, only);
     this.lease.roundSent(round, now);
     if (this.reads.hasGathered && this.servesReads) this.reads.begin(round, log.commitIndex);
     // A single voter is its own quorum: no message would bring this about.
@@ -309,7 +312,8 @@ export class Leader {
 
   /** Sends what may be sent; called once for everything that happened since the last `ready()`. */
   flush(): void {
-    if (this.reads.hasGathered && this.servesReads) this.beginRound();
+    if (this.reads.hasGathered && this.servesReads)
+      this.beginRound(this.quick.choose(this.replication.round + 1));
     this.replication.flush();
     this.finishTransfer();
   }
@@ -432,6 +436,7 @@ export class Leader {
       () => `round ${confirmed} is confirmed before it was sent`,
     );
     this.confirmedRound = confirmed;
+    this.quick.confirm(confirmed, replication.peers);
     this.lease.roundConfirmed(confirmed);
     this.reads.confirm(confirmed, (read, index) => {
       this.answerRead(read, index);

@@ -50,8 +50,11 @@ export interface RaftOptions {
   readonly quietTicks: number;
   /** A learner within this many entries of the last index, for one round, is promoted; -1: never. */
   readonly promoteLagMax: number;
-  /** Commits of a tick that followers learn of and apply at once, at least 1; undefined: all (commit-pace.ts). */
-  readonly promptCommitsMax?: number | undefined;
+  /**
+   * Commits, or rounds for reads, after which a group saves messages for the rest of a tick (commit-pace.ts,
+   * quick-quorum.ts). At least 1; undefined: it never does.
+   */
+  readonly busyAfter?: number | undefined;
   /** Unsigned 32-bit seed: the only source of randomness. */
   readonly seed: number;
 }

@@ -63,15 +63,15 @@ export class Replication {
   }
 
   /**
-   * A heartbeat to everybody; returns the number of its round. It proves leadership, wakes up probes
+   * A heartbeat to `peers`; returns the number of its round. It proves leadership, wakes up probes
    * and carries the commit index, capped for each by what is known to match there: a heartbeat is
    * not preceded by a log check, so without the cap a follower could commit an entry of its own that
    * no other member has (R07). `quiet`: the last one for now (rule D05).
    */
-  beginRound({ quiet }: { readonly quiet: boolean }): number {
+  beginRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
     this.round++;
     const { id: from, term, log } = this.replica;
-    for (const peer of this.peers) {
+    for (const peer of peers) {
       const commit = Math.min(peer.match, log.commitIndex);
       const { round } = this;
       this.replica.send({ type: 'heartbeat', from, to: peer.id, term, commit, round, quiet });

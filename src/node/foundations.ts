@@ -248,7 +248,7 @@ function raftSettings(config: Config): RaftSettings {
     stalledTicksMax: electionTicks * 2,
     quietTicks: Math.ceil(config.quietAfterMs / config.tickMs),
     promoteLagMax: 64,
-    promptCommitsMax: 3,
+    busyAfter: 3,
   };
 }
 

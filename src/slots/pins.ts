@@ -86,6 +86,7 @@ export class Pins {
 
   slotOf(key: Uint8Array): Slot {
     const home = slotOf(key);
+    if (this.byHome.size === 0) return home;
     return this.of(home).find((rule) => covers(rule, key))?.slot ?? home;
   }
 }

@@ -31,6 +31,7 @@ export const defaultOptions: RaftOptions = {
   stalledTicksMax: 40,
   silentTicks: 0,
   quietTicks: 0,
+  busyAfter: Infinity,
   promoteLagMax: 4,
   seed: 1,
 };

@@ -166,7 +166,9 @@ async function run(seed: number): Promise<void> {
   const random = randomFrom(seed);
   const disk = new SimulatedDisk(64);
   const options = {
-    segmentBytes: 600 + (random() % 4_000),
+    // Zeros are written ahead only in segments that are many times as long as a write.
+    segmentBytes: 600 + (random() % (seed % 3 === 0 ? 12_000 : 4_000)),
+    aheadBytesMax: 2_000,
     heldSegmentsMax: 1 + (random() % 3),
   };
   let possible: readonly Model[] = [new Model()];
