@@ -130,6 +130,9 @@ async function loadCases(cluster: LocalCluster, options: Options): Promise<void>
     // The leader's own address: forwarding is a case of its own.
     const endpoints = [cluster.node((await cluster.leader(shard)) ?? 1).clientAddress];
     const load = { ...spec, endpoints, operationsMax: 0 };
+    // Each get of a batch must bring a value.
+    if (spec.batch > 1)
+      await generateLoad({ ...load, operation: 'put', seconds: 60, operationsMax: spec.keys });
     await generateLoad({ ...load, seconds: warmUpSeconds });
     await loopDelay(cluster);
     for (let n = 0; n < options.turns; n++)

@@ -173,13 +173,24 @@ async function pipelineLoop(
     const reply = batchReply.decode(bytes);
     const startedMs = started.get(reply.id ?? 0) ?? performance.now();
     started.delete(reply.id ?? 0);
-    const failed = (reply.results ?? []).find((result) => result.error);
-    load.count(startedMs, reply.results?.length ?? 0, failed?.error?.message);
+    load.count(startedMs, spec.batch, problemOf(reply, spec));
     send();
   });
   stream.on('error', () => undefined);
   for (let n = 0; n < spec.streams; n++) send();
   await once(stream, 'close');
+}
+
+/** Checks that each put was applied, and that each get brought a value. */
+function problemOf(
+  { results = [] }: BatchReply,
+  { batch, valueBytes }: LoadSpec,
+): string | undefined {
+  if (results.length !== batch) return `${results.length} results for ${batch} operations`;
+  const wrong = results.find(
+    ({ put, get }) => put?.applied !== true && get?.kv?.value.length !== valueBytes,
+  );
+  return wrong && (wrong.error?.message ?? 'a put was not applied, or a get brought no value');
 }
 
 function readFrames(stream: ClientHttp2Stream, take: (message: Buffer) => void): void {

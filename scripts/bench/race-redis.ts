@@ -19,6 +19,7 @@ import {
   type RedisTest,
   type RespServer,
 } from './redis-load.js';
+import { warmUpSeconds } from './warm-up.js';
 
 export interface RedisRaceOptions extends RaceOptions {
   /** Path of ledis-server; undefined: it does not take part. */
@@ -49,9 +50,15 @@ const tests = [
 ];
 const depths = [1, 16];
 /** Before the others: most keys exist then, and V8 has compiled what it runs. */
-const fill = ['set', 'get'].map((name) => ({
-  ...{ name, command: name, calls: 2 * calls, names, depth: 16 },
-}));
+const fill = ['set', 'get'].flatMap((name) =>
+  depths.map((depth) => ({
+    name,
+    command: name,
+    calls: depth === 1 ? calls / 2 : 2 * calls,
+    names,
+    depth,
+  })),
+);
 
 async function startQuorate(directory: string): Promise<RespServer> {
   const cluster = await LocalCluster.start({
@@ -87,7 +94,8 @@ async function turnOf(
     const drive = (test: RedisTest): Promise<RedisFigures> =>
       driveRedis(server, { ...test, calls: Math.round(test.calls * Math.min(1, scale)) });
     try {
-      for (const test of fill) await drive(test);
+      const warmAtMs = performance.now() + warmUpSeconds * 1000;
+      while (performance.now() < warmAtMs) for (const test of fill) await drive(test);
       const figures: RedisFigures[] = [];
       for (const test of cases) {
         // RPOP takes what LPUSH has left.

@@ -10,6 +10,8 @@ import { median } from './median.js';
 import { requirePrograms } from './packages.js';
 import {
   measure,
+  measureBatches,
+  warmUpBatches,
   raceCases,
   scaledCalls,
   shownFigure,
@@ -18,7 +20,12 @@ import {
   withStore,
 } from './race.js';
 import type { RaceCase, RaceOptions, Result } from './race.js';
-import { startLean, startQuorate, startWithRights, startWithTls } from './raced-quorate.js';
+import {
+  startWithNodeHttp2,
+  startQuorate,
+  startWithRights,
+  startWithTls,
+} from './raced-quorate.js';
 import type { RacedStore } from './raced-store.js';
 
 interface Variant {
@@ -39,8 +46,31 @@ const cases: readonly RaceCase[] = [
   },
 ];
 
+interface Load {
+  readonly name: string;
+  readonly warmUp: (store: RacedStore, directory: string) => Promise<void>;
+  readonly measure: (store: RacedStore, directory: string) => Promise<Result>;
+}
+
+function loadsOf(scale: number, withBatches: boolean): readonly Load[] {
+  const calls = cases.map((each): Load => {
+    const one = { ...each, calls: scaledCalls(each, scale) };
+    return {
+      name: one.name,
+      warmUp: (store, directory) => warmUp(store, one, directory),
+      measure: (store, directory) => measure(store, one, directory),
+    };
+  });
+  const batches = (['put', 'get'] as const).map((operation): Load => ({
+    name: `Pipeline ${operation}`,
+    warmUp: (store) => warmUpBatches(store, operation),
+    measure: (store) => measureBatches(store, operation, scale),
+  }));
+  return withBatches ? [...calls, ...batches] : calls;
+}
+
 export const raceEndpoints = (options: RaceOptions): Promise<void> =>
-  race({ name: 'node', start: startQuorate }, { name: 'lean', start: startLean }, options);
+  race({ name: 'node', start: startWithNodeHttp2 }, { name: 'lean', start: startQuorate }, options);
 
 export const raceTls = (options: RaceOptions): Promise<void> =>
   race({ name: 'plain', start: startQuorate }, { name: 'TLS', start: startWithTls }, options);
@@ -54,21 +84,25 @@ export const raceCommit = (
   options: RaceOptions,
 ): Promise<void> =>
   race(
-    { name, start: (directory) => startQuorate(directory, { program: server }) },
+    {
+      name,
+      start: (directory) => startQuorate(directory, { program: server, flags: { http2: 'lean' } }),
+    },
     { name: 'this build', start: startQuorate },
-    options,
+    { ...options, withBatches: true },
   );
 
 async function race(
   base: Variant,
   other: Variant,
-  { turns, scale, only }: RaceOptions,
+  { turns, scale, only, withBatches = false }: RaceOptions & { readonly withBatches?: boolean },
 ): Promise<void> {
   requirePrograms({ h2load: 'nghttp2-client' });
   const rows: string[][] = [];
-  for (const each of cases.filter(({ name }) => only === undefined || name.includes(only))) {
-    const one = { ...each, calls: scaledCalls(each, scale) };
-    const row = rowOf(each.name, await takeTurns(base, other, one, turns));
+  for (const each of loadsOf(scale, withBatches).filter(
+    ({ name }) => only === undefined || name.includes(only),
+  )) {
+    const row = rowOf(each.name, await takeTurns(base, other, each, turns));
     process.stderr.write(`${row.join(' | ')}\n`);
     rows.push(row);
   }
@@ -91,18 +125,18 @@ type Turn = readonly [base: Result, other: Result];
 function takeTurns(
   base: Variant,
   other: Variant,
-  one: RaceCase,
+  load: Load,
   count: number,
 ): Promise<readonly Turn[]> {
   return withStore(base.start, (first, firstFolder) =>
     withStore(other.start, async (second, secondFolder) => {
-      await warmUp(first, one, firstFolder);
-      await warmUp(second, one, secondFolder);
+      await load.warmUp(first, firstFolder);
+      await load.warmUp(second, secondFolder);
       const turns: Turn[] = [];
       while (turns.length < count)
         turns.push([
-          await measure(first, one, firstFolder),
-          await measure(second, one, secondFolder),
+          await load.measure(first, firstFolder),
+          await load.measure(second, secondFolder),
         ]);
       return turns;
     }),

@@ -13,7 +13,7 @@ import { requirePrograms } from './packages.js';
 import { cpuSeconds } from './process-figures.js';
 import { generateLoad } from './load.js';
 import { startEtcd } from './raced-etcd.js';
-import { startLean, startQuorate } from './raced-quorate.js';
+import { startQuorate } from './raced-quorate.js';
 import type { RacedStore } from './raced-store.js';
 import { warmUpCpuSeconds, warmUpSeconds } from './warm-up.js';
 
@@ -53,7 +53,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 1,
     bodies: 1,
     calls: 40_000,
-    bar: 1.3,
+    bar: 2,
   },
   {
     name: 'put 64 x 16',
@@ -62,7 +62,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 16,
     bodies: 1,
     calls: 80_000,
-    bar: 1.4,
+    bar: 3,
   },
   {
     name: 'put 64 x 16, 8 keys',
@@ -71,7 +71,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 16,
     bodies: 8,
     calls: 80_000,
-    bar: 1.4,
+    bar: 3,
   },
   {
     name: 'put 1000 x 1',
@@ -80,7 +80,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 1,
     bodies: 1,
     calls: 40_000,
-    bar: 1.1,
+    bar: 1.7,
   },
   {
     name: 'get 1 x 1',
@@ -89,7 +89,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 1,
     bodies: 1,
     calls: 8000,
-    bar: 1.1,
+    bar: 1.5,
   },
   {
     name: 'get 64 x 1',
@@ -98,7 +98,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 1,
     bodies: 1,
     calls: 60_000,
-    bar: 1.3,
+    bar: 3,
   },
   {
     name: 'get 64 x 16',
@@ -107,7 +107,7 @@ export const raceCases: readonly RaceCase[] = [
     streams: 16,
     bodies: 1,
     calls: 100_000,
-    bar: 1.4,
+    bar: 4,
   },
 ];
 
@@ -123,7 +123,7 @@ export interface Result {
 }
 
 /** Required ratios for batches on Pipeline streams, as the client of this project sends them. */
-const batchBars = { put: 3, get: 5 };
+const batchBars = { put: 3, get: 10 };
 const batchSeconds = 8;
 
 /** Sixteen bytes each, in slots of their own. */
@@ -244,23 +244,38 @@ async function batches(
 ): Promise<string[]> {
   const results: Result[] = [];
   for (let turn = 0; turn < turns; turn++)
-    results.push(await withStore(startQuorate, (store) => batchTurn(store, operation, scale)));
+    results.push(
+      await withStore(startQuorate, async (store) => {
+        await warmUpBatches(store, operation);
+        return measureBatches(store, operation, scale);
+      }),
+    );
   const theirs = results.map(() => ({ perSecond: best, cpuUs: NaN, p50Us: NaN, p99Us: NaN }));
   const bar = batchBars[operation];
   return rowOf({ name: `Pipeline ${operation}, 128 a batch; etcd's best`, bar }, results, theirs);
 }
 
-async function batchTurn(
+const batchLoad = {
+  connections: 4,
+  streams: 8,
+  batch: 128,
+  keys: 100_000,
+  valueBytes: value.byteLength,
+};
+
+/** All keys exist when this is done. */
+export async function warmUpBatches(store: RacedStore, operation: 'put' | 'get'): Promise<void> {
+  const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
+  await generateLoad({ ...spec, operation: 'put', seconds: 60, operationsMax: spec.keys });
+  await generateLoad({ ...spec, operation, seconds: warmUpSeconds, operationsMax: 0 });
+}
+
+export async function measureBatches(
   store: RacedStore,
   operation: 'put' | 'get',
   scale: number,
 ): Promise<Result> {
-  const spec = {
-    endpoints: store.addresses.slice(0, 1),
-    ...{ connections: 4, streams: 8, batch: 128, keys: 100_000, valueBytes: value.byteLength },
-  };
-  await generateLoad({ ...spec, operation: 'put', seconds: 60, operationsMax: spec.keys });
-  await generateLoad({ ...spec, operation, seconds: warmUpSeconds, operationsMax: 0 });
+  const spec = { ...batchLoad, endpoints: store.addresses.slice(0, 1) };
   const before = cpuOf(store);
   const seconds = batchSeconds * Math.max(0.2, scale);
   const result = await generateLoad({ ...spec, operation, seconds, operationsMax: 0 });
@@ -294,15 +309,13 @@ export async function raceEtcd({ turns, scale, only }: RaceOptions): Promise<voi
   const best = { put: 0, get: 0 };
   for (const each of raceCases.filter(({ name }) => only === undefined || name.includes(only))) {
     const calls = scaledCalls(each, scale);
-    const [theirs, ours, lean]: [Result[], Result[], Result[]] = [[], [], []];
+    const [theirs, ours]: [Result[], Result[]] = [[], []];
     for (let turn = 0; turn < turns; turn++) {
       theirs.push(await turnOf(startEtcd, { ...each, calls }));
       ours.push(await turnOf(startQuorate, { ...each, calls }));
-      lean.push(await turnOf(startLean, { ...each, calls }));
     }
     best[each.operation] = Math.max(best[each.operation], median(theirs.map(rateOf)));
     rows.push(shown(rowOf(each, ours, theirs)));
-    rows.push(shown(rowOf({ ...each, name: `${each.name}, --http2 lean` }, lean, theirs)));
   }
   for (const operation of ['put', 'get'] as const)
     if (best[operation] > 0)
@@ -313,7 +326,7 @@ export async function raceEtcd({ turns, scale, only }: RaceOptions): Promise<voi
       'etcd /s',
       'Quorate /s',
       'ratio (spread)',
-      'bar',
+      'goal',
       'p50 ms: etcd, Quorate',
       'p99 ms',
       'CPU us/op (3 nodes)',

@@ -11,9 +11,9 @@ import type { RacedStore } from './raced-store.js';
 const putRequest = codecOf<PutRequest>('quorate.v1.PutRequest');
 const getRequest = codecOf<GetRequest>('quorate.v1.GetRequest');
 
-/** With its frames of HTTP/2 by hand (`--http2 lean`). */
-export function startLean(directory: string): Promise<RacedStore> {
-  return startQuorate(directory, { flags: { http2: 'lean' } });
+/** With `--http2 node`. */
+export function startWithNodeHttp2(directory: string): Promise<RacedStore> {
+  return startQuorate(directory, { flags: { http2: 'node' } });
 }
 
 /** With TLS on all ports. */
