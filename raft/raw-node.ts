@@ -580,5 +580,6 @@ function checkOptions(options: RaftOptions): void {
     options.messageBytesMax >= 1 && options.inflightMessagesMax >= 1,
     () => 'windows hold at least one message',
   );
+  assert((options.busyAfter ?? 1) >= 1, () => 'busyAfter must be at least 1');
   assert(options.stalledTicksMax >= 1, () => 'stalledTicksMax must be at least 1');
 }

@@ -2,6 +2,7 @@ import { collectionMutants } from './collection-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
 import { serviceMutants } from './service-mutants.js';
+import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
@@ -16,4 +17,5 @@ export const allMutants: readonly Mutant[] = [
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...speedMutants,
 ];

@@ -10,7 +10,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'old-score-stays-in-the-index',
     breaks: 'A member of a sorted set is still found by the score that it had before',
     file: 'src/shard/apply/working-state.ts',
-    find: 'if (score !== undefined) this.overlay.delete(score);',
+    find: 'if (score !== undefined) this.batch.delete(score);',
     replace: 'void score;',
     checks: [expanded],
   },

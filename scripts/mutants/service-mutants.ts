@@ -528,8 +528,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'forwarded-request-waits',
     breaks: 'The second node, too, waits for a leader (D41)',
     file: 'src/router/dispatch.ts',
-    find: 'if (this.call.forwarded || (',
-    replace: 'if ((',
+    find: 'return !call.forwarded && (',
+    replace: 'return (',
     checks: [tests('router/forwarding')],
   },
   {

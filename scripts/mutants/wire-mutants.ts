@@ -66,8 +66,8 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'deletes-of-batches-refused-when-full',
     breaks: 'A nearly full disk refuses deletes in a batch (R46)',
     file: 'src/router/dispatch.ts',
-    find: 'const grows = writes.some(({ operation }) => growsData(operation));',
-    replace: 'const grows = writes.length > 0;',
+    find: 'writes.some(({ operation }) => growsData(operation))',
+    replace: 'writes.length > 0',
     checks: [answers],
   },
 ];

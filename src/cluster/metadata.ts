@@ -62,6 +62,7 @@ export class Metadata implements MetadataReplica {
       replica,
       firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
       generation,
+      isUrgent: true,
       createMachine: (prefix) => {
         const machine = new MetaMachine(engine, prefix);
         machine.onTopology = onTopology;

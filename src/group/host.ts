@@ -55,6 +55,8 @@ export interface GroupOptions<R> {
   readonly firstMembers: readonly Member[];
   /** Current generation of the group; 0 if left out. Only used when the replica is new (D07). */
   readonly generation?: Generation;
+  /** Followers act on what they apply, so they learn of every commit at once, however busy the group is. */
+  readonly isUrgent?: boolean;
   /** `prefix`: where the machine's keys live in the engine. */
   readonly createMachine: (prefix: Uint8Array) => StateMachine<R>;
 }
@@ -128,6 +130,7 @@ export class Host {
       raft: {
         ...raft,
         id: replica,
+        busyAfter: options.isUrgent === true ? undefined : raft.busyAfter,
         seed: (seed ^ Math.imul(id + 1, 0x9e3779b1)) >>> 0,
         // A vote forgotten in a restart may stand in a lease: keep silent for as long (rule D03).
         silentTicks: isNew ? 0 : raft.electionTicks,

@@ -332,6 +332,16 @@ export class Metrics {
         return this.sample.raftLog['writtenBytes'] ?? 0;
       },
     );
+    this.addCounter(
+      'record_cache_hits_total',
+      'Records read from the record cache',
+      () => this.sample.engine['record-cache-hits'] ?? 0,
+    );
+    this.addCounter(
+      'record_cache_misses_total',
+      'Records read from RocksDB',
+      () => this.sample.engine['record-cache-misses'] ?? 0,
+    );
     // An engine in memory has none of them.
     for (const [property, name, help] of engineGauges)
       this.gauges({

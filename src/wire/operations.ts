@@ -1,6 +1,6 @@
 /**
  * The operations of the KV service in one typed form for both ends. A message has one optional field for each
- * kind; the code below and all that uses it names the kinds once, so a kind that is forgotten does not compile.
+ * kind; the code below and all that uses it names the kinds once, so a kind that is forgotten does not compile, or fails a test.
  */
 import type { OperationMessage, OperationResultMessage } from '../../proto/messages.js';
 

@@ -58,6 +58,7 @@ export class ServedShard {
   readonly replica: Replica;
   readonly group: FakeGroup;
   readonly shard: Shard;
+  level = programLevel;
   readonly fatal: Error[] = [];
   readonly logged: string[] = [];
 
@@ -72,7 +73,7 @@ export class ServedShard {
       log: (_level, _fields, message) => this.logged.push(message),
       onFatal: (error) => this.fatal.push(error),
       initialSlots: () => undefined,
-      level: () => programLevel,
+      level: () => this.level,
     });
   }
 

@@ -189,6 +189,8 @@ describe('writes of a shard', () => {
   it('are proposed separately if they are many, so that a refusal concerns no others', () => {
     const served = ServedShard.leading();
     served.group.atOnce = false;
+    // At level 4 so many writes would also begin the slot journal.
+    served.level = 3;
     served.write(write(put('a', 'small')));
     served.write(...Array.from({ length: 3000 }, (_, n) => write(put(`b${n}`, 'v'))));
     expect(served.group.proposed.map(({ byteLength }) => byteLength < 100)).to.deep.equal([

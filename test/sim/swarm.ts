@@ -97,7 +97,8 @@ export function drawSwarm(seed: number): SwarmPlan {
     [5, 26],
     [7, 4],
   ]);
-  const options = drawOptions(random);
+  // Not drawn, so that the recorded seeds keep their runs.
+  const options = { ...drawOptions(random), busyAfter: seed % 4 === 1 ? 1 : undefined };
   const calm = random.chance(0.05);
   return {
     voters,

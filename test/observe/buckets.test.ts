@@ -1,0 +1,28 @@
+import { expect } from 'chai';
+import { Histogram, Registry } from 'prom-client';
+import { Buckets } from '../../src/observe/buckets.js';
+
+function textOf(metric: Histogram): Promise<string> {
+  const registry = new Registry();
+  registry.registerMetric(metric);
+  return registry.metrics();
+}
+
+describe('buckets', () => {
+  for (const label of [undefined, 'method'])
+    it(`are scraped as a histogram of prom-client is, with ${label ? 'a' : 'no'} label`, async () => {
+      const [head, bounds] = [{ name: 'x', help: 'y' }, [0.5, 2]];
+      const ours = new Buckets({ ...head, bounds, ...(label && { label }) });
+      const theirs = new Histogram({
+        ...head,
+        buckets: bounds,
+        labelNames: label ? [label] : [],
+        registers: [],
+      });
+      for (const [n, value] of [0, 0.5, 0.75, 2, 9, 1].entries()) {
+        expect(await textOf(ours)).to.equal(await textOf(theirs));
+        ours.add(value, label && `m${n % 2}`);
+        theirs.observe(label ? { [label]: `m${n % 2}` } : {}, value);
+      }
+    });
+});

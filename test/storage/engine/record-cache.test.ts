@@ -1,0 +1,80 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { keyHash, RocksEngine } from '../../../storage/index.js';
+import { cachedBytesMax, RecordCache } from '../../../storage/record-cache.js';
+import { randomFrom } from '../raft-log/simulated-disk.js';
+import { bytes, engineContract } from './engine-contract.js';
+
+const textOf = (value: Uint8Array | undefined): string | undefined =>
+  value && Buffer.from(value).toString();
+
+describe('RocksDB with a record cache', () => {
+  let base = '';
+  const open = (): Promise<RocksEngine> =>
+    RocksEngine.open({
+      directory: mkdtempSync(join(base, 'engine-')),
+      memoryBytesMax: 16 << 20,
+      recordCacheBytes: 16_384,
+    });
+  before(() => {
+    base = mkdtempSync(join(tmpdir(), 'quorate-cache-'));
+  });
+  after(() => {
+    rmSync(base, { recursive: true, force: true });
+  });
+
+  engineContract(open);
+
+  it('answers as a map does while records grow, shrink, go and push each other out', async () => {
+    const [engine, random, model] = [await open(), randomFrom(1), new Map<string, string>()];
+    const anyKey = (): string => `k${random() % (random() % 2 === 0 ? 10 : 200)}`;
+    for (let step = 0; step < 10_000; step++) {
+      const [key, batch] = [anyKey(), engine.batch()];
+      const size = random() % 30 === 0 ? cachedBytesMax - 8 + (random() % 16) : random() % 200;
+      const value = ''.padEnd(size, `${step} `);
+      if (step % 5 === 0) {
+        batch.delete(bytes(key));
+        model.delete(key);
+      } else {
+        batch.put(bytes(key), bytes(value));
+        model.set(key, value);
+      }
+      await engine.write(batch, { sync: false });
+      if (step % 500 === 0) {
+        await engine.clear({ start: bytes('k1'), end: bytes('k5') });
+        for (const each of model.keys()) if (each >= 'k1' && each < 'k5') model.delete(each);
+      }
+      const keys = Array.from({ length: 1 + (random() % 12) }, anyKey);
+      const found = await engine.getSome(keys.map(bytes), 1 + (random() % 2000));
+      expect(found.some((each) => each !== null)).to.equal(true);
+      for (const [n, each] of found.entries())
+        if (each !== null) expect(textOf(each), `step ${step}`).to.equal(model.get(keys[n] ?? ''));
+    }
+    expect(engine.statistics()['record-cache-hits']).to.be.above(10_000);
+    expect(engine.statistics()['record-cache-misses']).to.be.above(10_000);
+    await engine.close();
+  });
+
+  it('leaves a value that was read as it is when its key is written', () => {
+    const cache = new RecordCache(8192);
+    cache.add(bytes('a'), bytes('old'));
+    const read = cache.get(bytes('a'));
+    cache.update(bytes('a'), bytes('new'));
+    expect([read, cache.get(bytes('a'))]).to.deep.equal([bytes('old'), bytes('new')]);
+  });
+
+  it('tells keys with the same hash apart', () => {
+    const seen = new Map<number, Uint8Array>();
+    let key = bytes('');
+    // Takes some 40,000 keys.
+    while (!seen.has(keyHash(key))) {
+      seen.set(keyHash(key), key);
+      key = bytes(String(seen.size).padStart(8, '0'));
+    }
+    const cache = new RecordCache(8192);
+    cache.add(key, bytes('v'));
+    expect(cache.get(seen.get(keyHash(key)) ?? key)).to.equal(null);
+  });
+});
