@@ -14,6 +14,14 @@ export function asBuffer(bytes: Uint8Array): Buffer {
     : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
+/** Writes the low 32 bits, without the checks of `writeUInt32BE`. */
+function putU32(bytes: Uint8Array, at: number, value: number): void {
+  bytes[at] = value >>> 24;
+  bytes[at + 1] = value >>> 16;
+  bytes[at + 2] = value >>> 8;
+  bytes[at + 3] = value;
+}
+
 export class ByteWriter {
   private buffer = nothing;
   private length = 0;
@@ -50,8 +58,10 @@ export class ByteWriter {
   /** A safe integer, as two halves (3.5 times faster than a bigint). */
   u64(value: number): void {
     this.reserve(8);
-    this.buffer.writeUInt32BE(Math.floor(value / 2 ** 32), this.length);
-    this.length = this.buffer.writeUInt32BE(value >>> 0, this.length + 4);
+    if (value < 0 || value >= 2 ** 64) throw new RangeError(`${value} does not fit into 64 bits`);
+    putU32(this.buffer, this.length, value / 2 ** 32);
+    putU32(this.buffer, this.length + 4, value);
+    this.length += 8;
   }
 
   raw(bytes: Uint8Array): void {

@@ -59,6 +59,8 @@ function frame(message: Uint8Array): Buffer {
   return framed;
 }
 
+const keyOf = (n: number): Buffer => Buffer.from(`key-${String(n).padStart(12, '0')}`);
+
 class Load {
   readonly histogram: Histogram = build({
     lowestDiscernibleValue: 1,
@@ -69,6 +71,8 @@ class Load {
   errors = 0;
   firstError = '';
   private issued = 0;
+  /** A batch with one operation. */
+  private encoded: Buffer | undefined;
   private readonly spec: LoadSpec;
   private readonly value: Buffer;
   private readonly reads: Omit<GetRequest, 'key'>;
@@ -94,10 +98,37 @@ class Load {
 
   /** The next operation of the walk. */
   next(): OperationMessage {
+    return this.operationOn(this.nextNumber());
+  }
+
+  /** Returns a framed batch. Only the digits of its keys are new: the load shares its cores with the nodes. */
+  nextBatch(id: number): Buffer {
+    const one = (this.encoded ??= Buffer.from(
+      batchRequest.encode({ operations: [this.operationOn(0)] }),
+    ));
+    const lastDigitAt = one.indexOf(keyOf(0)) + keyOf(0).length - 1;
+    // Messages of protobuf that follow each other are one message.
+    const head = batchRequest.encode({ id });
+    const bytes = Buffer.allocUnsafe(head.length + this.spec.batch * one.length).fill(
+      one,
+      head.length,
+    );
+    bytes.set(head);
+    for (let from = head.length; from < bytes.length; from += one.length)
+      for (let n = this.nextNumber(), at = from + lastDigitAt; n > 0; n = Math.floor(n / 10))
+        bytes[at--] = 0x30 + (n % 10);
+    return frame(bytes);
+  }
+
+  private nextNumber(): number {
     const { operation, keys } = this.spec;
-    const n = operation === 'put' ? this.issued % keys : Math.floor(Math.random() * keys);
-    this.issued += 1;
-    const key = Buffer.from(`key-${String(n).padStart(12, '0')}`);
+    const n = this.issued++;
+    return operation === 'put' ? n % keys : Math.floor(Math.random() * keys);
+  }
+
+  private operationOn(n: number): OperationMessage {
+    const { operation } = this.spec;
+    const key = keyOf(n);
     return operation === 'put'
       ? { put: { key, value: this.value } }
       : { get: { key, ...this.reads } };
@@ -166,8 +197,7 @@ async function pipelineLoop(
     }
     id += 1;
     started.set(id, performance.now());
-    const operations = Array.from({ length: spec.batch }, () => load.next());
-    stream.write(frame(batchRequest.encode({ id, operations })));
+    stream.write(load.nextBatch(id));
   };
   readFrames(stream, (bytes) => {
     const reply = batchReply.decode(bytes);

@@ -27,8 +27,10 @@ export const noKey: Uint8Array = new Uint8Array();
 
 /** The slot of a key. `key` is 1 byte or more. */
 export function slotOf(key: Uint8Array): Slot {
-  const open = key.indexOf(openBrace);
-  const close = open < 0 ? -1 : key.indexOf(closeBrace, open + 1);
+  // For a short key a loop is faster than `indexOf`, which calls into Node.
+  let open = 0;
+  while (open < key.length && key[open] !== openBrace) open++;
+  const close = open === key.length ? -1 : key.indexOf(closeBrace, open + 1);
   const tagged = close > open + 1;
   const crc = tagged ? crc16(key, open + 1, close) : crc16(key, 0, key.length);
   return (crc % slotCount) as Slot;

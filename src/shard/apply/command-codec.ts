@@ -50,6 +50,7 @@ const commandKind = {
 const operationKind = { put: 1, delete: 2, increment: 3, transaction: 4, get: 5 } as const;
 const conditionKind = { none: 0, absent: 1, revision: 2 } as const;
 const compareKind = { exists: 1, revision: 2, value: 3 } as const;
+const noBytes = Buffer.alloc(0);
 const clientIdBytes = 16;
 /** Behind version and kind; then the count of a command of writes. */
 const logTimeAt = 2;
@@ -72,6 +73,7 @@ export interface Due {
 
 /** A write with the bytes of its operation, whose hash tells it from another write. */
 export interface DecodedWrite extends Write {
+  /** Empty without a session. */
   readonly operationBytes: Uint8Array;
 }
 
@@ -286,7 +288,11 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
   const from = reader.position;
   const operation = decodeOperation(reader);
   if (operation.kind === 'get') throw new RangeError('a get is no write');
-  return { session, operation, operationBytes: reader.since(from) };
+  return {
+    session,
+    operation,
+    operationBytes: session === undefined ? noBytes : reader.since(from),
+  };
 }
 
 function decodeSession(reader: ByteReader): Session {
