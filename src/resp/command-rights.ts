@@ -44,7 +44,8 @@ const silent: ReadonlyMap<string, number> = new Map([
 const telling: ReadonlySet<string> = new Set(names('GET NX XX GT LT CH INCR'));
 
 /** The right that a command needs without options. */
-export function rightOf({ name, flags, ...command }: Command): CommandRight {
+export function rightOf(command: Command): CommandRight {
+const { name, flags } = command;
   const known = rights.get(name);
   if (known !== undefined) return known;
   if (!('act' in command)) return 'operate';
