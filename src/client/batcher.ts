@@ -158,6 +158,7 @@ export class Batcher {
     let deadline = first.deadline;
     for (const operation of batch) {
       operation.flying = true;
+      operation.endpoint = lane.endpoint;
       deadline = Math.max(deadline, operation.deadline);
     }
     const request = {

@@ -45,6 +45,8 @@ export class Operation {
   readonly returnsValue: boolean;
   /** Written to a connection, and not answered. */
   flying = false;
+  /** Where the last attempt went. */
+  endpoint: string | undefined;
   /** Not to be sent together with others: a batch with it was refused as a whole. */
   alone = false;
   settled = false;
@@ -88,7 +90,8 @@ export class Operation {
     const text = this.flying
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
-    this.fail(new KvError(text, { code: 'KV_DEADLINE', outcome: this.outcome }));
+    const message = this.endpoint === undefined ? text : `${this.endpoint}: ${text}`;
+    this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
 
   private readonly abort = (): void => {

@@ -45,7 +45,7 @@ const telling: ReadonlySet<string> = new Set(names('GET NX XX GT LT CH INCR'));
 
 /** The right that a command needs without options. */
 export function rightOf(command: Command): CommandRight {
-const { name, flags } = command;
+  const { name, flags } = command;
   const known = rights.get(name);
   if (known !== undefined) return known;
   if (!('act' in command)) return 'operate';

@@ -36,8 +36,10 @@ export function redirect(
   const isFollowed = caller.readsReplicas && command.flags.includes('readonly');
   const look = (): Way => {
     // Pins may come and go meanwhile. Only keys that are all in one pin are elsewhere than their hash slot.
-const ofFirst = store.slotOf(first);
-const slot = keys.every((key) => key === first || store.slotOf(key) === ofFirst) ? ofFirst : home;
+    const ofFirst = store.slotOf(first);
+    const slot = keys.every((key) => key === first || store.slotOf(key) === ofFirst)
+      ? ofFirst
+      : home;
     return isFollowed && cluster.hasReplicaOf(slot) ? 'here' : wayTo(cluster, home, slot);
   };
   const way = look();
