@@ -328,6 +328,8 @@ export class ServerConnection implements StreamPort {
       stream.missing = head.contentLength;
       this.streams.set(streamId, stream);
       const consumer = onStream(stream, head);
+      // What the service did may have been the frame too many that ends the connection.
+      if (this.ended) consumer.onGone(ErrorCode.CANCEL);
       // It may have been reset at once.
       if (stream.closed) return;
       stream.consumer = consumer;
