@@ -88,11 +88,11 @@ async function bringBack(
   if (!isLevel) violations.push(`node ${node} did not catch up with the others after ${kind}`);
 }
 
-/** By group: what its leader has committed. */
+/** By group: what is known to be committed. A group that the node has led may have no leader now. */
 async function commits({ cluster }: Field): Promise<ReadonlyMap<number, number>> {
   const groups = (await cluster.statuses()).flatMap((reply) => reply.groups);
-  const leading = groups.filter(({ role }) => role === 'leader');
-  return new Map(leading.map(({ groupId, commitIndex }) => [groupId, commitIndex]));
+  const rising = groups.toSorted((a, b) => a.commitIndex - b.commitIndex);
+  return new Map(rising.map(({ groupId, commitIndex }) => [groupId, commitIndex]));
 }
 
 async function hasApplied(
