@@ -46,6 +46,10 @@ export class Attempts {
     return this.unknown ? 'unknown' : 'notApplied';
   }
 
+  get last(): FailedAttempt | undefined {
+    return this.kept.at(-1);
+  }
+
   /** Whether nodes should answer with the leader's address. Not always: the leader may be unreachable. */
   get redirect(): boolean {
     return this.redirects < redirectsMax;

@@ -46,7 +46,7 @@ export class Operation {
   /** Written to a connection, and not answered. */
   flying = false;
   /** Where the last attempt went. */
-  endpoint: string | undefined;
+  endpoint = '';
   /** Not to be sent together with others: a batch with it was refused as a whole. */
   alone = false;
   settled = false;
@@ -90,7 +90,9 @@ export class Operation {
     const text = this.flying
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
-    const message = this.endpoint === undefined ? text : `${this.endpoint}: ${text}`;
+    const { last } = this.attempts;
+    const where = this.flying ? `${this.endpoint}: ` : '';
+    const message = `${where}${text}${last === undefined ? '' : `; before that: ${last.message}`}`;
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
 
