@@ -182,7 +182,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       const [first] = await firstDue(this.engine, this.prefix, { slot, instance }, 1);
       if (first !== undefined) this.due.note(slot, first.dueMs);
     }
-    for (const [slot, state] of this.slots) this.onOwnership(slot, state);
+    for (const [slot, state] of states) this.onOwnership(slot, state);
   }
 
   async apply(
