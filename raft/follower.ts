@@ -252,7 +252,9 @@ export class Follower {
     const count = log.appliable - log.applyingIndex;
     if (pace.isPrompt || this.quiet || count > putOffMax.entries) return false;
     const entries = log.entries(log.applyingIndex + 1, log.appliable, putOffMax.bytes);
-    return entries !== 'belowWindow' && entries.length === count;
+    if (entries === 'belowWindow' || entries.length < count) return false;
+    // The first one is returned whatever its size.
+    return (entries[0]?.data.length ?? 0) <= putOffMax.bytes;
   }
 
   /** Bounded by `readsMax`, like those of a leader. */

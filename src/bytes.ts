@@ -14,6 +14,14 @@ export function asBuffer(bytes: Uint8Array): Buffer {
     : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
+/** Returns bytes that may be kept for long: a small view would keep all of its buffer alive, such as a pool of Node. */
+export function keepable(bytes: Uint8Array): Uint8Array {
+  if (bytes.buffer.byteLength <= 2 * bytes.length + initialBytes) return bytes;
+  const copy = Buffer.allocUnsafeSlow(bytes.length);
+  copy.set(bytes);
+  return copy;
+}
+
 /** Writes the low 32 bits, without the checks of `writeUInt32BE`. */
 function putU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at] = value >>> 24;

@@ -28,6 +28,7 @@ import {
   type Term,
 } from '../../raft/index.js';
 import { hashReplica } from '../../storage/index.js';
+import { keepable } from '../bytes.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
 import type { DriverDependencies, GroupContext } from './group-context.js';
@@ -162,7 +163,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       };
       if (!this.held.defer(propose, payload.length)) refuse('overloaded');
     } else {
-      const verdict = this.node.propose(payload);
+      // The core keeps 16 MiB of entries, counted by their own size.
+      const verdict = this.node.propose(keepable(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
         this.proposals.add(verdict, done, room);

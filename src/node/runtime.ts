@@ -1,6 +1,5 @@
 /** Fits the garbage collector of V8 to a node: a small heap, many buffers, and objects that live as long as a call. */
 import { setFlagsFromString } from 'node:v8';
-import { KiB } from '../bytes.js';
 
 const flags = [
   // Buffers count against the limit of the heap. By default a busy follower marks its whole heap twice a second.
@@ -15,8 +14,6 @@ const flags = [
 export function tuneRuntime(): void {
   const given = process.execArgv.map(nameOf);
   for (const flag of flags) if (!given.includes(nameOf(flag))) setFlagsFromString(flag);
-  // Each pool is memory outside of the heap, which costs microseconds to get and to free.
-  Buffer.poolSize = Math.max(Buffer.poolSize, 32 * KiB);
 }
 
 function nameOf(flag: string): string {

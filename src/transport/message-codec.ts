@@ -13,8 +13,8 @@
  *   timeoutNow               (nothing)
  *   readIndex                length u16, context          readIndexReply  index u64, refused u8, length u16, context
  *
- * Decoded entries alias the received frame: they keep it alive until they leave the log's window,
- * which is bounded, and a frame holds little else.
+ * A decoded entry aliases the received bytes if it makes up half of them. Smaller ones are copied: they would keep all
+ * these bytes alive until they leave the log's window.
  */
 import {
   decodeMembership,
@@ -27,7 +27,7 @@ import {
   type MessageType,
   type SnapshotMeta,
 } from '../../raft/index.js';
-import type { ByteReader, ByteWriter } from '../bytes.js';
+import { keepable, type ByteReader, type ByteWriter } from '../bytes.js';
 import type { GroupMessage } from './transport.js';
 import { messageOf } from '../errors.js';
 
@@ -243,7 +243,7 @@ function decodeEntries(reader: ByteReader): readonly Entry[] {
     const [index, term, kind] = [reader.u64(), reader.u64(), reader.u8()];
     if (!entryKinds.has(kind)) throw new MalformedMessage(`entry kind ${kind}`);
     // One of the numbers of EntryKind, as just checked.
-    entries.push({ index, term, kind: kind as EntryKind, data: reader.raw(reader.u32()) });
+    entries.push({ index, term, kind: kind as EntryKind, data: keepable(reader.sized()) });
   }
   return entries;
 }

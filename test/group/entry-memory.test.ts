@@ -1,0 +1,16 @@
+import { expect } from 'chai';
+import { withCluster } from './cluster.js';
+
+describe('a small entry', () => {
+  it('does not keep the large buffer alive that it was proposed in', () =>
+    withCluster({}, async (cluster) => {
+      const leader = await cluster.leader();
+      let keptBytes = 0;
+      leader.ledger().onApply = async (commands) => {
+        for (const { data } of commands) keptBytes += data.buffer.byteLength;
+      };
+      leader.group().propose(Buffer.alloc(8192, 'x').subarray(0, 100), () => undefined);
+      await cluster.until('it is applied', () => keptBytes > 0);
+      expect(keptBytes).to.equal(100);
+    }));
+});
