@@ -11,7 +11,7 @@ const generator = join(import.meta.dirname, `../../scripts/bench/load-generator.
 
 /** So many operations, however long they take. */
 const operationsMax = 5000;
-const base = { keys: 10_000, valueBytes: 256, operationsMax, seconds: 100 };
+const base = { keys: operationsMax, valueBytes: 256, operationsMax, seconds: 100 };
 const loads: readonly (Omit<LoadSpec, 'endpoints'> & { readonly name: string })[] = [
   {
     ...base,
