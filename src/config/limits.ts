@@ -61,3 +61,8 @@ export const defaultLimits: ApiLimits = {
   timeoutMsDefault: 10_000,
   timeoutMsMax: 120_000,
 };
+
+/** Computes the size of the record cache, which a node takes besides the memory of its engine. */
+export function recordCacheMib(engineMemoryMib: number): number {
+  return Math.min(engineMemoryMib / 2, 256);
+}

@@ -6,6 +6,7 @@ import { availableParallelism, totalmem } from 'node:os';
 import { MiB } from '../bytes.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
+import { recordCacheMib } from '../config/limits.js';
 import { invalid, messageOf } from '../errors.js';
 import type { InstancePort } from './layout.js';
 
@@ -37,7 +38,8 @@ export function coresOfQuota(text: string): number {
 
 /** Counts the instances that get a core each, and their memory. */
 export function fittingCount({ engineMemoryMib }: Config, { cores, memoryMib }: Resources): number {
-  return Math.max(1, Math.min(cores, Math.floor(memoryMib / (engineMemoryMib + processMib))));
+  const eachMib = engineMemoryMib + recordCacheMib(engineMemoryMib) + processMib;
+  return Math.max(1, Math.min(cores, Math.floor(memoryMib / eachMib)));
 }
 
 export function wantedCount(config: Config, resources: Resources): number {

@@ -20,6 +20,7 @@ import type { Topology } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
 import type { Transport } from '../transport/transport.js';
+import { recordCacheMib } from '../config/limits.js';
 
 /** The transport of a node, which follows the addresses of the others. */
 export type PeerTransport = Transport &
@@ -86,7 +87,7 @@ export const realMachine: Machine = {
       );
     }
     const memoryBytesMax = engineMemoryMib * MiB;
-    const recordCacheBytes = Math.min(memoryBytesMax / 2, 256 * MiB);
+    const recordCacheBytes = recordCacheMib(engineMemoryMib) * MiB;
     return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes });
   },
   openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {

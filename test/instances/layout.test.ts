@@ -71,7 +71,7 @@ describe('the options of instances', () => {
     const auto = (cores: number, memoryMib: number): number =>
       wantedCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
     expect([auto(16, 65_536), auto(16, 2048), auto(16, 100), auto(192, 1e6)]).to.deep.equal([
-      16, 4, 1, 64,
+      16, 3, 1, 64,
     ]);
     const quotas = ['250000 100000\n', '50000 100000\n', 'max 100000\n'];
     expect(quotas.map(coresOfQuota)).to.deep.equal([2, 1, Infinity]);
