@@ -16,7 +16,11 @@ export function asBuffer(bytes: Uint8Array): Buffer {
 
 /** Returns bytes that may be kept for long: a small view would keep all of its buffer alive, such as a pool of Node. */
 export function keepable(bytes: Uint8Array): Uint8Array {
-  if (bytes.buffer.byteLength <= 2 * bytes.length + initialBytes) return bytes;
+  return bytes.buffer.byteLength <= 2 * bytes.length + initialBytes ? bytes : copyOf(bytes);
+}
+
+/** Copies bytes into memory of their own, so that they keep nothing else alive. */
+export function copyOf(bytes: Uint8Array): Buffer {
   const copy = Buffer.allocUnsafeSlow(bytes.length);
   copy.set(bytes);
   return copy;

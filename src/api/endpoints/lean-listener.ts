@@ -24,7 +24,7 @@ import { fieldOf, type RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
-import { copyOf, RequestParts } from './request-parts.js';
+import { RequestParts } from './request-parts.js';
 import { grpcStatusOf, toKvError } from '../../wire/status.js';
 import { Entrance } from './entrance.js';
 import type { Origin } from './grpc-endpoint.js';
@@ -37,6 +37,7 @@ import {
   type Answers,
 } from './unary-call.js';
 import { forwardedHeader, type UnaryMethod } from '../../router/unary.js';
+import { copyOf } from '../../bytes.js';
 
 const okHead = encodeBlock([
   [':status', '200'],

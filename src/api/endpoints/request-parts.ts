@@ -29,10 +29,3 @@ export class RequestParts {
     this.bytes -= cost;
   }
 }
-
-/** A piece that waits for the rest of its request must not keep all that was received with it. */
-export function copyOf(bytes: Buffer): Buffer {
-  const copy = Buffer.allocUnsafeSlow(bytes.length);
-  bytes.copy(copy);
-  return copy;
-}

@@ -6,7 +6,8 @@ import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'nod
 import { encodeBlock } from '../http2/hpack-encoder.js';
 import { ErrorCode } from '../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
-import { copyOf, type RequestParts } from './request-parts.js';
+import { type RequestParts } from './request-parts.js';
+import { copyOf } from '../../bytes.js';
 
 /** Limit of the waiting response; beyond it this relay asks grpc-js for no more. */
 const waitingBytesMax = 64 * 1024;

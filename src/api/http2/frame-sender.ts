@@ -16,6 +16,7 @@ import {
 } from './frames.js';
 import { noTable } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
+import { copyOf } from '../../bytes.js';
 
 /** Bytes that one stream sends before the next one has its turn. */
 const turnBytesMax = 64 * 1024;
@@ -214,13 +215,6 @@ export class FrameSender {
 
 function hasMore({ head, bodyBytes, tail }: ServerStream): boolean {
   return head !== undefined || bodyBytes > 0 || tail !== undefined;
-}
-
-/** In memory of its own, which is not shared with anything that lives longer. */
-function copyOf(piece: Buffer): Buffer {
-  const copy = Buffer.allocUnsafeSlow(piece.length);
-  piece.copy(copy);
-  return copy;
 }
 
 function put(slab: Slab, frame: Uint8Array): void {
