@@ -1,9 +1,10 @@
 /**
- * Lets the followers of a busy group fall a tick behind. No write waits for a follower to learn of its commit or to apply it,
+ * Lets the followers of a busy group fall up to three ticks behind. No write waits for a follower to learn of its commit or to apply it,
  * yet for each entry this costs two messages and an engine batch on every follower.
  *
  * So only the first few commits of a tick are told and applied at once. Later ones travel with the next append or wait for
- * the next tick, and are applied together. Safety never depends on this: it looks like a slow network, or a slow disk.
+ * the next tick, and are applied together.
+ * While the group stays busy, one commit a tick is told and applied. Safety never depends on this: it looks like a slow network, or a slow disk.
  */
 import type { RaftOptions } from './options.js';
 
@@ -11,6 +12,8 @@ export class CommitPace {
   private readonly options: RaftOptions;
   /** Commits that this tick has told, or applied. */
   private used = 0;
+  /** The last tick used all that it had. */
+  private wasBusy = false;
   /** Ticks for which nothing is put off. */
   private hurriedTicks = 0;
 
@@ -24,6 +27,14 @@ export class CommitPace {
     return this.used < busyAfter || this.hurriedTicks > 0;
   }
 
+  /**
+   * Even a prompt apply waits while the log is written: the leader waits for that acknowledgement, and not for the apply.
+   * A tick without any apply ends this, so a log that is always written cannot starve it.
+   */
+  get yieldsToLog(): boolean {
+    return this.wasBusy && this.hurriedTicks === 0;
+  }
+
   use(): void {
     this.used++;
   }
@@ -34,7 +45,10 @@ export class CommitPace {
   }
 
   tick(): void {
-    this.used = 0;
+    const { busyAfter = Infinity } = this.options;
+    // A group that was busy most likely still is: once is enough to catch up.
+    this.wasBusy = this.used >= busyAfter;
+    this.used = this.wasBusy ? busyAfter - 1 : 0;
     if (this.hurriedTicks > 0) this.hurriedTicks--;
   }
 }

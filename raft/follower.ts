@@ -12,7 +12,7 @@ import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId } from './types.js';
 
 /** More is applied at once: the next append would wait for it too long. */
-const putOffMax = { entries: 32, bytes: 32 * 1024 } as const;
+const putOffMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
 
 /** A read of this member's clients that has been sent on to the leader. */
 interface AskedRead {
@@ -250,11 +250,14 @@ export class Follower {
   get putsOffApplying(): boolean {
     const { log, pace } = this.replica;
     const count = log.appliable - log.applyingIndex;
-    if (pace.isPrompt || this.quiet || count > putOffMax.entries) return false;
-    const entries = log.entries(log.applyingIndex + 1, log.appliable, putOffMax.bytes);
+    const isWriting = log.persistedIndex < log.lastIndex;
+    const isDue = pace.isPrompt && !(isWriting && pace.yieldsToLog);
+    if (isDue || this.quiet || count > putOffMax.entries) return false;
+    const bytesMax = isWriting ? putOffMax.bytesWhileWriting : putOffMax.bytes;
+    const entries = log.entries(log.applyingIndex + 1, log.appliable, bytesMax);
     if (entries === 'belowWindow' || entries.length < count) return false;
     // The first one is returned whatever its size.
-    return (entries[0]?.data.length ?? 0) <= putOffMax.bytes;
+    return (entries[0]?.data.length ?? 0) <= bytesMax;
   }
 
   /** Bounded by `readsMax`, like those of a leader. */
