@@ -34,6 +34,17 @@ function putU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at + 3] = value;
 }
 
+/** Reads a safe integer. Throws RangeError for a larger number. */
+export function u64At(bytes: Buffer, at: number): number {
+  const high = bytes.readInt32BE(at);
+  const low = bytes.readInt32BE(at + 4);
+  // V8 would keep the sum below as a float, and compile all code again that meets it in a field.
+  if (high === 0 && low >= 0) return low;
+  const value = (high >>> 0) * 2 ** 32 + (low >>> 0);
+  if (!Number.isSafeInteger(value)) throw new RangeError(`${value} is no safe integer`);
+  return value;
+}
+
 export class ByteWriter {
   private buffer = nothing;
   private length = 0;
@@ -175,10 +186,7 @@ export class ByteReader {
   }
 
   u64(): number {
-    const at = this.step(8);
-    const value = this.bytes.readUInt32BE(at) * 2 ** 32 + this.bytes.readUInt32BE(at + 4);
-    if (!Number.isSafeInteger(value)) throw new RangeError(`${value} is no safe integer`);
-    return value;
+    return u64At(this.bytes, this.step(8));
   }
 
   f64(): number {

@@ -14,7 +14,7 @@ interface WaitingRead {
   readonly done: ReadDone;
   /** Tick after which it is not asked for again. */
   readonly untilTick: number;
-  /** Monotonic ms at which it came: what it sees is at least as new. */
+  /** Monotonic ms at which it came, or a little earlier: what it sees is at least as new. */
   readonly sinceMs: number;
 }
 
@@ -42,6 +42,7 @@ export interface ReadsOptions {
 
 export class Reads {
   private gathered: WaitingRead[] = [];
+  private gatheredAt: ReturnType<ReadsOptions['now']> | undefined;
   private readonly asked = new Map<string, WaitingRead[]>();
   /** Confirmed, waiting for the applied index; in order of arrival. */
   private confirmed: Confirmed[] = [];
@@ -67,7 +68,8 @@ export class Reads {
       });
       return;
     }
-    const { tick, monotonicMs } = this.options.now();
+    // One look at the clock serves all reads of a turn.
+    const { tick, monotonicMs } = (this.gatheredAt ??= this.options.now());
     this.waitingLength++;
     this.taken++;
     this.gathered.push({
@@ -84,6 +86,7 @@ export class Reads {
 
   /** Asks for everything gathered; called once a turn, before `ready()`. */
   ask(): void {
+    this.gatheredAt = undefined;
     if (this.gathered.length === 0) return;
     const reads = this.gathered;
     this.gathered = [];

@@ -20,7 +20,7 @@ import { programLevel } from '../config/level.js';
 import { realMachine, type Machine, type NodeIdentity, type PeerTransport } from './machine.js';
 import { NodeTls } from './node-tls.js';
 import type { Topology } from '../meta/topology.js';
-import type { Clock } from '../observe/clock.js';
+import { stopwatchOf, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { Meters } from '../observe/meters.js';
 import type { MetricsSource } from '../observe/metrics.js';
@@ -177,7 +177,7 @@ export function peerAddresses(
 /** Opens what is on disk; rejects with a message that names the remedy. Opens no port yet. */
 export async function layFoundations(options: FoundationOptions): Promise<Foundations> {
   const { config, log, clock, onFatal, machine = realMachine } = options;
-  const meters = new Meters(clock);
+  const meters = new Meters(stopwatchOf(clock));
   const tls = new NodeTls(options);
   const forwarder = machine.openCalls(clock, tls.dial);
   const link = new NodeLink(forwarder, clock);

@@ -1,4 +1,4 @@
-/** Fits the garbage collector of V8 to a node: a small heap, many buffers, and objects that live as long as a call. */
+/** Fits V8 to a node: a small heap, many buffers, and objects that live as long as a call. */
 import { setFlagsFromString } from 'node:v8';
 
 const flags = [
@@ -14,6 +14,8 @@ const flags = [
 export function tuneRuntime(): void {
   const given = process.execArgv.map(nameOf);
   for (const flag of flags) if (!given.includes(nameOf(flag))) setFlagsFromString(flag);
+  // Node.js defines this global by a getter, which each use would call.
+  Object.defineProperty(globalThis, 'Buffer', { value: Buffer, writable: true });
 }
 
 function nameOf(flag: string): string {

@@ -51,3 +51,15 @@ export const systemClock: Clock = {
     setImmediate(run);
   },
 };
+
+/** Returns a clock for the durations in metrics. It may leave a suspend out, and so is read in a third of the time. */
+export function stopwatchOf(clock: Clock): Pick<Clock, 'monotonicMs'> {
+  return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
+}
+
+const settled = Promise.resolve();
+
+/** Calls `run` when the running code is done, as `queueMicrotask` does, but without its resource for async hooks. */
+export function soon(run: () => void): void {
+  void settled.then(run);
+}

@@ -59,9 +59,9 @@ export class Meters {
   });
   /** Calls that have succeeded since the last scrape, by method. */
   private readonly newCalls = new Map<string, number>();
-  private readonly clock: Clock;
+  private readonly clock: Pick<Clock, 'monotonicMs'>;
 
-  constructor(clock: Clock) {
+  constructor(clock: Meters['clock']) {
     this.clock = clock;
   }
 

@@ -4,6 +4,7 @@ import { tlsOnly, type TlsPorts } from '../auth/accept.js';
 import { formatAddress, type Address } from '../config/address.js';
 import type { CommandContext } from './command.js';
 import { RespConnection, type ConnectionLimits } from './connection.js';
+import { withSharedReads } from '../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
@@ -52,7 +53,8 @@ export class RespListener {
     const unblock: CommandContext['unblock'] = (client, reply) =>
       [...this.open.values()].find((each) => each.id === client)?.unblock(reply) ?? false;
     const options = { context: { ...context, info, unblock }, limits: shared };
-    const server = createServer(sockets, (socket) => {
+    const server = createServer(sockets, (accepted) => {
+      const socket = withSharedReads(accepted);
       // A connection that breaks ends its own commands; 'close' follows.
       socket.on('error', () => undefined);
       if (this.open.size >= connectionsMax) {

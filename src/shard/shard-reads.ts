@@ -135,12 +135,13 @@ export class ShardReads {
         // Meanwhile a slot may have been frozen, moved and deleted: it is checked again, and so is a
         // lease (rules D23, R30). A snapshot that is being installed leaves a part of the state.
         const replaced = this.gate.replacedSince(loads);
+        const logTimeMs = this.sources.nowMs();
         const left: BegunRead[] = [];
         for (const read of reads) {
           if (read.looks.some(isDue)) left.push(read);
           else if (replaced) fail(read, readError('restoring'));
           else if (!this.machine.isInitialized) fail(read, notFounded());
-          else this.answer(read);
+          else this.answer(read, logTimeMs);
         }
         reads = left;
         if (reads.length > 0) await new Promise<void>(this.sources.endOfTurn);
@@ -165,8 +166,9 @@ export class ShardReads {
     const { machine } = this;
     const keys = looks.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
     const stored = await machine.engine.getSome(keys, bytesPerTurn);
-    for (const [n, look] of looks.entries()) {
-      const value = stored[n];
+    let n = 0;
+    for (const look of looks) {
+      const value = stored[n++];
       if (value === null) continue;
       // By the time of now: what is overwritten in a later turn must not seem to have expired.
       look.seen = seenValue(look.key, value, machine.logTimeMs);
@@ -175,10 +177,12 @@ export class ShardReads {
     }
   }
 
-  private answer(read: BegunRead): void {
+  private answer(read: BegunRead, logTimeMs: number): void {
     const { lease, done, looks, room } = read;
     let refused: Map<number, KvError> | undefined;
-    for (const [n, look] of looks.entries()) {
+    let n = -1;
+    for (const look of looks) {
+      n++;
       const isLeftOut = look.seen === undefined && room !== undefined;
       const refusal =
         refusalOf(this.machine, look) ??
@@ -205,7 +209,7 @@ export class ShardReads {
         values,
         refused: refused ?? noneRefused,
         positionsAt,
-        logTimeMs: this.sources.nowMs(),
+        logTimeMs,
       });
     }
   }

@@ -33,7 +33,8 @@ export class Entrance {
 
   /** Undefined: the caller may do everything. Throws KvError for a call that is refused. */
   enter({ path, cluster, authorization }: Arrival): Access | undefined {
-    const foreign = wrongCluster(cluster, this.terms.cluster?.());
+    const foreign =
+      cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
     if (foreign !== undefined) throw foreign;
     if (this.caller === undefined || isOpen(path)) return undefined;
     const access = this.caller.access(authorization);

@@ -7,7 +7,7 @@ import type { OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
 import type { Access } from '../../auth/access.js';
-import { clusterHeader } from '../../router/cluster-guard.js';
+import { callFieldsOf } from './call-fields.js';
 import {
   clientFront,
   listen,
@@ -20,7 +20,7 @@ import { Slab } from '../http2/frame-sender.js';
 import { ErrorCode } from '../http2/frames.js';
 import { encodeBlock } from '../http2/hpack-encoder.js';
 import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.js';
-import { fieldOf, type RequestHead } from '../http2/request-head.js';
+import type { RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
@@ -36,8 +36,9 @@ import {
   UnaryCall,
   type Answers,
 } from './unary-call.js';
-import { forwardedHeader, type UnaryMethod } from '../../router/unary.js';
+import type { UnaryMethod } from '../../router/unary.js';
 import { copyOf } from '../../bytes.js';
+import { withSharedReads } from '../../wire/shared-reads.js';
 
 const okHead = encodeBlock([
   [':status', '200'],
@@ -70,7 +71,7 @@ export class LeanListener implements OpenPort {
     this.limits = { ...defaultHttp2Limits, streamsMax };
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
     const server = createServer(sockets, (socket) => {
-      this.accept(socket);
+      this.accept(withSharedReads(socket));
     });
     this.front = clientFront(server, options, sockets);
   }
@@ -134,11 +135,7 @@ export class LeanListener implements OpenPort {
   ): StreamConsumer {
     const { unaryMethods, onCall } = this.options;
     const ended = onCall(head.path);
-    const arrival = {
-      path: head.path,
-      cluster: fieldOf(head, clusterHeader),
-      authorization: fieldOf(head, 'authorization'),
-    };
+    const arrival = callFieldsOf(head);
     let access: Access | undefined;
     try {
       access = entrance.enter(arrival);
@@ -153,7 +150,7 @@ export class LeanListener implements OpenPort {
       const origin = { identity: entrance.identity, isUser: access !== undefined };
       return this.relay(stream, head, { parts, ended, origin });
     }
-    const foreign = foreignStatus(head.method, fieldOf(head, 'content-type'));
+    const foreign = foreignStatus(head.method, arrival.contentType);
     if (foreign !== undefined) {
       // As for every call that ends without a gRPC status.
       ended('CANCELLED');
@@ -163,9 +160,9 @@ export class LeanListener implements OpenPort {
     const unary = new UnaryStream({ stream, flow, method, parts, ended });
     unary.call.begin({
       path: head.path,
-      timeout: fieldOf(head, 'grpc-timeout'),
-      encoding: fieldOf(head, 'grpc-encoding'),
-      forwarded: fieldOf(head, forwardedHeader) !== undefined,
+      timeout: arrival.timeout,
+      encoding: arrival.encoding,
+      forwarded: arrival.forwarded,
       access,
       accessNow: access && (() => entrance.enter(arrival)),
     });

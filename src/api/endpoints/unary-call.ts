@@ -71,6 +71,8 @@ export function foreignStatus(
   contentType: string | undefined,
 ): 405 | 415 | undefined {
   if (method !== 'POST') return 405;
+  // Most calls name just this, and `startsWith` compares character by character.
+  if (contentType === 'application/grpc') return undefined;
   return contentType?.startsWith('application/grpc') === true ? undefined : 415;
 }
 

@@ -149,7 +149,7 @@ export class FrameSender {
       (isTurn ? again : this.queue).push(stream);
       more ||= !(blocked && this.window <= 0);
     }
-    this.queue.push(...again);
+    for (const stream of again) this.queue.push(stream);
     this.write(slab.take());
     if (more) this.options.flushSoon();
   }

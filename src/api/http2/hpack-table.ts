@@ -8,6 +8,8 @@ export interface HeaderField {
    * user gives them, and all servers take it. Found out once, when the field is read, and not at each use.
    */
   readonly valid: boolean;
+  /** May stand behind the pseudo-fields of a request, or in its trailers. */
+  readonly isRegular: boolean;
 }
 
 /** What an entry counts beyond its characters (RFC 7541, 4.1). */
@@ -20,6 +22,14 @@ const validValue = /^[\t !-~\x80-\xff]*$/;
 /** Value of a pseudo-field: no blank at either end. */
 const validPseudoValue = /^(?:[!-~\x80-\xff](?:[\t !-~\x80-\xff]*[!-~\x80-\xff])?)?$/;
 const colon = 0x3a;
+/** Fields of HTTP/1.1 that describe one connection (RFC 9113, 8.2.2). */
+const connectionFields: ReadonlySet<string> = new Set([
+  'connection',
+  'proxy-connection',
+  'keep-alive',
+  'transfer-encoding',
+  'upgrade',
+]);
 
 const staticNames = `:authority|:method=GET|:method=POST|:path=/|:path=/index.html|:scheme=http|
 :scheme=https|:status=200|:status=204|:status=206|:status=304|:status=400|:status=404|:status=500|
@@ -39,8 +49,11 @@ export const staticFields: readonly HeaderField[] = staticNames.split('|').map((
 });
 
 export function newField(name: string, value: string): HeaderField {
-  const values = name.charCodeAt(0) === colon ? validPseudoValue : validValue;
-  return { name, value, valid: validName.test(name) && values.test(value) };
+  const isPseudo = name.charCodeAt(0) === colon;
+  const valid = validName.test(name) && (isPseudo ? validPseudoValue : validValue).test(value);
+  const isAllowed =
+    name === 'te' ? value.toLowerCase() === 'trailers' : !connectionFields.has(name);
+  return { name, value, valid, isRegular: valid && !isPseudo && isAllowed };
 }
 
 export function fieldBytes(field: HeaderField): number {

@@ -10,15 +10,6 @@ export interface RequestHead {
   readonly contentLength: number | undefined;
 }
 
-/** Fields of HTTP/1.1 that describe one connection (8.2.2). */
-const connectionFields: ReadonlySet<string> = new Set([
-  'connection',
-  'proxy-connection',
-  'keep-alive',
-  'transfer-encoding',
-  'upgrade',
-]);
-
 const colon = 0x3a;
 
 /** Undefined: malformed, which is an error of the stream. */
@@ -43,7 +34,7 @@ export function readRequest(fields: readonly HeaderField[]): RequestHead | undef
   if (!method || !path || !scheme) return undefined;
   for (; at < fields.length; at++) {
     const field = fields[at] ?? noField;
-    if (!isRegular(field)) return undefined;
+    if (!field.isRegular) return undefined;
     if (field.name === 'content-length') {
       if (contentLength !== undefined || !/^\d{1,15}$/.test(field.value)) return undefined;
       contentLength = Number(field.value);
@@ -52,15 +43,4 @@ export function readRequest(fields: readonly HeaderField[]): RequestHead | undef
   return { method, path, fields, contentLength };
 }
 
-const noField: HeaderField = { name: '', value: '', valid: false };
-
-/** May stand behind the pseudo-fields of a request, or in its trailers. */
-export function isRegular({ name, value, valid }: HeaderField): boolean {
-  if (!valid || name.charCodeAt(0) === colon) return false;
-  return name === 'te' ? value.toLowerCase() === 'trailers' : !connectionFields.has(name);
-}
-
-export function fieldOf(head: RequestHead, name: string): string | undefined {
-  for (const field of head.fields) if (field.name === name) return field.value;
-  return undefined;
-}
+const noField: HeaderField = { name: '', value: '', valid: false, isRegular: false };

@@ -3,7 +3,7 @@
  * and says what is wrong with the right code and scope. Knows nothing of what is asked and answered.
  */
 import type { Duplex } from 'node:stream';
-import type { Cancel, Clock } from '../../observe/clock.js';
+import { soon, type Cancel, type Clock } from '../../observe/clock.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameSender, type Slab } from './frame-sender.js';
 import {
@@ -27,7 +27,7 @@ import type { HeaderField } from './hpack-table.js';
 import { Allowance, tooManyResets, type Http2Limits } from './limits.js';
 import { checkPriority, unpadded, withoutPriority } from './payload.js';
 import { readSettings } from './peer-settings.js';
-import { isRegular, readRequest, type RequestHead } from './request-head.js';
+import { readRequest, type RequestHead } from './request-head.js';
 import { ServerStream, type StreamConsumer, type StreamPort } from './server-stream.js';
 
 export interface ServerConnectionOptions {
@@ -210,7 +210,7 @@ export class ServerConnection implements StreamPort {
   private flushSoon(): void {
     if (this.flushing) return;
     this.flushing = true;
-    queueMicrotask(this.flush);
+    soon(this.flush);
   }
 
   private flushNow(): void {
@@ -343,7 +343,7 @@ export class ServerConnection implements StreamPort {
     endStream: boolean,
   ): void {
     if (stream.remoteEnded) this.streamError(stream, ErrorCode.STREAM_CLOSED);
-    else if (!endStream || fields?.every(isRegular) !== true) {
+    else if (!endStream || fields?.every(({ isRegular }) => isRegular) !== true) {
       this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
     } else this.endRequest(stream);
   }

@@ -9,7 +9,7 @@
  *             sequence u64, hash u32, length u32 of the command, not after u64, result (length u32,
  *             bytes)
  */
-import { asBuffer, ByteReader, ByteWriter } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, u64At } from '../../bytes.js';
 import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
 import { birthBytes } from '../values/element-codec.js';
 
@@ -54,12 +54,6 @@ export function encodeValue(value: StoredValue): Uint8Array {
   return bytes;
 }
 
-function safe(high: number, low: number): number {
-  const value = high * 2 ** 32 + low;
-  if (!Number.isSafeInteger(value)) throw new RangeError(`value: ${value} is no safe integer`);
-  return value;
-}
-
 /** The bytes of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
@@ -67,9 +61,9 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   if (bytes.length < valueHeadBytes)
     throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeadBytes}`);
   const value = {
-    revision: safe(bytes.readUInt32BE(6), bytes.readUInt32BE(10)),
+    revision: u64At(bytes, 6),
     ordinal: bytes.readUInt16BE(14),
-    expiresAtMs: safe(bytes.readUInt32BE(16), bytes.readUInt32BE(20)),
+    expiresAtMs: u64At(bytes, expiryAt),
     bytes: bytes.subarray(valueHeadBytes),
   };
   const type = typeOfCode(bytes[1] ?? 0);

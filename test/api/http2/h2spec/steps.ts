@@ -135,7 +135,12 @@ export function hasSent(bytes: number): Step {
 export function delivers(name: string, value: string): Step {
   return async (peer, { service }) => {
     await noError(peer);
-    expect(service.lastHead?.fields).to.deep.include({ name, value, valid: true });
+    expect(service.lastHead?.fields).to.deep.include({
+      name,
+      value,
+      valid: true,
+      isRegular: !name.startsWith(':'),
+    });
     expect(peer.isAnswered(1)).to.equal(true);
   };
 }

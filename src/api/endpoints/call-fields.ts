@@ -1,0 +1,25 @@
+/** Finds the header fields that matter to a gRPC call, in one pass. The first field of a name counts. */
+import { clusterHeader } from '../../router/cluster-guard.js';
+import { forwardedHeader } from '../../router/unary.js';
+import type { RequestHead } from '../http2/request-head.js';
+import type { Arrival } from './entrance.js';
+import type { CallHead } from './unary-call.js';
+
+export interface CallFields extends Arrival, Pick<CallHead, 'timeout' | 'encoding' | 'forwarded'> {
+  readonly contentType: string | undefined;
+}
+
+export function callFieldsOf({ path, fields }: RequestHead): CallFields {
+  let contentType, timeout, encoding, cluster, authorization;
+  let forwarded = false;
+  for (const { name, value, isRegular } of fields) {
+    if (!isRegular) continue;
+    if (name === 'content-type') contentType ??= value;
+    else if (name === 'grpc-timeout') timeout ??= value;
+    else if (name === 'grpc-encoding') encoding ??= value;
+    else if (name === clusterHeader) cluster ??= value;
+    else if (name === 'authorization') authorization ??= value;
+    else if (name === forwardedHeader) forwarded = true;
+  }
+  return { path, contentType, timeout, encoding, cluster, authorization, forwarded };
+}

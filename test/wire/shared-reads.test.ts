@@ -1,0 +1,107 @@
+import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
+import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import { expect } from 'chai';
+import { MiB } from '../../src/bytes.js';
+import { withSharedReads } from '../../src/wire/shared-reads.js';
+
+describe('sockets that read into one buffer', () => {
+  let server: Server;
+  let open: Socket[];
+
+  beforeEach(async () => {
+    open = [];
+    server = createServer({ allowHalfOpen: true }).listen(0, '127.0.0.1');
+    await once(server, 'listening');
+  });
+
+  // The server closes only if it has seen each of its connections end.
+  afterEach(async () => {
+    for (const socket of open) socket.destroy();
+    await once(server.close(), 'close');
+  });
+
+  async function accept(): Promise<readonly [client: Socket, accepted: Socket]> {
+    const client = connect((server.address() as AddressInfo).port, '127.0.0.1');
+    const [[accepted]] = await Promise.all([
+      once(server, 'connection') as Promise<[Socket]>,
+      once(client, 'connect'),
+    ]);
+    open.push(client);
+    return [client, accepted];
+  }
+
+  async function pair(): Promise<readonly [client: Socket, shared: Socket]> {
+    const [client, accepted] = await accept();
+    const shared = withSharedReads(accepted);
+    open.push(shared);
+    expect(shared === accepted, 'this Node.js lacks the expected handle').to.equal(false);
+    return [client, shared];
+  }
+
+  it('each get their own bytes in order, however they pause', async () => {
+    const pairs = [await pair(), await pair()];
+    await Promise.all(
+      pairs.map(async ([client, shared]) => {
+        const sent = randomBytes(4 * MiB);
+        const pieces: Buffer[] = [];
+        shared.on('data', (piece) => {
+          if (pieces.push(piece) % 3 > 0) return;
+          shared.pause();
+          setTimeout(() => shared.resume(), 1);
+        });
+        client.end(sent);
+        await once(shared, 'end');
+        expect(Buffer.concat(pieces).equals(sent)).to.equal(true);
+      }),
+    );
+  });
+
+  it('take little while they are paused', async () => {
+    const [[client, paused], [other, flowing]] = [await pair(), await pair()];
+    paused.pause();
+    for (const each of [client, other]) each.end(Buffer.alloc(16 * MiB));
+    await once(flowing.resume(), 'end');
+    expect(paused.bytesRead).to.be.within(1, MiB);
+  });
+
+  it('read no more while much waits, however often they resume', async () => {
+    const [client, shared] = await pair();
+    shared.on('data', () => shared.pause()).pause();
+    client.setNoDelay();
+    for (let n = 1; n <= 50; n++) {
+      client.write('x');
+      while (shared.bytesRead < n) await new Promise(setImmediate);
+    }
+    client.write(Buffer.alloc(16 * MiB));
+    for (let n = 0; n < 40; n++) {
+      await once(shared.resume(), 'data');
+      await new Promise(setImmediate);
+    }
+    expect(shared.readableLength).to.be.below(MiB);
+  });
+
+  it('notice a reset while they are paused', async () => {
+    const [client, shared] = await pair();
+    shared.pause();
+    client.resetAndDestroy();
+    expect(await once(shared, 'error')).to.have.nested.property('0.code', 'ECONNRESET');
+  });
+
+  it('can write after the client has ended its half', async () => {
+    const [client, shared] = await pair();
+    client.end();
+    await once(shared.resume(), 'end');
+    await new Promise(setImmediate);
+    shared.end('late');
+    expect(String(await once(client, 'data'))).to.equal('late');
+  });
+
+  it('do not replace a socket that has read something', async () => {
+    const [client, accepted] = await accept();
+    open.push(accepted);
+    client.write('first');
+    await once(accepted, 'readable');
+    expect(withSharedReads(accepted) === accepted).to.equal(true);
+  });
+});
