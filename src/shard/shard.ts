@@ -263,7 +263,7 @@ export class Shard {
       done(stamped, undefined);
       return;
     }
-    this.load.turn();
+    if (this.turnWrites.isEmpty) this.load.turn();
     const refusals = this.refusalsOf(writes);
     if (refusals !== undefined) {
       done(undefined, this.written({ logTimeMs: this.nowMs, results: refusals }));

@@ -8,6 +8,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import { WritesEncoder } from './apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { takes, type ValueRoom } from './value-room.js';
+import { ReturningWriters, returnMsMax } from './returning-writers.js';
 
 /** What becomes of some writes that were proposed together; `results` in their order. */
 export type WriteOutcome =
@@ -46,16 +47,24 @@ export class TurnWrites {
   private parts: Part[] = [];
   /** By write: for the old values that those of its call bring. */
   private rooms: ValueRoom[] = [];
+  private readonly returning: ReturningWriters;
   private onTheWay = 0;
   private isDue = false;
   /** Set while writes are gathered behind a command. */
   private stopGathering: Cancel | undefined;
+  /** Set while they wait for returning writers. */
+  private stopWaiting: Cancel | undefined;
 
   /** `nowMs`: log time, asked when a command is proposed. */
   constructor(group: TurnWrites['group'], clock: TurnWrites['clock'], nowMs: () => number) {
     this.group = group;
     this.clock = clock;
     this.nowMs = nowMs;
+    this.returning = new ReturningWriters(nowMs);
+  }
+
+  get isEmpty(): boolean {
+    return this.parts.length === 0;
   }
 
   /**
@@ -88,8 +97,16 @@ export class TurnWrites {
       this.stopGathering ??= this.clock.after(gatherMsMax, () => {
         this.propose();
       });
-      return;
-    }
+    } else if (this.returning.areMissing(this.encoder.count)) {
+      // At the end of the turn: timers run before the sockets are read.
+      this.stopWaiting ??= this.clock.after(returnMsMax, () => {
+        this.proposeAtEndOfTurn();
+      });
+    } else this.proposeAtEndOfTurn();
+  }
+
+  private proposeAtEndOfTurn(): void {
+    if (this.isDue) return;
     this.isDue = true;
     this.group.atEndOfTurn(() => {
       this.isDue = false;
@@ -101,12 +118,16 @@ export class TurnWrites {
     const { parts, rooms, encoder } = this;
     this.stopGathering?.();
     this.stopGathering = undefined;
+    this.stopWaiting?.();
+    this.stopWaiting = undefined;
     if (parts.length === 0) return;
+    this.returning.leave(encoder.count);
     this.parts = [];
     this.rooms = [];
     this.encoder = new WritesEncoder();
     this.onTheWay++;
     const done = (outcome: ProposeOutcome<CommandResult>): void => {
+      if (outcome.kind === 'applied') this.returning.expect(rooms.length + this.encoder.count);
       this.onTheWay--;
       this.proposeSoon();
       if (outcome.kind !== 'applied') {

@@ -14,6 +14,7 @@ import { ManualClock } from '../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
 import { Replica } from './replica.js';
+import { returnMsMax } from '../../src/shard/returning-writers.js';
 
 export interface Answer<T> {
   readonly error: KvError | undefined;
@@ -93,6 +94,8 @@ export class ServedShard {
   async written(...writes: readonly Write[]): Promise<Written> {
     const call = this.write(...writes);
     await this.settle();
+    // Behind a larger command it waits for further writes.
+    if (call.answers.length === 0) await this.pass(returnMsMax);
     return call.result;
   }
 
