@@ -92,6 +92,7 @@ export class Host {
   private readonly awake = new Set<HostedGroup>();
   /** Those to whom time means something: all that do not sleep. */
   private readonly ticking = new Set<HostedGroup>();
+  private readonly firstOfPass: (() => void)[] = [];
   private passScheduled = false;
   /** Undefined while everybody sleeps, and before the start. */
   private stopTicker: Cancel | undefined;
@@ -348,6 +349,16 @@ export class Host {
     this.awake.add(driver);
     this.ticking.add(driver);
     this.startTicking();
+    this.passSoon();
+  }
+
+  /** Calls `run` at the end of this turn, just before the groups act: what it asks of them waits for no further turn. */
+  beforePass(run: () => void): void {
+    this.firstOfPass.push(run);
+    this.passSoon();
+  }
+
+  private passSoon(): void {
     if (this.passScheduled) return;
     this.passScheduled = true;
     this.options.clock.endOfTurn(() => {
@@ -356,6 +367,7 @@ export class Host {
   }
 
   private pass(): void {
+    while (this.firstOfPass.length > 0) this.firstOfPass.shift()?.();
     this.passScheduled = false;
     const groups = [...this.awake];
     this.awake.clear();

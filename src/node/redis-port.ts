@@ -59,9 +59,15 @@ export class RedisPorts {
     const { parts, services } = options;
     const { dispatch, limits, deadlines } = services;
     const { config, clock } = parts;
-    const { meters } = parts.foundations;
+    const { meters, host } = parts.foundations;
     this.context = {
-      store: new Store({ dispatch, limits, clock, deadlines }),
+      store: new Store({
+        dispatch,
+        limits,
+        clock,
+        deadlines,
+        endOfTurn: host.beforePass.bind(host),
+      }),
       messages: services.messages,
       cursors: new ScanCursors(),
       parameters: new Parameters(),

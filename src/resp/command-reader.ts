@@ -85,7 +85,10 @@ export class CommandReader {
       found.push({ kind: 'broken', why: problem.message });
     }
     // An idle client must not keep the last piece in memory.
-    if (this.at >= this.bytes.length) [this.bytes, this.at] = [none, 0];
+    if (this.at >= this.bytes.length) {
+      this.bytes = none;
+      this.at = 0;
+    }
     const words = this.words.reduce((sum, { byteLength }) => sum + byteLength, 0);
     this.hold(words + this.bytes.length - this.at);
     return found;
@@ -115,7 +118,12 @@ export class CommandReader {
   /** Reads a line, and returns where its end begins. */
   private endOfLine(): number | undefined {
     const { bytes, at } = this;
-    const end = bytes.indexOf(newline, at);
+    if (at === bytes.length) return undefined;
+    // Most lines hold a short number, and end before a call into Node has begun.
+    const near = Math.min(at + digitsMax, bytes.length - 1);
+    let end = at;
+    while (end < near && bytes[end] !== newline) end++;
+    if (bytes[end] !== newline) end = bytes.indexOf(newline, end);
     if (end < 0) {
       if (bytes.length - at > lineBytesMax)
         throw new Broken(this.missing > 0 ? 'too big bulk count string' : 'too big inline request');
@@ -171,7 +179,7 @@ export class CommandReader {
     if (bytes.length - at < length + 2) return undefined;
     // A copy: a view would keep the whole piece of the socket in memory for a short key.
     const word = Buffer.allocUnsafe(length);
-    if (length > loopBytesMax) bytes.copy(word, 0, at, at + length);
+    if (length > loopBytesMax) word.set(bytes.subarray(at, at + length));
     else for (let n = 0; n < length; n++) word[n] = bytes[at + n] ?? 0;
     this.words.push(word);
     this.at += length + 2;

@@ -122,8 +122,9 @@ export const firstKey = [1, 1, 1] as const;
 /** The keys among all words of a command. */
 export function keysOf({ keys, keysIn }: Command, words: readonly Buffer[]): readonly Buffer[] {
   if (keysIn !== undefined) return keysIn(words);
-  const [first, last, step] = keys;
+  const { 0: first, 1: last, 2: step } = keys;
   if (first === 0) return [];
+  if (first === last) return words.slice(first, first + 1);
   const end = last < 0 ? words.length + last : last;
   return words.filter((_, at) => at >= first && at <= end && (at - first) % step === 0);
 }

@@ -81,3 +81,19 @@ export function unknownCommand(words: readonly Buffer[]): string {
   const quoted = rest.slice(0, 10).map((word) => `'${word}' `);
   return `ERR unknown command '${name}', with args beginning with: ${quoted.join('')}(COMMAND LIST has all)`;
 }
+
+/** The command that any client sent last. Most often the next one is the same. */
+let last = { spelling: '', name: '' };
+
+/** Returns the first word of a command in lower case. */
+export function nameOf(word: Buffer | undefined): string {
+  if (word === undefined) return '';
+  let same = 0;
+  if (word.length === last.spelling.length)
+    while (same < word.length && word[same] === last.spelling.charCodeAt(same)) same++;
+  if (same > 0 && same === word.length) return last.name;
+  const spelling = word.toString('latin1');
+  const name = spelling.toLowerCase();
+  if (commands.has(name)) last = { spelling, name };
+  return name;
+}

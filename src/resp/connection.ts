@@ -4,17 +4,18 @@
  */
 import type { Socket } from 'node:net';
 import type { Slot } from '../slots/slot.js';
-import { carryOut } from './carry-out.js';
+import { beginCommand, carryOut } from './carry-out.js';
 import type { Caller, Command, CommandContext } from './command.js';
 import { refusalOf } from './command-rights.js';
 import { CommandReader, type ReadCommand, type ReaderLimits } from './command-reader.js';
-import { commands, unknownCommand } from './commands.js';
+import { commands, nameOf, unknownCommand } from './commands.js';
 import { connectionClosed } from './errors.js';
 import { Gathering } from './gathering.js';
 import { Listening } from './messages/listening.js';
 import { encodeReply, error, errorCodeOf, silence, type Reply } from './reply.js';
 import { Login } from './login.js';
 import { Transaction, type Runnable } from './transaction.js';
+import { SlotOrder } from './slot-order.js';
 
 export interface ConnectionLimits extends ReaderLimits {
   /** Keys of the commands that run at the same time: each may bring a value. */
@@ -74,10 +75,12 @@ export class RespConnection implements Caller {
   private isSending = false;
   /** Replies that wait for an earlier one. */
   private heldBytes = 0;
-  /** The last command of each slot that is not answered yet. */
-  private readonly last = new Map<Slot, Promise<unknown>>();
+  private readonly order = new SlotOrder();
   /** The last commands of a slot that go to its leader together. */
   private readonly gatherings = new Map<Slot, Gathering>();
+  private readonly endGathering = (slot: Slot): void => {
+    if (this.gatherings.size > 0) this.gatherings.delete(slot);
+  };
 
   constructor(
     socket: Socket,
@@ -92,7 +95,8 @@ export class RespConnection implements Caller {
   ) {
     this.id = id;
     this.socket = socket;
-    this.context = { ...context, caller: this };
+    // A spread with a field behind it would give each connection's context a shape of its own.
+    this.context = { caller: this, ...context };
     this.limits = limits;
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
@@ -101,8 +105,9 @@ export class RespConnection implements Caller {
     socket.on('data', (piece) => {
       this.take(piece);
     });
-    socket.setTimeout(silentMsMax, () => {
-      if (socket.writableLength > 0 || socket.writableEnded) socket.destroy();
+    socket.on('timeout', () => {
+      if (this.waitsForClient) socket.destroy();
+      else socket.setTimeout(0);
     });
     socket.on('drain', () => {
       this.pump();
@@ -131,6 +136,11 @@ export class RespConnection implements Caller {
     this.unblock(silence);
   }
 
+  /** The client has replies to take, or its half of the connection to close. */
+  private get waitsForClient(): boolean {
+    return this.socket.writableLength > 0 || this.socket.writableEnded;
+  }
+
   get isWaiting(): boolean {
     return this.waiting !== undefined;
   }
@@ -156,7 +166,7 @@ export class RespConnection implements Caller {
 
   /** Resolves when the commands that run are answered, and their replies are with the socket. */
   async idle(): Promise<void> {
-    await Promise.all(this.last.values());
+    await Promise.all(this.order.earlier());
     this.send();
   }
 
@@ -215,7 +225,7 @@ export class RespConnection implements Caller {
       return;
     }
     const { words } = read;
-    const name = words[0]?.toString('latin1').toLowerCase() ?? '';
+    const name = nameOf(words[0]);
     const command = commands.get(name);
     const { arity = 0 } = command ?? {};
     if (ofHttp.has(name)) {
@@ -262,64 +272,56 @@ export class RespConnection implements Caller {
       this.readMax = this.socket.bytesRead + aheadBytesMax;
       this.waiting = { command, words };
     }
-    const earlier = isAlone
-      ? [...this.last.values()]
-      : slots.map((slot) => this.last.get(slot)).filter((each) => each !== undefined);
+    const earlier = this.order.earlier(isAlone ? undefined : slots);
     const weight = isAlone ? this.limits.runningMax : Math.max(1, keys.length);
     this.running += weight;
-    const reply = this.gather(slots, command, words) ?? this.replyAfter(earlier, command, words);
-    // HELLO has set it by now for its own reply.
-    const { version } = this;
+    const unanswered = this.order.begin(slots);
     const count = this.context.onCommand?.(command.name);
-    const ended = reply.then((answer) => {
+    const done = (answer: Reply): void => {
       count?.(errorCodeOf(answer));
       place.reply = encodeReply(answer, version);
       this.heldBytes += place.reply.length;
       this.running -= weight;
       if (isWaiting) this.waiting = undefined;
-      for (const slot of slots) {
-        if (this.last.get(slot) !== ended) continue;
-        this.last.delete(slot);
-        this.gatherings.delete(slot);
-      }
+      this.order.end(unanswered, this.endGathering);
       // At once: what waits for this reply takes along what begins by then.
       if (this.queue.length > 0) this.pump();
       this.sendSoon();
-    });
-    for (const slot of slots) this.last.set(slot, ended);
+    };
+    if (earlier.length === 0 && !this.socket.destroyed)
+      beginCommand(command, words, this.context, done);
+    else void this.replyAfter(earlier, slots, command, words).then(done);
+    // HELLO has set it by now for its own reply.
+    const { version } = this;
   }
 
-  /** The reply of a command that goes to its leader with others on its slot; undefined: it goes alone. */
-  private gather(
+  /** Returns the reply of a command behind others. Those on one slot go to its leader together. Never rejects. */
+  private replyAfter(
+    earlier: readonly Promise<void>[],
     slots: readonly Slot[],
     command: Command,
     words: readonly Buffer[],
-  ): Promise<Reply> | undefined {
-    const slot = slots[0] ?? (0 as Slot);
-    const earlier = this.last.get(slot);
+  ): Promise<Reply> {
+    const [slot] = slots;
+    const [before] = earlier;
     const isPlain = 'act' in command && command.waits === undefined;
-    if (slots.length !== 1 || earlier === undefined || !isPlain) {
-      // What comes behind this command must not overtake it.
-      for (const each of slots) this.gatherings.delete(each);
-      return undefined;
+    if (isPlain && slots.length === 1 && slot !== undefined && before !== undefined) {
+      const reply =
+        this.gatherings.get(slot)?.add(command, words) ??
+        this.gather(slot, before).add(command, words);
+      if (reply !== undefined) return reply;
     }
-    const reply = this.gatherings.get(slot)?.add(command, words);
-    if (reply !== undefined) return reply;
-    const gathering = new Gathering(earlier, this.context, () => this.whenTaken());
-    this.gatherings.set(slot, gathering);
-    return gathering.add(command, words);
+    // What comes behind this command must not overtake it.
+    slots.forEach(this.endGathering);
+    return Promise.all(earlier).then(() =>
+      this.socket.destroyed ? connectionClosed : carryOut(command, words, this.context),
+    );
   }
 
-  /** Never rejects. */
-  private replyAfter(
-    earlier: readonly Promise<unknown>[],
-    command: Command,
-    words: readonly Buffer[],
-  ): Promise<Reply> {
-    if (earlier.length > 0)
-      return Promise.all(earlier).then(() => this.replyAfter([], command, words));
-    if (this.socket.destroyed) return Promise.resolve(connectionClosed);
-    return carryOut(command, words, this.context);
+  private gather(slot: Slot, earlier: Promise<void>): Gathering {
+    const gathering = new Gathering(earlier, this.context, () => this.whenTaken());
+    this.gatherings.set(slot, gathering);
+    return gathering;
   }
 
   /** Resolves when the client has taken most of its replies; false: it has gone. */
@@ -349,12 +351,14 @@ export class RespConnection implements Caller {
   private sendSoon(): void {
     if (this.isSending) return;
     this.isSending = true;
-    process.nextTick(() => {
-      this.isSending = false;
-      this.send();
-      this.pump();
-    });
+    process.nextTick(this.sendNow);
   }
+
+  private readonly sendNow = (): void => {
+    this.isSending = false;
+    this.send();
+    this.pump();
+  };
 
   /** Sends all replies up to the first that is missing, in one piece. */
   private send(): void {
@@ -370,5 +374,7 @@ export class RespConnection implements Caller {
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
     const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
     if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
+    // Only then, because each read and write restarts the timer.
+    if (this.waitsForClient && !this.socket.timeout) this.socket.setTimeout(silentMsMax);
   }
 }

@@ -104,10 +104,12 @@ export function replyBytes(reply: Reply, each = elementBytes): number {
 const lineEnd = Buffer.from('\r\n');
 
 const okBytes = Buffer.from('+OK\r\n');
+const nilBytes = { 2: Buffer.from('$-1\r\n'), 3: Buffer.from('_\r\n') };
 
 export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   // By far the most frequent ones.
   if (reply === ok) return okBytes;
+  if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
   const pieces: Uint8Array[] = [];
   write(pieces, reply, version);

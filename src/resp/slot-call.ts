@@ -15,20 +15,47 @@ const beyondOperation: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_
 
 type Context = Pick<CommandContext, 'store' | 'caller' | 'cluster'>;
 
-/** Throws KvError, or rejects with it. */
-export function callSlot(command: SlotCommand, words: Words, context: Context): Promise<Reply> {
-  const merge = merges.get(command.name);
+/** Takes the reply of a command, or why it has none. */
+export type SlotDone = (answer: Reply | Error) => void;
+
+/** Throws KvError, or calls `done` once, never synchronously. Most commands come through here, so it makes no promise. */
+export function callSlot(
+  command: SlotCommand,
+  words: Words,
+  context: Context,
+  done: SlotDone,
+): void {
   // Clients of Redis Cluster split such commands themselves.
-  if (merge === undefined || context.cluster !== undefined)
-    return perform(command.name, words, context);
-  return spread(command, words, context, merge);
+  const merge = context.cluster === undefined ? merges.get(command.name) : undefined;
+  if (merge === undefined) perform(command.name, words, context, done);
+  else spread(command, words, context, merge).then(done, failing(done));
 }
 
-/** Not async: most commands come through here, and each promise costs a tenth of a GET. */
-function perform(name: string, words: Words, context: Context): Promise<Reply> {
-  if (name === 'get') return readValue(words, context);
+function perform(name: string, words: Words, context: Context, done: SlotDone): void {
+  if (name === 'get') {
+    readValue(words, context, done);
+    return;
+  }
   const operation = operationOf(name, words);
-  return operation === undefined ? plan(words, context) : writeValue(operation, words, context);
+  if (operation === undefined) plan(words, context).then(done, failing(done));
+  else writeValue(operation, words, context, done);
+}
+
+/** Returns what takes the rejection of a promise, whatever was thrown. */
+export function failing(done: SlotDone): (problem: unknown) => void {
+  return (problem) => {
+    done(problem instanceof Error ? problem : toKvError(problem));
+  };
+}
+
+/** Turns a call with a callback into a promise, which rejects with an answer that is an error. */
+export function promised<T>(begin: (done: (answer: T | Error) => void) => void): Promise<T> {
+  return new Promise((resolve, reject) => {
+    begin((answer) => {
+      if (answer instanceof Error) reject(answer);
+      else resolve(answer);
+    });
+  });
 }
 
 async function plan(words: Words, { store, caller }: Context): Promise<Reply> {
@@ -37,24 +64,29 @@ async function plan(words: Words, { store, caller }: Context): Promise<Reply> {
   return reply ?? error('ERR internal error: no reply');
 }
 
-function readValue(words: Words, context: Context): Promise<Reply> {
-  return context.store.read(words[1] ?? none).then((kv) => {
-    if (kv === undefined) return nil;
+function readValue(words: Words, context: Context, done: SlotDone): void {
+  context.store.read(words[1] ?? none, (kv) => {
+    if (kv === undefined || kv instanceof KvError) done(kv ?? nil);
     // Whether it has expired by now is for the leader to say.
-    return kv.expiresAtMs > 0 ? plan(words, context) : bulk(kv.value);
+    else if (kv.expiresAtMs > 0) plan(words, context).then(done, failing(done));
+    else done(bulk(kv.value));
   });
 }
 
-function writeValue(operation: WriteOperation, words: Words, context: Context): Promise<Reply> {
-  return context.store.write(operation).then(
-    (done) => (done.kind === 'increment' ? integer(done.value) : ok),
-    (problem: unknown) => {
-      // Counters of Redis have 64 bits, and errors of their own.
-      const { outcome, code } = toKvError(problem);
-      if (outcome === 'notApplied' && beyondOperation.has(code)) return plan(words, context);
-      throw problem;
-    },
-  );
+function writeValue(
+  operation: WriteOperation,
+  words: Words,
+  context: Context,
+  done: SlotDone,
+): void {
+  context.store.write(operation, (result) => {
+    if (!(result instanceof KvError))
+      done(result.kind === 'increment' ? integer(result.value) : ok);
+    // Counters of Redis have 64 bits, and errors of their own.
+    else if (result.outcome === 'notApplied' && beyondOperation.has(result.code))
+      plan(words, context).then(done, failing(done));
+    else done(result);
+  });
 }
 
 // ---- keys in several slots
@@ -104,12 +136,15 @@ async function spread(
     if (places === undefined) slots.set(slot, [place]);
     else places.push(place);
   }
-  if (slots.size <= 1 || (words.length - 1) % step !== 0)
-    return perform(command.name, words, context);
+  const replyTo = (part: Words): Promise<Reply> =>
+    promised((done) => {
+      perform(command.name, part, context, done);
+    });
+  if (slots.size <= 1 || (words.length - 1) % step !== 0) return replyTo(words);
   const wordsAt = (place: number): Words => words.slice(1 + place * step, 1 + (place + 1) * step);
   const parts = [...slots.values()].map(async (places) => ({
     places,
-    reply: readReply(await perform(command.name, [first, ...places.flatMap(wordsAt)], context)),
+    reply: readReply(await replyTo([first, ...places.flatMap(wordsAt)])),
   }));
   const done = await all(parts);
   return done.find(({ reply }) => reply.kind === 'error')?.reply ?? merge(done);

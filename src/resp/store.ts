@@ -23,6 +23,8 @@ export interface StoreOptions {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
+  /** Calls `run` when the input at hand has been read. */
+  readonly endOfTurn: (run: () => void) => void;
 }
 
 export interface Client {
@@ -55,8 +57,7 @@ export class Store {
 
   constructor(options: StoreOptions) {
     this.options = options;
-    const { dispatch, clock } = options;
-    const endOfTurn = clock.endOfTurn.bind(clock);
+    const { dispatch, endOfTurn } = options;
     const ownerOf = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
     this.reads = new TurnRequests({
       ...{ ownerOf, endOfTurn, bytesOf: () => 0 },
@@ -82,16 +83,16 @@ export class Store {
     return this.options.dispatch.slotOf(key);
   }
 
-  /** The value of a key. Rejects with KvError. */
-  read(key: Uint8Array): Promise<KeyValue | undefined> {
+  /** Reads the value of a key. Throws KvError for a bad key; else calls `done` once, never synchronously. */
+  read(key: Uint8Array, done: (answer: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
-    return this.reads.add(key);
+    this.reads.add(key, done);
   }
 
-  /** Carries out one write. Rejects with KvError when it failed. */
-  write(operation: WriteOperation): Promise<Carried<WriteOutcome>> {
+  /** Carries out one write. Throws and calls back as `read` does. */
+  write(operation: WriteOperation, done: (answer: Carried<WriteOutcome> | KvError) => void): void {
     checkKey(operation.key, this.options.limits);
-    return this.writes.add(operation);
+    this.writes.add(operation, done);
   }
 
   private readAll(
@@ -170,8 +171,8 @@ export class Store {
         done([]);
       });
       // Who waits for a value has time for a longer election, too.
-      const asks = { ...terms(call, dispatch), ...(patience && { patienceMs: patience.ms }) };
-      dispatch.perform({ ...asked, ...asks, destination }, (error, result) => {
+      const asks = terms(call, dispatch, patience?.ms);
+      dispatch.perform(Object.assign(asks, asked, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
         else done(result);
       });
@@ -213,9 +214,9 @@ function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | Kv
 }
 
 /** A Redis client keeps no token; this node finds the leader for it, and takes large replies of others. */
-function terms(call: CallContext, dispatch: Dispatch): Asked {
+function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): Asked {
   const mapVersion = dispatch.mapVersion();
-  return { call, redirect: false, mapVersion, wantPositions: false, patienceMs };
+  return { call, redirect: false, mapVersion, wantPositions: false, patienceMs: waitMs };
 }
 
 class Wait implements CallContext, Expiring {

@@ -18,8 +18,7 @@ export interface TurnRequestsOptions<Q, A> {
 
 interface Waiting<Q, A> {
   readonly request: Q;
-  readonly resolve: (answer: A) => void;
-  readonly reject: (error: KvError) => void;
+  readonly done: (answer: A | KvError) => void;
 }
 
 /** Asked together; a request that is larger goes alone. */
@@ -33,15 +32,13 @@ export class TurnRequests<Q, A> {
     this.options = options;
   }
 
-  /** Rejects with KvError. */
-  add(request: Q): Promise<A> {
-    return new Promise((resolve, reject) => {
-      if (this.waiting.push({ request, resolve, reject }) > 1) return;
-      this.options.endOfTurn(() => {
-        const { waiting } = this;
-        this.waiting = [];
-        for (const together of this.split(waiting)) void this.ask(together);
-      });
+  /** Calls `done` once, never synchronously. */
+  add(request: Q, done: Waiting<Q, A>['done']): void {
+    if (this.waiting.push({ request, done }) > 1) return;
+    this.options.endOfTurn(() => {
+      const { waiting } = this;
+      this.waiting = [];
+      for (const together of this.split(waiting)) void this.ask(together);
     });
   }
 
@@ -73,13 +70,13 @@ export class TurnRequests<Q, A> {
       const failed = toKvError(error);
       answers = together.map(() => failed);
     }
-    for (const [n, answer] of answers.entries()) {
+    answers.forEach((answer, n) => {
       const each = together[n];
-      if (!(answer instanceof KvError)) each?.resolve(answer);
-      else if (each !== undefined && together.length > 1 && goesAlone(answer))
+      if (each === undefined) return;
+      if (answer instanceof KvError && together.length > 1 && goesAlone(answer))
         void this.ask([each]);
-      else each?.reject(answer);
-    }
+      else each.done(answer);
+    });
   }
 }
 

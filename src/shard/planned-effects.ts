@@ -18,11 +18,11 @@ export function effectsOf(keyspace: Keyspace): readonly Effect[] {
     if (change.kind !== 'store') return [change];
     const { value, expiresAtMs } = change.held;
     const store = { kind: 'store' as const, key: change.key, expiresAtMs };
-    if (Buffer.isBuffer(value)) return [{ ...store, type: undefined, value }];
+    if (Buffer.isBuffer(value)) return [{ type: undefined, value, ...store }];
     const { type } = value;
-    if (isPacked(value)) return [{ ...store, type, value: value.encode() }];
+    if (isPacked(value)) return [{ type, value: value.encode(), ...store }];
     const birth = value.stored?.birth ?? newBirth(keyspace);
-    const head: Effect = { ...store, type, isExpanded: true, value: encodeHead(birth, value) };
+    const head: Effect = { type, isExpanded: true, value: encodeHead(birth, value), ...store };
     return [head, ...elementEffects(value, birth)];
   });
 }

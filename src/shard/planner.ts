@@ -110,7 +110,7 @@ export class Planner {
   perform<T>(work: Work<T>, call: WorkCall): Promise<T> {
     return new Promise<unknown>((resolve, reject) => {
       const beganMs = this.options.clock.monotonicMs();
-      this.enqueue({ ...work, call, beganMs, era: this.era, resolve, reject });
+      this.enqueue({ call, beganMs, era: this.era, resolve, reject, ...work });
     }) as Promise<T>;
   }
 

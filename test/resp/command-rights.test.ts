@@ -144,9 +144,14 @@ describe('a Redis client of a cluster with rights', () => {
       context: {
         store: {
           ...{ slotOf, limits: defaultLimits, monotonicMs: () => 0, perform: work },
-          read: () => Promise.resolve(undefined),
-          write: () =>
-            Promise.resolve({ kind: 'put', applied: true, revision: 1, previous: undefined }),
+          read: (_, done) => setImmediate(done, undefined),
+          write: (_, done) =>
+            setImmediate(done, {
+              kind: 'put',
+              applied: true,
+              revision: 1,
+              previous: undefined,
+            } as const),
           scan: () => Promise.reject(new Error('no scan is tested')),
         },
         cursors: new ScanCursors(),

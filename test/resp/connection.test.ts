@@ -5,7 +5,7 @@ import { Parameters } from '../../src/resp/parameters.js';
 import { Messages } from '../../src/resp/messages/messages.js';
 import { ScanCursors } from '../../src/resp/commands/scan-cursors.js';
 import { RespListener, type RespListenerOptions } from '../../src/resp/resp-listener.js';
-import type { WorkParts } from '../../src/resp/store.js';
+import type { Store, WorkParts } from '../../src/resp/store.js';
 import type { WriteOperation } from '../../src/shard/apply/command.js';
 import { Keyspace } from '../../src/shard/values/keyspace.js';
 import { slotOf } from '../../src/slots/slot.js';
@@ -37,7 +37,10 @@ class HeldStore {
     throw new Error('no scan is tested');
   };
 
-  async read(key: Uint8Array) {
+  readonly read: Store['read'] = (key, done) => void this.valueAt(key).then(done, done);
+  readonly write: Store['write'] = (operation, done) => void this.apply(operation).then(done, done);
+
+  private async valueAt(key: Uint8Array) {
     const name = Buffer.from(key).toString();
     await this.answer(name);
     const value = this.values.get(name);
@@ -63,7 +66,7 @@ class HeldStore {
     return replies;
   }
 
-  async write(operation: WriteOperation) {
+  private async apply(operation: WriteOperation) {
     const name = Buffer.from(operation.key).toString();
     await this.answer(name);
     if (operation.kind === 'delete') throw new Error('no delete is tested');

@@ -52,7 +52,13 @@ export class ShardRedis {
     const listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       context: {
-        store: new Store({ dispatch, limits: defaultLimits, clock, deadlines }),
+        store: new Store({
+          dispatch,
+          limits: defaultLimits,
+          clock,
+          deadlines,
+          endOfTurn: clock.endOfTurn.bind(clock),
+        }),
         cursors: new ScanCursors(),
         messages: new Messages(() => undefined),
         info: () => ({}),

@@ -30,10 +30,15 @@ describe('requests for single keys of one turn', () => {
   });
 
   const results = async (...names: readonly string[]): Promise<readonly string[]> => {
-    const ended = await Promise.allSettled(names.map((name) => requests.add(name)));
-    return ended.map((each) =>
-      each.status === 'fulfilled' ? each.value : (each.reason as KvError).code,
+    const ended = await Promise.all(
+      names.map(
+        (name) =>
+          new Promise<string | KvError>((resolve) => {
+            requests.add(name, resolve);
+          }),
+      ),
     );
+    return ended.map((each) => (each instanceof KvError ? each.code : each));
   };
 
   it('go together to their shard, and each gets its own answer', async () => {

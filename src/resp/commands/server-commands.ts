@@ -7,7 +7,7 @@ import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../
 import { Glob } from './glob.js';
 import { keyPages } from './key-pages.js';
 import { bulk, error, integer, nil, ok, type Reply } from '../reply.js';
-import { all } from '../slot-call.js';
+import { all, promised } from '../slot-call.js';
 
 /** Keys that are deleted at the same time. */
 const flushedAtOnce = 1000;
@@ -64,7 +64,11 @@ async function flush(words: readonly Buffer[], context: CommandContext): Promise
   const condition = { kind: 'none' } as const;
   for await (const keys of keyPages(context, { lengthMax: flushedAtOnce }))
     await all(
-      keys.map((key) => store.write({ kind: 'delete', key, condition, returnPrevious: false })),
+      keys.map((key) =>
+        promised((done) => {
+          store.write({ kind: 'delete', key, condition, returnPrevious: false }, done);
+        }),
+      ),
     );
   return ok;
 }
