@@ -31,6 +31,7 @@ import { measureShardCounts } from './bench/shard-counts.js';
 import { cpuSeconds, rssMiB } from './bench/process-figures.js';
 import { warmUpSeconds } from './bench/warm-up.js';
 import type { LoadResult, LoadSpec } from './bench/load-generator.js';
+import { tracePut } from './bench/trace.js';
 
 const run = promisify(execFile);
 const shard = 1;
@@ -70,6 +71,9 @@ const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
   idle: ({ groups }) => measureIdleGroups({ groups, seconds: idleSeconds }),
   simulator,
 };
+
+/** These, too; the trace runs only on demand, because it needs h2load. */
+const namedParts: typeof parts = { ...parts, trace: tracePut };
 
 /** What `--vs` takes beside the name of a commit. */
 const races: Readonly<Record<string, (options: Options) => Promise<void>>> = {
@@ -258,7 +262,7 @@ async function main(): Promise<void> {
     .option('--groups <n>', 'idle groups on each of three nodes', '1000')
     .option(
       '--only <text>',
-      `only load cases whose name contains this, or one of ${Object.keys(parts).join(', ')}`,
+      `only load cases whose name contains this, or one of ${Object.keys(namedParts).join(', ')}`,
     )
     .option(
       '--vs <rival>',
@@ -293,7 +297,7 @@ async function main(): Promise<void> {
     if (typeof build === 'string') program.error(`error: --vs: ${build}`);
     return raceCommit(rival, build, options);
   }
-  const only = options.only === undefined ? undefined : parts[options.only];
+  const only = options.only === undefined ? undefined : namedParts[options.only];
   if (only !== undefined) return only(options);
   await measureLoads(options);
   if (options.only !== undefined) return;

@@ -42,6 +42,8 @@ const [calls, names] = [50_000, 100_000];
 
 /** By command; least shares of Redis' rate, by depth. */
 const bars: Readonly<Record<string, readonly number[]>> = { set: [0.3, 0.12], get: [0.6, 0.2] };
+/** Duration of a case with a bar, about. Redis is through with a fixed number of calls in a moment. */
+const barSeconds = 3;
 const tests = [
   ...['set', 'get', 'incr', 'lpush', 'rpop', 'sadd', 'hset', 'zadd', 'mset'].map((name) => ({
     ...{ name, command: name, calls, names },
@@ -93,14 +95,26 @@ async function turnOf(
     const server = await start(directory);
     const drive = (test: RedisTest): Promise<RedisFigures> =>
       driveRedis(server, { ...test, calls: Math.round(test.calls * Math.min(1, scale)) });
-    try {
+    /** Returns the last rate. */
+    const warmUp = async (load: readonly RedisTest[]): Promise<number> => {
       const warmAtMs = performance.now() + warmUpSeconds * 1000;
-      while (performance.now() < warmAtMs) for (const test of fill) await drive(test);
+      let rate = 0;
+      while (performance.now() < warmAtMs)
+        for (const test of load) rate = (await drive(test)).perSecond;
+      return rate;
+    };
+    try {
+      await warmUp(fill);
       const figures: RedisFigures[] = [];
       for (const test of cases) {
         // RPOP takes what LPUSH has left.
         if (test.depth === depths[0] && test.name !== 'rpop') await clearCollections(server);
-        figures.push(await drive(test));
+        // Only cases with a bar warm up by themselves: the others would let their collections grow meanwhile.
+        if (test.bar === undefined) figures.push(await drive(test));
+        else {
+          const calls = Math.ceil(barSeconds * (await warmUp([test])));
+          figures.push(await driveRedis(server, { ...test, calls }));
+        }
       }
       return figures;
     } finally {

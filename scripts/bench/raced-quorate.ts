@@ -38,7 +38,9 @@ export async function startQuorate(
     flags,
     withRights = false,
     ...options
-  }: Pick<LocalClusterOptions, 'flags' | 'program'> & { readonly withRights?: boolean } = {},
+  }: Pick<LocalClusterOptions, 'flags' | 'program' | 'execArguments' | 'environment'> & {
+    readonly withRights?: boolean;
+  } = {},
 ): Promise<RacedStore> {
   const cluster = await LocalCluster.start({
     ...options,

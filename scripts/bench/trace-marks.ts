@@ -1,0 +1,51 @@
+/**
+ * Notes the time of each step of a put. Given to node with `--import` before the server, which itself has no such marks.
+ * When the process ends, it writes its last marks into the folder BENCH_TRACE. All processes read the same clock.
+ */
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { RawNode, type Message } from '../../raft/index.js';
+import { FrameReader } from '../../src/api/http2/frame-reader.js';
+import { ServerStream } from '../../src/api/http2/server-stream.js';
+import { Driver } from '../../src/group/driver.js';
+import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
+
+export interface Mark {
+  readonly step: 'read' | 'proposed' | 'entry' | 'synced' | 'acknowledged' | 'applying' | 'replied';
+  readonly atUs: number;
+}
+
+const marksMax = 40_000;
+const marks: Mark[] = [];
+let count = 0;
+
+function markCalls<T extends object>(
+  prototype: T,
+  name: keyof T,
+  stepOf: (first: unknown) => Mark['step'] | undefined,
+): void {
+  const method = prototype[name] as (...given: unknown[]) => unknown;
+  Reflect.set(prototype, name, function (this: T, ...given: unknown[]) {
+    const step = stepOf(given[0]);
+    if (step !== undefined)
+      marks[count++ % marksMax] = { step, atUs: Number(process.hrtime.bigint() / 1000n) };
+    return method.apply(this, given);
+  });
+}
+
+markCalls(FrameReader.prototype, 'push', () => 'read');
+markCalls(Driver.prototype, 'propose', () => 'proposed');
+markCalls(RawNode.prototype, 'step', (first) => {
+  const message = first as Message;
+  if (message.type === 'appendReply') return 'acknowledged';
+  return message.type === 'append' && message.entries.length > 0 ? 'entry' : undefined;
+});
+markCalls(RawNode.prototype, 'persisted', () => 'synced');
+markCalls(ShardMachine.prototype, 'apply', () => 'applying');
+markCalls(ServerStream.prototype, 'end', () => 'replied');
+
+process.on('exit', () => {
+  const folder = process.env['BENCH_TRACE'];
+  if (folder !== undefined)
+    writeFileSync(join(folder, `${process.pid}.json`), JSON.stringify(marks));
+});

@@ -1,0 +1,93 @@
+/** `npm run bench -- --only trace`: when each step of one client's put happens, in the three processes. */
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { extname, join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { printTable } from '../../src/cli/output.js';
+import { median } from './median.js';
+import { requirePrograms } from './packages.js';
+import { measure, raceCases, warmUp } from './race.js';
+import { startQuorate } from './raced-quorate.js';
+import type { Mark } from './trace-marks.js';
+
+interface NodeMark extends Mark {
+  readonly atLeader: boolean;
+}
+
+interface Step extends Omit<NodeMark, 'atUs'> {
+  readonly text: string;
+  /** The step runs beside the others, at any time after the request. */
+  readonly isBeside?: true;
+}
+
+const steps: readonly Step[] = [
+  { step: 'proposed', atLeader: true, text: 'the leader proposes it' },
+  { step: 'entry', atLeader: false, text: 'a follower has the entry' },
+  { step: 'synced', atLeader: false, text: 'a follower has synced it' },
+  { step: 'acknowledged', atLeader: true, text: 'the leader has an acknowledgement' },
+  { step: 'synced', atLeader: true, text: 'the leader has synced it', isBeside: true },
+  { step: 'applying', atLeader: true, text: 'the leader begins to apply it' },
+  { step: 'replied', atLeader: true, text: 'the reply is ready' },
+  { step: 'read', atLeader: true, text: 'the leader reads the next request' },
+];
+
+/** Returns the marks of all nodes in their order. */
+async function record(directory: string): Promise<readonly NodeMark[]> {
+  const program = join(import.meta.dirname, `trace-marks${extname(import.meta.filename)}`);
+  const store = await startQuorate(directory, {
+    execArguments: [...process.execArgv, '--import', pathToFileURL(program).href],
+    environment: { BENCH_TRACE: directory },
+  });
+  try {
+    for (const one of raceCases.filter(({ name }) => name === 'put 1 x 1')) {
+      await warmUp(store, one, directory);
+      await measure(store, one, directory);
+    }
+  } finally {
+    await store.stop();
+  }
+  const nodes = store.pids.map(
+    (pid) => JSON.parse(readFileSync(join(directory, `${pid}.json`), 'utf8')) as readonly Mark[],
+  );
+  const proposals = nodes.map((marks) => marks.filter(({ step }) => step === 'proposed').length);
+  const leader = proposals.indexOf(Math.max(...proposals));
+  return nodes
+    .flatMap((marks, n) => marks.map((mark) => ({ ...mark, atLeader: n === leader })))
+    .sort((a, b) => a.atUs - b.atUs);
+}
+
+/** Returns the time of each step since the first mark; undefined: the marks are not those of a put. */
+function timesOf([request, ...marks]: readonly NodeMark[]): readonly number[] | undefined {
+  const times: number[] = [];
+  let from = 0;
+  for (const { step, atLeader, isBeside = false } of steps) {
+    const at = marks.findIndex(
+      (mark, n) => (isBeside || n >= from) && mark.step === step && mark.atLeader === atLeader,
+    );
+    const mark = marks[at];
+    if (mark === undefined || request === undefined) return undefined;
+    times.push(mark.atUs - request.atUs);
+    if (!isBeside) from = at;
+  }
+  return times;
+}
+
+export async function tracePut(): Promise<void> {
+  requirePrograms({ h2load: 'nghttp2-client' });
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-trace-'));
+  try {
+    const marks = await record(directory);
+    const reads = marks.flatMap(({ step, atLeader }, at) =>
+      step === 'read' && atLeader ? [at] : [],
+    );
+    const puts = reads
+      .map((at, n) => timesOf(marks.slice(at, (reads[n + 1] ?? at) + 1)))
+      .filter((times) => times !== undefined);
+    printTable(
+      [`step, median of ${puts.length} puts`, 'us since the leader read the request'],
+      steps.map(({ text }, n) => [text, median(puts.map((times) => times[n] ?? NaN)).toFixed(0)]),
+    );
+  } finally {
+    rmSync(directory, { recursive: true, force: true });
+  }
+}
