@@ -53,10 +53,11 @@ describe('an upgrade node by node', function () {
     cluster: LocalCluster,
     counting: Counting,
     program: string,
+    stop: 'terminate' | 'kill' = 'terminate',
   ): Promise<void> => {
     cluster.program = program;
     for (const { node } of cluster.nodes) {
-      await cluster.terminate(node);
+      await cluster[stop](node);
       cluster.startNode(node);
       await cluster.waitUntilReady(30_000);
       await counting.goesOn(cluster);
@@ -79,5 +80,11 @@ describe('an upgrade node by node', function () {
     whileCounting(async (cluster, counting) => {
       await restartAll(cluster, counting, ownProgram);
       await restartAll(cluster, counting, released.server);
+    }));
+
+  it('can be reverted after kill -9, which leaves zeros behind the Raft log', () =>
+    whileCounting(async (cluster, counting) => {
+      await restartAll(cluster, counting, ownProgram);
+      await restartAll(cluster, counting, released.server, 'kill');
     }));
 });
