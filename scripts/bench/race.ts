@@ -161,18 +161,20 @@ async function loadOn(
   { operation, connections, streams }: RaceCase,
   directory: string,
 ): Promise<Omit<CallLoad, 'calls'>> {
-  for (const key of keys) await store.put(key, value);
-  const isPut = operation === 'put';
-  return {
+  const puts = {
     addresses: store.addresses.slice(0, 1),
     hasTls: store.hasTls === true,
     token: store.token,
-    path: isPut ? store.putPath : store.getPath,
-    bodies: keys.map((key) => (isPut ? store.putBody(key, value) : store.getBody(key))),
+    path: store.putPath,
+    bodies: keys.map((key) => store.putBody(key, value)),
     connections,
     streams,
     directory,
   };
+  // Not by the client library: the end of its session would take a change number, and count as a put.
+  await makeCalls({ ...puts, calls: keys.length, connections: keys.length, streams: 1 });
+  if (operation === 'put') return puts;
+  return { ...puts, path: store.getPath, bodies: keys.map((key) => store.getBody(key)) };
 }
 
 export async function warmUp(store: RacedStore, one: RaceCase, directory: string): Promise<void> {

@@ -128,9 +128,6 @@ export async function startEtcd(directory: string): Promise<RacedStore> {
     getPath: '/etcdserverpb.KV/Range',
     putBody: message,
     getBody: (key) => message(key),
-    put: async (key, value) => {
-      await ask(leader, '/kv/put', { key: base64(key), value: base64(value) });
-    },
     // The store's revision: one more for each put, of whatever key.
     putsApplied: async () => {
       const { header } = await ask(leader, '/kv/range', { key: base64('no such key') });

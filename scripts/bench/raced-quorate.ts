@@ -67,9 +67,6 @@ export async function startQuorate(
     getPath: '/quorate.v1.KV/Get',
     putBody: (key, value) => putRequest.encode({ key: Buffer.from(key), value }),
     getBody: (key) => getRequest.encode({ key: Buffer.from(key) }),
-    put: async (key, value) => {
-      await client.put({ key: Buffer.from(key), value });
-    },
     // A put takes the next change number of its slot; the keys of a race are in slots of their own.
     putsApplied: async (keys) => {
       const found = await Promise.all(keys.map((key) => client.get({ key: Buffer.from(key) })));
