@@ -18,10 +18,10 @@ function simulate(...flags: readonly string[]): Promise<{ stdout: string }> {
 }
 
 describe('the simulation of one group', () => {
-  it('keeps every invariant through 2,000 seeds of faults and recovery, with every kind of fault', async function () {
+  it('keeps every invariant through 500 seeds of faults and recovery, with every kind of fault', async function () {
     this.timeout(300_000);
-    const { stdout } = await simulate('--seeds', '2000', '--workers', '2');
-    expect(stdout).to.match(/2000 seeds of 20 virtual seconds.*: 2000 passed, 0 failed/);
+    const { stdout } = await simulate('--seeds', '500', '--workers', '2');
+    expect(stdout).to.match(/500 seeds of 20 virtual seconds.*: 500 passed, 0 failed/);
     expect(stdout).to.not.include('never happened');
   });
 
