@@ -84,7 +84,8 @@ describe('a backup', function () {
         // Its slot is one of the last.
         const early = second.get({ key: bytes('a') }, { timeoutMs: 500 });
         const refusal: unknown = await early.catch((error: unknown) => error);
-        expect(refusal).to.have.property('code', 'KV_WRONG_SHARD');
+        // Attempts last until the deadline, so the error itself may be that of the deadline.
+        expect(refusal).to.have.nested.property('fields.attempts.0.code', 'KV_WRONG_SHARD');
         const again = new QuorateCommand(fresh.endpoints);
         const half = `backup create ${join(directory, 'half')}`;
         await again.expect(
