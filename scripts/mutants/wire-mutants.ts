@@ -28,7 +28,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/http2/hpack-table.ts',
     find: 'this.evict(bytes);',
     replace: 'this.evict(0);',
-    checks: [tests('api/http2/corpus')],
+    checks: [tests('api/http2/hpack')],
   },
   {
     name: 'slow-reader-cut',
