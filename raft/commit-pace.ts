@@ -1,10 +1,10 @@
 /**
- * Lets the followers of a busy group fall up to three ticks behind. No write waits for a follower to learn of its commit or to apply it,
- * yet for each entry this costs two messages and an engine batch on every follower.
+ * Lets the followers of a busy group apply up to three ticks later. No write waits for a follower to learn of its commit or to
+ * apply it, yet for each entry this costs two messages and an engine batch on every follower.
  *
- * So only the first few commits of a tick are told and applied at once. Later ones travel with the next append or wait for
- * the next tick, and are applied together.
- * While the group stays busy, one commit a tick is told and applied. Safety never depends on this: it looks like a slow network, or a slow disk.
+ * So only the first few commits of a tick are told and applied at once, and only one while the group stays busy. Later ones
+ * travel with the next append or wait for the next tick, and are applied together. Safety never depends on this: it looks
+ * like a slow network, or a slow disk.
  */
 import type { RaftOptions } from './options.js';
 
@@ -12,7 +12,7 @@ export class CommitPace {
   private readonly options: RaftOptions;
   /** Commits that this tick has told, or applied. */
   private used = 0;
-  /** The last tick used all that it had. */
+  /** The last tick reached `busyAfter`. */
   private wasBusy = false;
   /** Ticks for which nothing is put off. */
   private hurriedTicks = 0;

@@ -52,7 +52,7 @@ export const systemClock: Clock = {
   },
 };
 
-/** Returns a clock for the durations in metrics. It may leave a suspend out, and so is read in a third of the time. */
+/** Returns a clock for the durations in metrics. It does not look for a suspend, which saves a read of the wall clock. */
 export function stopwatchOf(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }

@@ -374,7 +374,7 @@ export class RespConnection implements Caller {
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
     const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
     if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
-    // Only then, because each read and write restarts the timer.
+    // The timer runs only while it is needed, because each read and write restarts it.
     if (this.waitsForClient && !this.socket.timeout) this.socket.setTimeout(silentMsMax);
   }
 }

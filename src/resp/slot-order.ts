@@ -40,7 +40,7 @@ export class SlotOrder {
     return command;
   }
 
-  /** Calls `onFree` for slots that had several commands, or may have had, and now have none. */
+  /** Ends a command. Calls `onFree` for each slot that has none left, unless the command was always alone. */
   end(command: Unanswered, onFree: (slot: Slot) => void): void {
     if (this.only === command) this.only = undefined;
     else
