@@ -9,3 +9,4 @@ export * from './replica-meta.js';
 export * from './rocks-engine.js';
 export * from './snapshot-stream.js';
 export * from './key-hash.js';
+export * from './scratch.js';

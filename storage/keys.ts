@@ -11,6 +11,8 @@
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import type { KeyRange } from './engine.js';
+import { scratchBytes } from './scratch.js';
+import { fromHalves } from './halves.js';
 
 /**
  * What a key is for. `change` and `tombstone` are there only while the slot migrates; 7 to 9, and 12
@@ -91,7 +93,7 @@ export function slotKey(
   subkey?: Uint8Array,
 ): Uint8Array {
   const escaped = escapedLength(userKey);
-  const key = Buffer.allocUnsafe(headBytes + escaped + 2 + (subkey?.length ?? 0));
+  const key = scratchBytes(headBytes + escaped + 2 + (subkey?.length ?? 0));
   writeHead(key, prefix, place, kind);
   let at = writeEscaped(key, headBytes, userKey);
   key[at++] = escape;
@@ -154,7 +156,7 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   if (key.length < headBytes + 2)
     throw new RangeError(`engine key of ${key.length} bytes is too short`);
   const slot = key.readUInt16BE(prefixBytes);
-  const instance = key.readUInt32BE(prefixBytes + 2) * 2 ** 32 + key.readUInt32BE(prefixBytes + 6);
+  const instance = fromHalves(key.readUInt32BE(prefixBytes + 2), key.readUInt32BE(prefixBytes + 6));
   const end = key.indexOf(escape, headBytes);
   // Most keys have no zero.
   if (end >= 0 && key[end + 1] === terminator)

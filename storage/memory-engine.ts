@@ -176,7 +176,12 @@ export class MemoryEngine implements Engine {
     this.check();
     if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
     this.failIfAsked();
-    this.change({ operations: batch.operations });
+    // Copies: scratch bytes would keep their blocks alive.
+    const operations = batch.operations.map(({ key, value }) => ({
+      key: Buffer.from(key),
+      value: value && Buffer.from(value),
+    }));
+    this.change({ operations });
     if (sync) this.sync();
     return Promise.resolve();
   }

@@ -7,14 +7,15 @@
  *   record = key length u16, room for the value u16, value length u16 (65535: no value), key, value
  */
 import { hasKeyAt, keyHash } from './key-hash.js';
+import { scratchBytes } from './scratch.js';
 
 /** Size of key and value together; larger records would push out many small ones. */
 export const cachedBytesMax = 4096;
 const [roomAt, lengthAt, headBytes] = [2, 4, 6];
 const noValue = 0xffff;
-/** A bucket has four entries of two numbers: the hash of a key, and the position of its record. */
-const bucketLength = 8;
-const ringBytesPerBucket = 512;
+/** A bucket has eight entries of two numbers: the hash of a key, and the position of its record. */
+const bucketLength = 16;
+const ringBytesPerBucket = 1024;
 
 export class RecordCache {
   hits = 0;
@@ -47,7 +48,7 @@ export class RecordCache {
     const at = this.offsetOf(this.positionOf(entry));
     const length = this.numbers.getUint16(at + lengthAt);
     if (length === noValue) return undefined;
-    const value = Buffer.allocUnsafe(length);
+    const value = scratchBytes(length);
     value.set(new Uint8Array(this.memory, at + headBytes + key.length, length));
     return value;
   }

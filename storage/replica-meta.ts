@@ -11,6 +11,7 @@ import {
 } from '../raft/index.js';
 import type { Engine, EngineBatch } from './engine.js';
 import { replicaKey } from './keys.js';
+import { fromHalves } from './halves.js';
 
 const version = 1;
 const appliedName = 'applied';
@@ -30,7 +31,7 @@ function putUint64(bytes: Buffer, value: number, at: number): void {
 }
 
 function takeUint64(bytes: Buffer, at: number): number {
-  const value = bytes.readUInt32BE(at) * 2 ** 32 + bytes.readUInt32BE(at + 4);
+  const value = fromHalves(bytes.readUInt32BE(at), bytes.readUInt32BE(at + 4));
   if (!Number.isSafeInteger(value))
     throw new RangeError(`replica mark holds ${value}, no safe integer`);
   return value;

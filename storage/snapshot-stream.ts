@@ -9,6 +9,7 @@
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 import type { Engine, EngineIterator, KeyRange, Pair } from './engine.js';
+import { fromHalves } from './halves.js';
 
 const version = 1;
 const chunkKind = { pairs: 0, end: 1 } as const;
@@ -101,7 +102,7 @@ function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
   if (chunk[1] === chunkKind.end) {
     return {
       kind: 'end',
-      count: chunk.readUInt32BE(headBytes) * 2 ** 32 + chunk.readUInt32BE(headBytes + 4),
+      count: fromHalves(chunk.readUInt32BE(headBytes), chunk.readUInt32BE(headBytes + 4)),
     };
   }
   return { kind: 'pairs', pairs: decodePairs(chunk.subarray(headBytes, end), sequence) };

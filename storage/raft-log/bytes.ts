@@ -2,6 +2,8 @@
  * Numbers and bytes into a growing buffer and out again, little-endian. 64-bit fields are two
  * 32-bit halves, because terms and indexes are safe integers and a BigInt costs an allocation.
  */
+import { fromHalves } from '../halves.js';
+
 const twoTo32 = 0x1_0000_0000;
 
 /** Bytes being written; reused from turn to turn. */
@@ -120,7 +122,8 @@ export class ByteSource {
   }
 
   u64(): number {
-    const value = this.u32() + this.u32() * twoTo32;
+    const low = this.u32();
+    const value = fromHalves(this.u32(), low);
     if (!Number.isSafeInteger(value)) throw new RangeError(`not a safe integer: ${value}`);
     return value;
   }

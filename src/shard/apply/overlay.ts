@@ -134,6 +134,8 @@ export class Overlay {
   }
 
   writeTo(batch: EngineBatch): void {
+    // RocksDB inserts keys faster in their order.
+    this.changed.sort((a, b) => a.name.slot - b.name.slot);
     for (const { engineKey, value } of this.changed) {
       if (value === undefined) batch.delete(engineKey);
       else batch.put(engineKey, value);
