@@ -27,6 +27,11 @@ export type WriteDone = (outcome: WriteOutcome) => void;
  */
 const bytesMax = 64 * 1024;
 /**
+ * Behind N commands the next one may be N times as large, up to this factor. It would wait for them anyway, and each command
+ * has fixed costs on every replica.
+ */
+const growthMax = 4;
+/**
  * Writes are gathered for no longer: where a command is on its way for long (a far replica, a slow disk),
  * others follow it. Otherwise one after the other is best: with a second one on its way at once an unary
  * put of 64 clients takes 1.16 times the CPU.
@@ -74,7 +79,8 @@ export class TurnWrites {
   add(writes: readonly Write[], room: ValueRoom, done: WriteDone): void {
     const { count, size } = this.encoder;
     this.encoder.addAll(writes);
-    if (count > 0 && this.encoder.size - size >= bytesMax) {
+    const isLarge = this.encoder.size - size >= bytesMax;
+    if (count > 0 && isLarge) {
       this.encoder.rewind({ count, size });
       this.propose();
       this.add(writes, room, done);
@@ -82,13 +88,17 @@ export class TurnWrites {
     }
     this.parts.push({ from: count, count: writes.length, done });
     for (const _ of writes) this.rooms.push(room);
-    if (this.encoder.size >= bytesMax) this.propose();
+    if (isLarge || this.encoder.size >= this.fullBytes) this.propose();
     else this.proposeSoon();
   }
 
   /** This replica does not lead any more: what is still here was not applied, and can go elsewhere. */
   letGo(): void {
     this.propose();
+  }
+
+  private get fullBytes(): number {
+    return bytesMax * Math.min(Math.max(1, this.onTheWay), growthMax);
   }
 
   private proposeSoon(): void {
