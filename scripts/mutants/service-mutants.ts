@@ -262,7 +262,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'slot-taken-for-untouched-after-the-read',
     breaks: 'Ownership is not checked again for slots that never moved (D23)',
     file: 'src/shard/shard-reads.ts',
-    find: 'if (machine.slotState(slot) === before && isServing(before)) return undefined;',
+    find: 'if (machine.live.slotState(slot) === before && isServing(before)) return undefined;',
     replace: 'if (isServing(before)) return undefined;',
     checks: [migrationReads],
   },

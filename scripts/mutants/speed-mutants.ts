@@ -128,4 +128,13 @@ export const speedMutants: readonly Mutant[] = [
     replace: 'return socket.push(piece) || true;',
     checks: [tests('wire/shared-reads')],
   },
+  {
+    name: 'counts-of-a-moment-follow-writes',
+    section: 'service',
+    breaks: 'A backup gets slot states that later writes change (D23)',
+    file: 'src/shard/apply/shard-machine.ts',
+    find: '[slot, copyOfState(state)]',
+    replace: '[slot, state]',
+    checks: [tests('shard/live-states')],
+  },
 ];

@@ -56,7 +56,7 @@ export class PlannedReads {
     const refusal = refusalOfKeys(machine, keys);
     if (refusal !== undefined) throw refusal;
     const slot = machine.slotOf(keys[0] ?? new Uint8Array());
-    const state = machine.slotState(slot);
+    const state = machine.live.slotState(slot);
     const { loads } = machine;
     const time = nowMs() || machine.logTimeMs;
     const values = await NamedValues.read(machine, { slot, keys, nowMs: time });

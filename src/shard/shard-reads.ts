@@ -57,7 +57,7 @@ interface BegunRead extends ReadyRead {
   readonly looks: readonly Look[];
 }
 
-/** One key of a read, with where it was before the engine was asked. States are never changed in place. */
+/** One key of a read, with where it was before the engine was asked. Only the counts of a state change in place. */
 interface Look {
   readonly key: Uint8Array;
   readonly slot: Slot;
@@ -158,7 +158,7 @@ export class ShardReads {
   private lookAt(key: Uint8Array, room: ValueRoom | undefined): Look {
     const slot = this.machine.slotOf(key);
     this.sources.load.count(slot);
-    return { key, slot, state: this.machine.slotState(slot), room, seen: undefined, bytes: 0 };
+    return { key, slot, state: this.machine.live.slotState(slot), room, seen: undefined, bytes: 0 };
   }
 
   /** Asks the engine for as many of them as one turn allows, and for one at least. */
@@ -220,8 +220,8 @@ export function refusalOf(
   machine: ShardMachine,
   { key, slot, state: before }: Pick<Look, 'key' | 'slot' | 'state'>,
 ): KvError | undefined {
-  // Nothing has happened to the slot, and while it serves, its own state says what is pinned.
-  if (machine.slotState(slot) === before && isServing(before)) return undefined;
+  // Only writes have happened to the slot, and while it serves, its own state says what is pinned.
+  if (machine.live.slotState(slot) === before && isServing(before)) return undefined;
   const now = machine.slotOf(key);
   const state = machine.slotState(now);
   if (!isServing(state) || (now === slot && state.epoch !== before.epoch))

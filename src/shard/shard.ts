@@ -292,7 +292,7 @@ export class Shard {
 
   /** Lets writes wait for the planner, if it holds one of their slots. */
   private defer(writes: readonly Write[], call: ShardCall, done: WrittenDone): boolean {
-    const slots = writes.map((write) => servedSlotOf(write, this.machine).slot);
+    const slots = writes.map((write) => servedSlotOf(write, this.machine.live).slot);
     return this.planner.defer(slots, () => {
       // Its caller was told that nothing was applied.
       if (call.ended === true) return;
@@ -323,7 +323,7 @@ export class Shard {
     const results: WriteResult[] = [];
     let isServed = false;
     for (const write of writes) {
-      const { slot, refused } = servedSlotOf(write, this.machine);
+      const { slot, refused } = servedSlotOf(write, this.machine.live);
       this.load.count(slot);
       if (refused === undefined || refused.refusal === 'tooManySlots') isServed = true;
       else results.push(refused);

@@ -41,8 +41,9 @@ async function alone(): Promise<ServedShard> {
 
 function changeSlot(served: ServedShard, change: Partial<SlotState>): void {
   const { machine } = served.replica;
-  const before = machine.slotState.bind(machine);
-  machine.slotState = (slot) => (slot === slotOfK ? { ...before(slot), ...change } : before(slot));
+  const before = machine.live.slotState.bind(machine.live);
+  machine.live.slotState = (slot) =>
+    slot === slotOfK ? { ...before(slot), ...change } : before(slot);
 }
 
 describe('reads of a shard with a session token', () => {
@@ -114,9 +115,9 @@ describe('reads of a shard with a session token', () => {
     await served.written(write(put('k', '1')));
     served.group.caughtUpAtMs = served.clock.monotonicMs();
     const { machine } = served.replica;
-    const stateOf = machine.slotState.bind(machine);
+    const stateOf = machine.live.slotState.bind(machine.live);
     let owned = false;
-    machine.slotState = (slot) =>
+    machine.live.slotState = (slot) =>
       slot !== slotOfK || owned
         ? stateOf(slot)
         : { ...stateOf(slot), ownership: SlotOwnership.importing };
@@ -213,11 +214,11 @@ describe('the positions that a shard returns for session tokens', () => {
   it('D24: ignore a slot that arrived after the request and lags behind the token', async () => {
     const served = await alone();
     const { machine } = served.replica;
-    const slotState = machine.slotState.bind(machine);
+    const slotState = machine.live.slotState.bind(machine.live);
     changeSlot(served, { ownership: SlotOwnership.importing, epoch: 2 });
     const call = served.read(['k'], atLeast(position({ epoch: 3, revision: 5 })));
     // In the same turn of the event loop it is activated, and what was written since is not here yet.
-    machine.slotState = slotState;
+    machine.live.slotState = slotState;
     changeSlot(served, { epoch: 3 });
     await served.settle();
     expect(call.answers, 'catches up first').to.deep.equal([]);

@@ -51,8 +51,9 @@ function changeSlot(
   change: { readonly ownership?: SlotOwnership; readonly epoch?: number },
 ): void {
   const { machine } = served.replica;
-  const before = machine.slotState.bind(machine);
-  machine.slotState = (each) => (each === number ? { ...before(each), ...change } : before(each));
+  const before = machine.live.slotState.bind(machine.live);
+  machine.live.slotState = (each) =>
+    each === number ? { ...before(each), ...change } : before(each);
 }
 
 describe('scan of a shard', () => {

@@ -31,8 +31,8 @@ function changeSlot(
   change: { readonly ownership?: SlotOwnership; readonly epoch?: number },
 ): void {
   const { machine } = served.replica;
-  const before = machine.slotState.bind(machine);
-  machine.slotState = (slot) =>
+  const before = machine.live.slotState.bind(machine.live);
+  machine.live.slotState = (slot) =>
     slot === slotOf(bytes(key)) ? { ...before(slot), ...change } : before(slot);
 }
 

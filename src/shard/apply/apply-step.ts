@@ -6,9 +6,9 @@ import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { hasPinBetween } from './apply-pin.js';
 import type { ChunkPart, MigrationStep, MovedRecord, SlotTerms } from '../moving/migration-step.js';
-import { SlotOwnership, type SlotMigration } from '../moving/slot-state.js';
+import { SlotOwnership, type EditedSlot, type SlotMigration } from '../moving/slot-state.js';
 import { changeOf, dueOf, isNewRecord } from './record-change.js';
-import type { EditedSlot, WorkingState } from './working-state.js';
+import type { WorkingState } from './working-state.js';
 
 /** One slot of one step: what it is, and the part of its state that says so. */
 interface StepTarget {

@@ -26,11 +26,18 @@ import { applyInParts, applyLoaded, keysPerTurn } from './apply-parts.js';
 import { clearLitter } from '../moving/litter.js';
 import { NeededRecords } from './needed-records.js';
 import { Overlay, type RecordName } from './overlay.js';
-import { slotOfKey, segmentOf } from '../moving/slot-of-key.js';
-import { isServing, SlotOwnership, type SlotState } from '../moving/slot-state.js';
+import { slotOfKey, segmentOf, type SlotStates } from '../moving/slot-of-key.js';
+import {
+  copyOfState,
+  isServing,
+  SlotOwnership,
+  takeCounts,
+  type SlotState,
+} from '../moving/slot-state.js';
 import { initialState, WorkingState, type Visible } from './working-state.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
+import type { SlotFinder } from './write-slot.js';
 
 const atOnce = (run: () => void): void => {
   run();
@@ -54,6 +61,12 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly engine: Engine;
   readonly endOfTurn: Clock['endOfTurn'];
   readonly due = new DueTimes();
+  /** The states without a copy, for the path of each request. Writes change their counts in place; all else gives a new state. */
+  readonly live: SlotStates & SlotFinder = {
+    slotState: (slot) => this.slots.get(slot) ?? initialState(this.founding, slot),
+    pinsOf: (home) => this.pinsOf(home),
+    slotOf: (key) => this.slotOf(key),
+  };
   /** Told when leadership comes and goes. */
   onLeading: (leadership: Leadership) => void = () => undefined;
   /** Told of each slot whose ownership or epoch has changed; of all after the state was read anew. */
@@ -99,9 +112,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return this.visible.keys;
   }
 
-  /** The state of a slot as readers may see it. */
+  /** The state of a slot as readers may see it now. Later writes do not change the result. */
   slotState(slot: Slot): SlotState {
-    return this.slots.get(slot) ?? initialState(this.founding, slot);
+    return copyOfState(this.live.slotState(slot));
   }
 
   pinsOf(home: Slot): readonly Slot[] {
@@ -110,16 +123,16 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   /** The hash slot of a key, or the pin that it belongs to. */
   slotOf(key: Uint8Array): Slot {
-    return slotOfKey(this, key);
+    return slotOfKey(this.live, key);
   }
 
   segmentOf(home: Slot, from: Uint8Array): Segment {
-    return segmentOf(this, home, from);
+    return segmentOf(this.live, home, from);
   }
 
   /** Includes the batch that is being written: the engine may show its data before readers learn of it. */
   newestChange(slot: Slot): number {
-    return (this.working?.changed.get(slot) ?? this.slotState(slot)).change;
+    return (this.working?.changed.get(slot) ?? this.live.slotState(slot)).change;
   }
 
   /** It has been told which slots it begins with. */
@@ -146,14 +159,14 @@ export class ShardMachine implements StateMachine<CommandResult> {
     return untouched;
   }
 
-  /** Every slot that is served here and of which something was ever said. */
+  /** Every slot that is served here and of which something was ever said, with its state as in `live`. */
   *servedSlots(): Generator<readonly [Slot, SlotState]> {
     for (const each of this.slots) if (isServing(each[1])) yield each;
   }
 
   /** What is known now of each slot of which something was ever said. */
   knownSlots(): ReadonlyMap<Slot, SlotState> {
-    return new Map(this.slots);
+    return new Map(Array.from(this.slots, ([slot, state]) => [slot, copyOfState(state)]));
   }
 
   /** Slots that are in a migration now, as source or target. */
@@ -194,7 +207,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const commands = entries.map((entry) => decodeCommand(entry.data));
     const { engine, prefix, visible, founding } = this;
     const overlay = new Overlay({ engine, prefix, nextTurn, keptBytesMax: this.oldBytesMax });
-    const needed = new NeededRecords(this, commands);
+    const needed = new NeededRecords(this.live, commands);
     const isLoaded = await loadPieces(overlay, needed.of(commands), nextTurn);
     const before = (slot: Slot): SlotState | undefined => this.slots.get(slot);
     const pinsBefore = (home: Slot): readonly Slot[] => this.pinsOf(home);
@@ -236,6 +249,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.founding = founding;
     let hasMoved = false;
     for (const [slot, state] of changed) {
+      const known = this.slots.get(slot);
+      if (known !== undefined && takeCounts(known, state)) continue;
       const { ownership, epoch } = this.slotState(slot);
       this.keepState(slot, state);
       if (state.ownership === ownership && state.epoch === epoch) continue;

@@ -28,12 +28,10 @@ import {
   copyOfState,
   firstSlotState,
   SlotOwnership,
+  type EditedSlot,
   type SlotMigration,
   type SlotState,
 } from '../moving/slot-state.js';
-
-/** A slot's state while a batch works on it; no other code has this object before the batch is written. */
-export type EditedSlot = { -readonly [K in keyof SlotState]: SlotState[K] };
 
 /** What readers see of the shard as a whole. */
 export interface Visible {
@@ -75,6 +73,7 @@ export class WorkingState {
   hasJournal: boolean;
   /** The slots the shard was born with; undefined: it is not born yet, and owns nothing. */
   founding: readonly SlotSpan[] | undefined;
+  /** Copies: no other code has them before the batch is written. */
   readonly changed = new Map<Slot, EditedSlot>();
   /** Slots that the current command has edited. */
   private edited = new Set<Slot>();

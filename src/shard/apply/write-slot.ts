@@ -11,7 +11,7 @@ export function routingRefusal(state: SlotState): 'wrongShard' | 'moving' | unde
 }
 
 /** What decides where a write belongs: a shard's state, as readers see it or in the midst of a batch. */
-interface SlotFinder {
+export interface SlotFinder {
   slotOf(key: Uint8Array): Slot;
   slotState(slot: Slot): SlotState;
 }

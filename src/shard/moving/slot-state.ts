@@ -91,6 +91,9 @@ export interface SlotState {
   readonly lastPin: number;
 }
 
+/** A state that its holder may change. */
+export type EditedSlot = { -readonly [K in keyof SlotState]: SlotState[K] };
+
 /** A slot that this shard never had. */
 export const absentSlotState: SlotState = {
   ownership: SlotOwnership.absent,
@@ -132,6 +135,28 @@ export function copyOfState(state: SlotState): SlotState {
     lastPin,
     pins,
   };
+}
+
+/**
+ * Makes `state` equal to `next` if only their counts differ, as after most writes; otherwise returns false. A new state for
+ * each write would live long enough to burden the garbage collector.
+ */
+export function takeCounts(state: EditedSlot, next: SlotState): boolean {
+  const isAlike =
+    state.ownership === next.ownership &&
+    state.epoch === next.epoch &&
+    state.instance === next.instance &&
+    state.expiring === next.expiring &&
+    state.ended === next.ended &&
+    state.migration === next.migration &&
+    state.pins === next.pins &&
+    state.lastPin === next.lastPin;
+  if (!isAlike) return false;
+  state.change = next.change;
+  state.keys = next.keys;
+  state.bytes = next.bytes;
+  state.sum = next.sum;
+  return true;
 }
 
 /** It reads and writes the slot: until it is frozen, the source serves. */

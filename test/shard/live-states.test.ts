@@ -1,0 +1,32 @@
+import { expect } from 'chai';
+import { firstSlotState, takeCounts } from '../../src/shard/moving/slot-state.js';
+import { slotOf } from '../../src/slots/slot.js';
+import { bytes, put, write } from './command-texts.js';
+import { Replica } from './replica.js';
+
+describe('the counts of a slot', () => {
+  it('D23: follow a write in the live state, and stay in states that were handed out', async () => {
+    const replica = Replica.fresh();
+    const { machine } = replica;
+    const slot = slotOf(bytes('k'));
+    const states = [machine.live.slotState(slot)];
+    await replica.one(write(put('k', 'v')));
+    states.push(
+      machine.slotState(slot),
+      ...machine.knownSlots().values(),
+      machine.live.slotState(slot),
+    );
+    await replica.one(write(put('{k}2', 'v')));
+    expect(states.map(({ keys }) => keys)).to.deep.equal([0, 1, 1, 2]);
+  });
+
+  it('D23: are the only fields that change in place', () => {
+    const taken = Object.keys(firstSlotState).filter((field) => {
+      const [state, next] = [{ ...firstSlotState }, { ...firstSlotState, [field]: 7 }];
+      const isTaken = takeCounts(state, next);
+      expect(state, field).to.deep.equal(isTaken ? next : firstSlotState);
+      return isTaken;
+    });
+    expect(taken).to.deep.equal(['change', 'keys', 'bytes', 'sum']);
+  });
+});
