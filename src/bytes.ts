@@ -140,7 +140,8 @@ export class ByteWriter {
     return bytes;
   }
 
-  private reserve(bytes: number): void {
+  /** Makes room for so many more bytes in one step. */
+  reserve(bytes: number): void {
     const needed = this.length + bytes;
     if (needed <= this.buffer.length) return;
     const grown = Buffer.allocUnsafe(Math.max(needed, this.expectedBytes, this.buffer.length * 2));

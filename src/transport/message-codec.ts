@@ -101,6 +101,9 @@ function encodeBody(writer: ByteWriter, message: Message): void {
       writer.u64(message.prevTerm);
       writer.u64(message.commit);
       writer.u32(message.entries.length);
+      writer.reserve(
+        message.entries.reduce((sum, { data }) => sum + entryHeadBytes + data.length, 0),
+      );
       for (const entry of message.entries) encodeEntry(writer, entry);
       break;
     case 'appendReply':

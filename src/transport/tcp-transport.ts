@@ -25,6 +25,7 @@ import type {
   Transport,
   TransportReceiver,
 } from './transport.js';
+import { withSharedReads } from '../wire/shared-reads.js';
 
 export const defaultConnectionLimits: ConnectionLimits = {
   queueBytesMax: 64 * 1024 * 1024,
@@ -307,7 +308,7 @@ export class TcpTransport implements Transport {
   private listen(receiver: TransportReceiver): Promise<void> {
     const options = this.incomingOptions(receiver);
     this.server.on('connection', (socket) => {
-      this.accept(socket, options);
+      this.accept(withSharedReads(socket), options);
     });
     return new Promise((resolve, reject) => {
       // Stays: a connection that cannot be accepted (no file descriptors) must not end the process.
