@@ -22,6 +22,8 @@ export interface ConnectionLimits extends ReaderLimits {
   readonly runningMax: number;
   /** Replies that the client has not read; no further command begins then. */
   readonly unreadBytesMax: number;
+  /** Replaces the usual patience with a silent client, ms. */
+  readonly silentMsMax?: number;
 }
 
 /** Replies in their order may wait for an earlier one, for each key that may run. */
@@ -375,6 +377,7 @@ export class RespConnection implements Caller {
     const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
     if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
     // The timer runs only while it is needed, because each read and write restarts it.
-    if (this.waitsForClient && !this.socket.timeout) this.socket.setTimeout(silentMsMax);
+    if (this.waitsForClient && !this.socket.timeout)
+      this.socket.setTimeout(this.limits.silentMsMax ?? silentMsMax);
   }
 }

@@ -10,6 +10,7 @@ import type { WriteOperation } from '../../src/shard/apply/command.js';
 import { Keyspace } from '../../src/shard/values/keyspace.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { RedisClient } from '../support/redis-client.js';
+import { waitUntil } from '../api/client-port.js';
 
 const limits = {
   argumentBytesMax: 1000,
@@ -145,6 +146,31 @@ describe('the connection of a Redis client', () => {
     letFirst();
     expect(await replies).to.deep.equal(['OK', 'OK', 'PONG']);
   });
+
+  for (const [what, commands] of [
+    ['keeps its half of a closed connection', 'QUIT\r\n'],
+    ['reads no replies', 'GET large\r\n'.repeat(64)],
+  ] as const)
+    it(`is cut off when it ${what}, while an idle client stays`, async () => {
+      const strict = await RespListener.open({
+        ...listenerOptions(),
+        limits: { ...limits, silentMsMax: 20 },
+      });
+      const [idle, silent] = [new RedisClient(strict.port), new RedisClient(strict.port)];
+      try {
+        store.values.set('large', 'v'.repeat(1024 * 1024));
+        for (const each of [idle, silent]) await each.askAll(['PING']);
+        silent.socket
+          .on('error', () => undefined)
+          .pause()
+          .write(commands);
+        await waitUntil('one client is cut off', () => strict.connections < 2);
+        expect(await idle.askAll(['PING'])).to.deep.equal(['PONG']);
+      } finally {
+        for (const each of [idle, silent]) each.close();
+        await strict.close();
+      }
+    });
 
   it('gets the replies that are ready together in one piece', async () => {
     let pieces = 0;
