@@ -51,6 +51,9 @@ const getRequest = codecOf<GetRequest>('quorate.v1.GetRequest');
 const batchRequest = codecOf<BatchRequest>('quorate.v1.BatchRequest');
 const batchReply = codecOf<BatchReply>('quorate.v1.BatchReply');
 
+/** Window of each stream and connection. The default of 64 KiB would hold only two replies to batches of gets. */
+const windowBytes = 8 * 1024 * 1024;
+
 function frame(message: Uint8Array): Buffer {
   const framed = Buffer.allocUnsafe(5 + message.byteLength);
   framed[0] = 0;
@@ -239,10 +242,11 @@ async function run(spec: LoadSpec): Promise<LoadResult> {
   const sessions = await Promise.all(
     Array.from({ length: spec.connections }, async (_, n) => {
       const session = connect(`http://${spec.endpoints[n % spec.endpoints.length]}`, {
-        settings: { initialWindowSize: 8 * 1024 * 1024 },
+        settings: { initialWindowSize: windowBytes },
       });
       session.on('error', () => undefined);
       await once(session, 'connect');
+      session.setLocalWindowSize(windowBytes);
       return session;
     }),
   );
