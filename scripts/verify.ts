@@ -32,27 +32,24 @@ const simulations: readonly Part[] = [
   },
 ].map(({ name, command }) => ({ name, command: [...lowestPriority, ...command] }));
 
+const quickSuites = 'protocol,incr,keyspace,quit,hash';
+
 /** One after the other. The rows of a stage run side by side, and the parts of a row one after the other. */
 const stages: readonly (readonly (readonly Part[])[])[] = [
-  // As README.md has it. What it builds is built already: it writes nothing that others are reading.
-  [[{ name: 'tests', command: ['npm', '--silent', 'test'] }]],
-  // Alone: its checks have limits of time, and one that starves would pass for caught.
-  [[{ name: 'mutants', command: ['node', 'dist/scripts/mutants.js', '--slice', 'rota/8'] }]],
   [
+    // As README.md has it. What it builds is built already: it writes nothing that others are reading.
+    [{ name: 'tests', command: ['npm', '--silent', 'test'] }],
+    // These take about as long as the linter, which uses one core before the first test begins.
     [{ name: 'jepsen', command: ['node', 'dist/jepsen/jepsen.js', '--smoke'] }],
     [
       {
         name: 'redis-suite',
-        // The quick ones.
-        command: [
-          'node',
-          'dist/scripts/redis-suite.js',
-          '--only',
-          'protocol,incr,keyspace,quit,hash',
-        ],
+        command: ['node', 'dist/scripts/redis-suite.js', '--only', quickSuites],
       },
     ],
   ],
+  // Alone: its checks have limits of time, and one that starves would pass for caught.
+  [[{ name: 'mutants', command: ['node', 'dist/scripts/mutants.js', '--slice', 'rota/8'] }]],
   // Alone: its tests have limits of time.
   [[{ name: 'node-versions', command: ['node', 'dist/scripts/node-versions.js'] }]],
   // Alone: its load must be the same from beginning to end.
