@@ -9,7 +9,7 @@ import type { Access } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Expiring } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
-import type { ReplySink } from './endpoints/grpc-server.js';
+import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyRoom } from './endpoints/reply-flow.js';
 import { fitted, replyBytesMaxOf, valueBytesOf } from './reply-size.js';
 import { errorDetail, toKvError } from '../wire/status.js';
@@ -30,12 +30,12 @@ export type RunBatch = (
 export class BatchPipeline {
   private readonly terms: CallTerms;
   private readonly run: RunBatch;
-  private readonly sink: ReplySink<BatchReply>;
+  private readonly sink: PipelineSink;
   private readonly room: ReplyRoom;
   private readonly underWay = new Set<Promise<void>>();
   private onBroken: (error: unknown) => void = () => undefined;
 
-  constructor(terms: CallTerms, run: RunBatch, sink: ReplySink<BatchReply>) {
+  constructor(terms: CallTerms, run: RunBatch, sink: PipelineSink) {
     this.terms = terms;
     this.run = run;
     this.sink = sink;

@@ -31,7 +31,7 @@ import {
   type Destination,
   growsData,
 } from '../router/dispatch.js';
-import type { ReplySink } from './endpoints/grpc-server.js';
+import type { PipelineSink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
 import { levelOf, type Level } from '../router/read-level.js';
 import { fitted, replyBytesMaxOf } from './reply-size.js';
@@ -99,7 +99,7 @@ export class BatchService {
   };
 
   /** Answers each batch as soon as it is done; they may overtake one another. */
-  pipeline(requests: AsyncIterable<BatchRequest>, sink: ReplySink<BatchReply>): Promise<void> {
+  pipeline(requests: AsyncIterable<BatchRequest>, sink: PipelineSink): Promise<void> {
     return new BatchPipeline(this.options, this.run.bind(this), sink).serve(requests);
   }
 

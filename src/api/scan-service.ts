@@ -11,7 +11,7 @@ import { slot, slotCount, type Slot } from '../slots/slot.js';
 import { checkKey } from '../router/convert.js';
 import type { Deadlines, Expiring } from '../router/deadlines.js';
 import type { Dispatch, ScanPage, ScanPageRequest } from '../router/dispatch.js';
-import type { ReplySink } from './endpoints/grpc-server.js';
+import type { ReplySink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
 import { levelOf } from '../router/read-level.js';
 import { positionsOf, tokenFor, within } from '../router/session-token.js';

@@ -13,7 +13,7 @@ import { digestOf } from '../meta/topology-patch.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { routingReply, topologyReply } from './admin-service.js';
-import type { ReplySink } from './endpoints/grpc-server.js';
+import type { ReplySink } from './endpoints/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';
 
 const heartbeatMs = 2000;

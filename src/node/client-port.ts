@@ -76,6 +76,7 @@ export class ClientPort {
         ...(config.unaryDoor === 'http2' ? unaryMethods : []),
         [stepMigrationPath, stepMigrationMethod(adminMethods)],
       ]),
+      pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
       grpcEndpoint: new GrpcEndpoint(this.grpc.server),
       tls: foundations.tls.ports,
       onCall: (path) => foundations.meters.calling(methodName(path)),

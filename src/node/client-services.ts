@@ -3,7 +3,7 @@ import { groupId } from '../../raft/index.js';
 import { BatchService } from '../api/batch-service.js';
 import { Deadlines } from '../router/deadlines.js';
 import { Dispatch, type OwnerHint, type Route } from '../router/dispatch.js';
-import type { StreamMethods } from '../api/endpoints/grpc-server.js';
+import type { StreamMethods } from '../api/endpoints/stream-methods.js';
 import { KvService } from '../api/kv-service.js';
 import { defaultLimits, stepBytesMax, type ApiLimits } from '../config/limits.js';
 import { ScanService } from '../api/scan-service.js';

@@ -3,8 +3,8 @@
  * larger id is kept as the bytes it came in, and goes back as these.
  */
 import protobuf from 'protobufjs';
-import type { MethodDefinition } from '@grpc/grpc-js';
 import type { BatchReply, BatchRequest } from '../../proto/messages.js';
+import { rpc } from './rpc.js';
 
 /** Field 2 of BatchRequest and BatchReply, a varint. */
 const idTag = 0x10;
@@ -14,24 +14,18 @@ export interface ExactId {
   readonly exactId?: Uint8Array;
 }
 
-export function withExactIds(
-  definition: MethodDefinition<object, object>,
-): MethodDefinition<object, object> {
-  return {
-    ...definition,
-    requestDeserialize: (bytes) => {
-      const request: BatchRequest = definition.requestDeserialize(bytes);
-      return Number.isSafeInteger(request.id ?? 0)
-        ? request
-        : Object.assign(request, { exactId: idIn(bytes) });
-    },
-    responseSerialize: (reply: BatchReply & ExactId) => {
-      const { exactId } = reply;
-      if (exactId === undefined) return definition.responseSerialize(reply);
-      const rest = definition.responseSerialize({ ...reply, id: 0 });
-      return Buffer.concat([rest, Buffer.of(idTag), exactId]);
-    },
-  };
+/** Throws on malformed bytes. */
+export function decodeBatch(bytes: Uint8Array): BatchRequest & ExactId {
+  const request = rpc.pipeline.request.decode(bytes);
+  return Number.isSafeInteger(request.id ?? 0)
+    ? request
+    : Object.assign(request, { exactId: idIn(bytes) });
+}
+
+export function encodeBatchReply(reply: BatchReply & ExactId): Uint8Array {
+  const { exactId } = reply;
+  if (exactId === undefined) return rpc.pipeline.reply.encode(reply);
+  return Buffer.concat([rpc.pipeline.reply.encode({ ...reply, id: 0 }), Buffer.of(idTag), exactId]);
 }
 
 /** The last one counts. */

@@ -39,7 +39,6 @@ describe('a stream of batches', () => {
           sent.push(id);
           return new Promise((resolve) => unread.push(resolve));
         },
-        flush: () => Promise.resolve(),
       },
     );
     const served = pipeline.serve(requests());
@@ -74,7 +73,6 @@ describe('a stream of batches', () => {
         ended: false,
         access: () => undefined,
         send: () => Promise.reject(new Error('not read')),
-        flush: () => Promise.resolve(),
       },
     );
     const problem: unknown = await pipeline.serve(silent).catch((error: unknown) => error);

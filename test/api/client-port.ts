@@ -1,14 +1,16 @@
 /** A client port of either kind over methods that a test writes, and a client that sends any headers. */
-import { connect, type ClientHttp2Session, type IncomingHttpHeaders } from 'node:http2';
+import {
+  connect,
+  type ClientHttp2Session,
+  type ClientHttp2Stream,
+  type IncomingHttpHeaders,
+} from 'node:http2';
 import type { AccessControl } from '../../src/auth/access.js';
 import { ClientListener } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import {
-  createGrpcServer,
-  type AdminMethods,
-  type StreamMethods,
-} from '../../src/api/endpoints/grpc-server.js';
+import { createGrpcServer, type AdminMethods } from '../../src/api/endpoints/grpc-server.js';
+import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { UnaryMethods } from '../../src/router/unary.js';
@@ -61,6 +63,7 @@ export async function openPort(options: {
     port: 0,
     terms: { limits, clock, deadlines, cluster: options.cluster ?? (() => ''), ...access },
     unaryMethods,
+    pipeline: options.streamMethods?.pipeline,
     grpcEndpoint,
     onCall: () => (code) => counted.push(code),
   });
@@ -87,6 +90,7 @@ export function framed(message: Uint8Array, flag = 0): Buffer {
 export class RawCall {
   headers: IncomingHttpHeaders = {};
   bytes = 0;
+  readonly stream: ClientHttp2Stream;
   readonly closed: Promise<unknown>;
   readonly end: (body: Uint8Array) => void;
 
@@ -109,6 +113,7 @@ export class RawCall {
     stream.on('response', take).on('trailers', take);
     stream.on('data', (chunk: Buffer) => (this.bytes += chunk.byteLength));
     stream.on('error', () => undefined);
+    this.stream = stream;
     this.closed = new Promise((resolve) => stream.on('close', resolve));
     this.end = (bytes) => stream.end(bytes);
     if (body !== undefined) this.end(body);

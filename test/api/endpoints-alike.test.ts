@@ -4,7 +4,7 @@ import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node
 import { expect } from 'chai';
 import { codecOf } from '../../proto/definitions.js';
 import type { BatchRequest } from '../../proto/messages.js';
-import type { StreamMethods } from '../../src/api/endpoints/grpc-server.js';
+import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import type { UnaryMethod } from '../../src/router/unary.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
@@ -45,9 +45,14 @@ for (const kind of endpointKinds) {
       await port.close();
     });
 
-    function begin(path: string): ClientHttp2Stream {
+    function begin(path: string, headers = {}): ClientHttp2Stream {
       return session
-        .request({ ':method': 'POST', ':path': path, 'content-type': 'application/grpc' })
+        .request({
+          ':method': 'POST',
+          ':path': path,
+          'content-type': 'application/grpc',
+          ...headers,
+        })
         .on('error', () => undefined)
         .resume();
     }
@@ -98,7 +103,8 @@ for (const kind of endpointKinds) {
           if (replies) await sink.send({});
           throw new Error('enough');
         };
-        const stream = begin(pipeline);
+        // With a deadline both endpoints pass it on.
+        const stream = begin(pipeline, { 'grpc-timeout': '1H' });
         stream.write(empty);
         await once(stream, replies ? 'trailers' : 'response');
         stream.destroy();

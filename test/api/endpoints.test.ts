@@ -6,7 +6,8 @@ import { expect } from 'chai';
 import { ClientListener, listen } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import { createGrpcServer, type StreamMethods } from '../../src/api/endpoints/grpc-server.js';
+import { createGrpcServer } from '../../src/api/endpoints/grpc-server.js';
+import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { CallContext, UnaryMethod } from '../../src/router/unary.js';
@@ -133,6 +134,7 @@ async function openEndpoint(kind: Kind): Promise<Endpoint> {
     port: 0,
     terms: { limits, clock: systemClock, deadlines },
     unaryMethods: kind === 'grpc' ? new Map<string, UnaryMethod>() : methods,
+    pipeline: streams.pipeline,
     grpcEndpoint: new GrpcEndpoint(server),
     onCall: () => () => undefined,
   });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { codecOf } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
-import type { ReplySink } from '../../src/api/endpoints/grpc-server.js';
+import type { ReplySink } from '../../src/api/endpoints/stream-methods.js';
 import { TopologyService, type KnownLeader } from '../../src/api/topology-service.js';
 import { KvError } from '../../src/errors.js';
 import { noCluster, type Topology } from '../../src/meta/topology.js';

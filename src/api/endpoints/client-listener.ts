@@ -22,6 +22,7 @@ import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import { Allowance, tooManyResets } from '../http2/limits.js';
 import { endCalmly, single, UnaryEndpoint } from './unary-endpoint.js';
 import type { CallTerms, UnaryMethods } from '../../router/unary.js';
+import type { StreamMethods } from './stream-methods.js';
 
 /**
  * Calls that a client gives up. Just below nghttp2's own limit (1,000 and 33 a second), at which it says
@@ -43,6 +44,8 @@ export interface ClientListenerOptions {
   readonly terms: CallTerms;
   /** Served by the unary endpoint; an empty map sends everything through grpc-js. */
   readonly unaryMethods: UnaryMethods;
+  /** Served by the lean listener itself; undefined: through grpc-js. */
+  readonly pipeline?: StreamMethods['pipeline'] | undefined;
   readonly grpcEndpoint: GrpcEndpoint;
   /** For metrics: a call begins; what it returns is called with its gRPC status, by name. */
   readonly onCall: (path: string) => (code: string) => void;

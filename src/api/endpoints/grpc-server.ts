@@ -26,7 +26,7 @@ import { Caller, type Access, type AccessControl } from '../../auth/access.js';
 import type { Clock } from '../../observe/clock.js';
 import { checkCall } from '../../router/call-rights.js';
 import type { Deadlines, Expiring } from '../../router/deadlines.js';
-import { withExactIds } from '../../wire/exact-ids.js';
+import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { identityHeader, identityIn } from './entrance.js';
 import { Health } from './health.js';
 import { addReflection } from './reflection.js';
@@ -39,30 +39,13 @@ import {
   type UnaryMethod,
   type UnaryMethods,
 } from '../../router/unary.js';
-
-/** Where a stream's replies go. */
-export interface ReplySink<T> {
-  /** Resolves when the client has room for more; rejects when it stays away for too long. */
-  send(reply: T): Promise<void>;
-  /** Resolves when this very reply has left; rejects as `send` does. */
-  flush(reply: T): Promise<void>;
-  /** The client cancelled, or its connection is gone. */
-  readonly ended: boolean;
-  /**
-   * Rights of the caller, asked for with each message because they may have changed; undefined: may do everything.
-   * Throws KvError for a caller that is not known any more.
-   */
-  access(): Access | undefined;
-}
-
-/** The calls that are no unary KV calls. They reject with KvError. */
-export interface StreamMethods {
-  scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void>;
-  /** Answers each batch, in any order. */
-  pipeline(requests: AsyncIterable<BatchRequest>, sink: ReplySink<BatchReply>): Promise<void>;
-  /** Sends encoded events until the watcher leaves. */
-  watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void>;
-}
+import {
+  messageBytesMaxOf,
+  unreadError,
+  unreadMsMax,
+  type ReplySink,
+  type StreamMethods,
+} from './stream-methods.js';
 
 /** Calls of the services Admin and Backup by name: decoded request in, reply out. Reject with KvError. */
 export type AdminMethods = Readonly<
@@ -81,9 +64,6 @@ export interface GrpcServerOptions {
   readonly onChange?: (user: string | undefined, call: string, request: object) => void;
 }
 
-/** How long a stream's client may leave replies unread before its stream is cancelled, ms. */
-const unreadMsMax = 30_000;
-
 export interface GrpcServer {
   readonly server: Server;
   readonly health: Health;
@@ -92,7 +72,7 @@ export interface GrpcServer {
 /** A server with all services added; it listens nowhere. */
 export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   const server = new Server({
-    'grpc.max_receive_message_length': options.limits.requestBytesMax + 1024,
+    'grpc.max_receive_message_length': messageBytesMaxOf(options.limits),
     'grpc.max_send_message_length': -1,
   });
   server.addService(rawUnary(serviceDefinition('KV')), kvImplementation(options));
@@ -139,6 +119,14 @@ function rawUnary(definition: ServiceDefinition): ServiceDefinition {
           ],
   );
   return Object.fromEntries(raw);
+}
+
+function withExactIds(method: MethodDefinition<object, object>): MethodDefinition<object, object> {
+  return {
+    ...method,
+    requestDeserialize: decodeBatch,
+    responseSerialize: (reply) => asBuffer(encodeBatchReply(reply)),
+  };
 }
 
 /** Replies come encoded. */
@@ -335,11 +323,7 @@ class StreamSink<T extends object> implements ReplySink<T> {
         deadlineMs: this.clock.monotonicMs() + unreadMsMax,
         expire: () => {
           this.ended = true;
-          reject(
-            new Error(
-              `the client did not read replies for ${unreadMsMax} ms: continue after the last one`,
-            ),
-          );
+          reject(unreadError());
         },
       };
       this.deadlines.enter(patience);

@@ -7,7 +7,7 @@ import type { OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
 import type { Access } from '../../auth/access.js';
-import { callFieldsOf } from './call-fields.js';
+import { callFieldsOf, type CallFields } from './call-fields.js';
 import {
   clientFront,
   listen,
@@ -39,6 +39,8 @@ import {
 import type { UnaryMethod } from '../../router/unary.js';
 import { copyOf } from '../../bytes.js';
 import { withSharedReads } from '../../wire/shared-reads.js';
+import { rpc } from '../../wire/rpc.js';
+import { PipelineStream } from './pipeline-stream.js';
 
 const okHead = encodeBlock([
   [':status', '200'],
@@ -133,7 +135,7 @@ export class LeanListener implements OpenPort {
     head: RequestHead,
     { parts, flow, entrance }: ConnectionParts,
   ): StreamConsumer {
-    const { unaryMethods, onCall } = this.options;
+    const { unaryMethods, pipeline, terms, onCall } = this.options;
     const ended = onCall(head.path);
     const arrival = callFieldsOf(head);
     let access: Access | undefined;
@@ -147,6 +149,16 @@ export class LeanListener implements OpenPort {
     }
     const method = unaryMethods.get(head.path);
     if (method === undefined) {
+      if (pipeline !== undefined && isPlainPipeline(head, arrival)) {
+        const call = new PipelineStream({
+          stream,
+          terms,
+          ended,
+          access: () => entrance.enter(arrival),
+        });
+        void call.serve(pipeline);
+        return call;
+      }
       const origin = { identity: entrance.identity, isUser: access !== undefined };
       return this.relay(stream, head, { parts, ended, origin });
     }
@@ -193,6 +205,13 @@ export class LeanListener implements OpenPort {
       },
     });
   }
+}
+
+/** A Pipeline with compression, or with a deadline for the whole stream, is left to grpc-js. */
+function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boolean {
+  const { timeout, encoding = 'identity', contentType } = fields;
+  const isPlain = timeout === undefined && encoding === 'identity';
+  return path === rpc.pipeline.path && isPlain && foreignStatus(method, contentType) === undefined;
 }
 
 /** Takes what still comes of a request that was answered at once. */

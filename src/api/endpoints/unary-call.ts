@@ -46,13 +46,20 @@ export function tooLarge(what: string, size: number, limit: number): KvError {
 
 /** The fields of a response that is an error and nothing else. */
 export function refusalFields(error: KvError): Readonly<Record<string, string>> {
-  const { code, message, details } = statusTrailers(error);
   return {
     'content-type': replyContentType,
+    ...statusFields(error),
+    'grpc-accept-encoding': acceptedEncodings,
+  };
+}
+
+/** The trailers of a call that ends with an error. */
+export function statusFields(error: KvError): Readonly<Record<string, string>> {
+  const { code, message, details } = statusTrailers(error);
+  return {
     'grpc-status': String(code),
     'grpc-message': encodeGrpcMessage(message),
     'grpc-status-details-bin': Buffer.from(details).toString('base64'),
-    'grpc-accept-encoding': acceptedEncodings,
   };
 }
 

@@ -8,7 +8,7 @@ import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
 import type { TopologyWatchOptions } from '../../../proto/topology-watch.js';
 import type { Deadlines, Expiring } from '../../../src/router/deadlines.js';
 import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
-import type { ReplySink } from '../../../src/api/endpoints/grpc-server.js';
+import type { ReplySink } from '../../../src/api/endpoints/stream-methods.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { deadlineError, deadlineOf } from '../../../src/api/endpoints/unary-call.js';
 import type { CallContext, UnaryDone } from '../../../src/router/unary.js';
