@@ -31,6 +31,8 @@ const bytesMax = 64 * 1024;
  * has fixed costs on every replica.
  */
 const growthMax = 4;
+/** A command does not grow beyond so many writes: their apply blocks the event loop, however small they are. */
+const grownCountMax = 1000;
 /**
  * Writes are gathered for no longer: where a command is on its way for long (a far replica, a slow disk),
  * others follow it. Otherwise one after the other is best: with a second one on its way at once an unary
@@ -88,7 +90,7 @@ export class TurnWrites {
     }
     this.parts.push({ from: count, count: writes.length, done });
     for (const _ of writes) this.rooms.push(room);
-    if (isLarge || this.encoder.size >= this.fullBytes) this.propose();
+    if (isLarge || this.isFull) this.propose();
     else this.proposeSoon();
   }
 
@@ -97,8 +99,10 @@ export class TurnWrites {
     this.propose();
   }
 
-  private get fullBytes(): number {
-    return bytesMax * Math.min(Math.max(1, this.onTheWay), growthMax);
+  private get isFull(): boolean {
+    const { size, count } = this.encoder;
+    const growth = count < grownCountMax ? Math.min(this.onTheWay, growthMax) : 1;
+    return size >= bytesMax * Math.max(1, growth);
   }
 
   private proposeSoon(): void {

@@ -29,6 +29,12 @@ describe('writes behind commands that are not applied yet', () => {
     expect(commandsOf(new Array<number>(60).fill(16))).to.deep.equal([1, 4, 8, 12, 16, 16]);
   });
 
+  it('do not grow beyond a thousand small ones', () => {
+    expect(
+      commandsOf([1, 64, 64, 64, ...new Array<number>(2100).fill(1 / 8)]).slice(4),
+    ).to.deep.equal([1000, 1000]);
+  });
+
   it('go alone and at once if they are large', () => {
     expect(commandsOf([1, 64, 64, 1, 1, 64, 1])).to.deep.equal([1, 1, 1, 2, 1]);
   });
