@@ -5,8 +5,8 @@
 const blockBytes = 128 * 1024;
 const pieceBytesMax = 8 * 1024;
 
-let block: ArrayBufferLike = new ArrayBuffer(0);
-let used = blockBytes;
+let block = new ArrayBuffer(blockBytes);
+let used = 0;
 
 /** Returns bytes with any content. They are never handed out again, but keep their whole block alive: copy what is kept for long. */
 export function scratchBytes(length: number): Buffer {
