@@ -1,4 +1,4 @@
-/** The lean endpoint serves Pipeline itself. Each case runs against grpc-js, too. */
+/** The lean endpoint serves Pipeline itself. Most cases run against grpc-js, too. */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
 import { gzipSync } from 'node:zlib';
@@ -144,6 +144,44 @@ for (const kind of endpointKinds) {
       call.stream.resume();
       expect(await statusOf(call)).to.equal('13');
     });
+
+    it('keeps a client that leaves a few large replies unread for long', async () => {
+      service = async (_requests, sink) => {
+        for (let n = 0; n < 8; n++) await sink.send(largeReply);
+      };
+      const call = begin(batchOf(1));
+      call.stream.pause();
+      for (let n = 0; n < 3; n++) {
+        await roundTrips();
+        clock.jump(unreadMsMax);
+      }
+      call.stream.resume();
+      expect(await statusOf(call)).to.equal('0');
+    });
+
+    if (kind === 'lean') {
+      it('keeps a client that reads slowly', async () => {
+        const call = await unreadCall();
+        for (let n = 0; n < 4; n++) {
+          // More than its window, so that the node sees it.
+          const wanted = call.bytes + MiB / 4;
+          call.stream.resume();
+          await waitUntil('it has read a part', () => call.bytes >= wanted);
+          call.stream.pause();
+          clock.jump(unreadMsMax);
+        }
+        call.stream.resume();
+        expect(await statusOf(call)).to.equal('0');
+      });
+
+      it('gives other work its turn among batches that are answered at once', async () => {
+        const call = begin(Buffer.alloc(5 * 10_000));
+        await waitUntil('batches arrive', () => ids.length > 0);
+        expect(ids.length).to.be.below(1000);
+        expect(await statusOf(call)).to.equal('0');
+        expect(ids).to.have.length(10_000);
+      });
+    }
 
     it('lets go of a service that waits to send when the client leaves', async () => {
       (await unreadCall()).stream.destroy(new Error('given up'));

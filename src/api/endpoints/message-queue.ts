@@ -31,8 +31,12 @@ export class MessageQueue {
     if (to > this.end) return undefined;
     const message = this.buffer.subarray(from, to);
     this.start = to;
-    if (this.bytes === 0) this.moveTo(nothing);
+    if (this.bytes === 0) this.clear();
     return message;
+  }
+
+  clear(): void {
+    this.moveTo(nothing);
   }
 
   private moveTo(buffer: Buffer<ArrayBuffer>): void {

@@ -3,6 +3,7 @@ import { status as statusCodes } from '@grpc/grpc-js';
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { Access } from '../../auth/access.js';
 import { KiB } from '../../bytes.js';
+import { KvError, messageOf } from '../../errors.js';
 import type { Expiring } from '../../router/deadlines.js';
 import type { CallTerms } from '../../router/unary.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
@@ -27,8 +28,11 @@ const headFields = [
   ['grpc-accept-encoding', acceptedEncodings],
 ] as const;
 
-/** While more replies than this wait for the client, `send` waits, too. */
+/** `send` waits once so many replies wait for the client, as in grpc-js, and they have more than these bytes. */
+const waitingMax = 16;
 const waitingBytesMax = 32 * KiB;
+/** Other work gets its turn after so many batches: those that are refused wait for nothing. */
+const batchesPerTurn = 256;
 
 export interface PipelineStreamOptions {
   readonly stream: ServerStream;
@@ -46,7 +50,9 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
   /** Bytes of the queue that still count against the stream's window. */
   private heldBytes = 0;
   private isWhole = false;
-  private hasReplied = false;
+  /** Size of all replies so far. */
+  private replyBytes = 0;
+  private patience: Expiring | undefined;
   private wake: (() => void) | undefined;
   /** Resolves when the client has room again. */
   private room: Promise<void> | undefined;
@@ -85,17 +91,20 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
   send(reply: BatchReply): Promise<void> {
     const { stream } = this.options;
     if (this.ended) return Promise.resolve();
-    if (!this.hasReplied) stream.sendHead(encodeBlock(headFields));
-    this.hasReplied = true;
-    stream.sendBody(frameMessage(encodeBatchReply(reply)));
-    if (stream.bodyBytes > waitingBytesMax) this.room ??= this.untilRead();
+    if (this.replyBytes === 0) stream.sendHead(encodeBlock(headFields));
+    const framed = frameMessage(encodeBatchReply(reply));
+    this.replyBytes += framed.length;
+    stream.sendBody(framed);
+    if (stream.body.length >= waitingMax && stream.bodyBytes > waitingBytesMax)
+      this.room ??= this.untilRead();
     return this.room ?? Promise.resolve();
   }
 
   private async *requests(): AsyncGenerator<BatchRequest> {
     const { queue } = this;
-    const bytesMax = messageBytesMaxOf(this.options.terms.limits);
-    while (!this.ended) {
+    const { limits, clock } = this.options.terms;
+    const bytesMax = messageBytesMaxOf(limits);
+    for (let count = 1; !this.ended; count++) {
       if (queue.nextBytes > bytesMax) {
         this.finish(tooLargeFields(queue.nextBytes, bytesMax));
         return;
@@ -103,9 +112,13 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
       const message = queue.take();
       // The message that the service waits for may be larger than the window.
       this.holdOnly(message === undefined ? 0 : queue.bytes);
-      if (message !== undefined) yield decodeBatch(message);
+      if (message !== undefined) yield batchIn(message);
       else if (this.isWhole) return;
       else await new Promise<void>((resolve) => (this.wake = resolve));
+      if (count % batchesPerTurn === 0)
+        await new Promise<void>((resolve) => {
+          clock.endOfTurn(resolve);
+        });
     }
   }
 
@@ -118,25 +131,33 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
   private untilRead(): Promise<void> {
     const { stream, terms } = this.options;
     return new Promise((resolve, reject) => {
-      const patience: Expiring = {
-        deadlineMs: terms.clock.monotonicMs() + unreadMsMax,
-        expire: () => {
-          reject(unreadError());
-        },
-      };
-      terms.deadlines.enter(patience);
+      this.watch(reject);
       stream.onRoom = () => {
-        terms.deadlines.leave(patience);
+        if (this.patience !== undefined) terms.deadlines.leave(this.patience);
         this.room = undefined;
         resolve();
       };
     });
   }
 
+  /** Fails when the client takes nothing for too long; a slow one may take its time. */
+  private watch(fail: (error: Error) => void): void {
+    const { stream, terms } = this.options;
+    const taken = this.replyBytes - stream.bodyBytes;
+    this.patience = {
+      deadlineMs: terms.clock.monotonicMs() + unreadMsMax,
+      expire: () => {
+        if (this.replyBytes - stream.bodyBytes > taken) this.watch(fail);
+        else fail(unreadError());
+      },
+    };
+    terms.deadlines.enter(this.patience);
+  }
+
   private finish(status: Readonly<Record<string, string>>): void {
     if (!this.leave(Number(status['grpc-status']))) return;
     const fields = Object.entries(status);
-    this.options.stream.end(encodeBlock(this.hasReplied ? fields : [...headFields, ...fields]));
+    this.options.stream.end(encodeBlock(this.replyBytes > 0 ? fields : [...headFields, ...fields]));
   }
 
   /** Ends the call and all its waits once; false when it has ended already. */
@@ -144,9 +165,22 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
     if (this.ended) return false;
     this.ended = true;
     this.options.ended(statusCodes[code] ?? 'UNKNOWN');
+    this.queue.clear();
     this.options.stream.onRoom?.();
     this.wake?.();
     return true;
+  }
+}
+
+function batchIn(message: Buffer): BatchRequest {
+  try {
+    return decodeBatch(message);
+  } catch (cause) {
+    throw new KvError(`a batch is malformed protobuf: ${messageOf(cause)}`, {
+      code: 'KV_INTERNAL',
+      outcome: 'unknown',
+      cause,
+    });
   }
 }
 
