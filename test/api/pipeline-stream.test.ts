@@ -139,6 +139,8 @@ for (const kind of endpointKinds) {
 
     it('ends when the client reads nothing for too long', async () => {
       const call = await unreadCall();
+      // Its window may fill after the wait has begun, which counts as reading in the first period.
+      clock.jump(unreadMsMax);
       clock.jump(unreadMsMax);
       await waitUntil('the service returns', () => hasReturned);
       call.stream.resume();
