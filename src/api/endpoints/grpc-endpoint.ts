@@ -1,7 +1,7 @@
 /**
- * The library's endpoint: everything that is not a unary KV call goes to a grpc-js server inside this
+ * The library's endpoint: each call that a listener does not serve itself goes to a grpc-js server inside this
  * process, over one HTTP/2 session of the process with itself. So reflection, health,
- * streams and admin calls keep their library, on the same port.
+ * most streams and admin calls keep their library, on the same port.
  */
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';

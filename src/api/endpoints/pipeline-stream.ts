@@ -104,6 +104,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
     const { queue } = this;
     const { limits, clock } = this.options.terms;
     const bytesMax = messageBytesMaxOf(limits);
+    // During each wait bytes may arrive or the call may end, so each round looks at both anew.
     for (let count = 1; !this.ended; count++) {
       if (queue.nextBytes > bytesMax) {
         this.finish(tooLargeFields(queue.nextBytes, bytesMax));
