@@ -1,0 +1,56 @@
+/** An engine whose calls block the event loop, as RocksDB does on a slow disk, and a meter for the stalls that result. */
+import {
+  MemoryEngine,
+  type EngineBatch,
+  type EngineIterator,
+  type IterateOptions,
+} from '../../storage/index.js';
+import type { ManualClock } from './manual-clock.js';
+
+export class SlowEngine extends MemoryEngine {
+  /** What each page of an iterator and each write costs on the manual clock. */
+  blockMs = 0;
+  private readonly clock: ManualClock;
+
+  constructor(clock: ManualClock) {
+    super();
+    this.clock = clock;
+  }
+
+  override iterate(options: IterateOptions): EngineIterator {
+    const iterator = super.iterate(options);
+    return {
+      next: () => {
+        this.clock.stall(this.blockMs);
+        return iterator.next();
+      },
+      close: () => iterator.close(),
+    };
+  }
+
+  override write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void> {
+    this.clock.stall(this.blockMs);
+    return super.write(batch, options);
+  }
+}
+
+/** Runs `work`, and returns the longest time on the manual clock between two turns of the event loop. */
+export async function longestStall(
+  clock: ManualClock,
+  work: () => Promise<unknown>,
+): Promise<number> {
+  let [lastMs, longestMs, isDone] = [clock.monotonicMs(), 0, false];
+  const measure = (): void => {
+    longestMs = Math.max(longestMs, clock.monotonicMs() - lastMs);
+    lastMs = clock.monotonicMs();
+    if (!isDone) setImmediate(measure);
+  };
+  setImmediate(measure);
+  try {
+    await work();
+  } finally {
+    isDone = true;
+    measure();
+  }
+  return longestMs;
+}
