@@ -23,9 +23,10 @@ export interface Codec<T> {
 
 function findProtoFolder(folder: string): string {
   const candidate = join(folder, 'proto');
-  if (existsSync(join(candidate, 'kv.proto'))) return candidate;
+  if (existsSync(join(candidate, 'quorate/v1/kv.proto'))) return candidate;
   const parent = dirname(folder);
-  if (parent === folder) throw new Error(`proto/kv.proto not found above ${import.meta.dirname}`);
+  if (parent === folder)
+    throw new Error(`proto/quorate/v1/kv.proto not found above ${import.meta.dirname}`);
   return findProtoFolder(parent);
 }
 
@@ -34,12 +35,12 @@ export const protoFolder = findProtoFolder(import.meta.dirname);
 
 /** The files themselves, relative to `protoFolder`. */
 export const protoFiles = [
-  'kv.proto',
-  'admin.proto',
-  'topology.proto',
-  'backup.proto',
-  'peer.proto',
-  'errors.proto',
+  'quorate/v1/kv.proto',
+  'quorate/v1/admin.proto',
+  'quorate/v1/topology.proto',
+  'quorate/v1/backup.proto',
+  'quorate/v1/peer.proto',
+  'quorate/v1/errors.proto',
 ] as const;
 
 const noBytes = Buffer.alloc(0);

@@ -29,14 +29,13 @@ export async function hasGo(): Promise<boolean> {
 
 /** Writes the program to `path`; the classes of protoc go below `workspace`. */
 export async function buildGo(workspace: string, source: string, path: string): Promise<void> {
-  const generated = join(workspace, 'src/quorate/pb');
+  const generated = join(workspace, 'src');
   mkdirSync(generated, { recursive: true });
-  const files = ['kv.proto', 'errors.proto'];
-  const options = ['paths=source_relative', ...files.map((file) => `M${file}=quorate/pb`)].join();
+  const files = ['quorate/v1/kv.proto', 'quorate/v1/errors.proto'];
   await run('protoc', [
     `-I${protoFolder}`,
-    `--go_out=${options}:${generated}`,
-    `--go-grpc_out=${options}:${generated}`,
+    `--go_out=${generated}`,
+    `--go-grpc_out=${generated}`,
     ...files,
   ]);
   const env = { ...process.env, GO111MODULE: 'off', GOPATH: `${workspace}:${goLibraries}` };

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	pb "quorate/pb"
+	pb "quorate/v1"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"

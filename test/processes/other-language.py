@@ -7,8 +7,7 @@ import sys
 
 sys.path.insert(0, sys.argv[1])
 import grpc  # noqa: E402
-import errors_pb2  # noqa: E402
-import kv_pb2  # noqa: E402
+from quorate.v1 import errors_pb2, kv_pb2  # noqa: E402
 
 # By its path: the package google of the distribution hides the generated one.
 spec = importlib.util.spec_from_file_location("status_pb2", f"{sys.argv[1]}/google/rpc/status_pb2.py")

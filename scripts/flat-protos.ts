@@ -1,0 +1,26 @@
+/**
+ * Writes proto/kv.proto and its neighbours, which are copies of the files in proto/quorate/v1/. Run it after a change to
+ * those: `node dist/scripts/flat-protos.js`.
+ *
+ * Programs load and compile these paths, too. A stub with `import public` would not do for them, because protoc generates
+ * the services, and for Go and Java all classes, only from the file that defines them.
+ */
+import { readFileSync, writeFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { protoFiles, protoFolder } from '../proto/definitions.js';
+
+/** Returns the text of each copy by its path. A copy has no `go_package`: its users name the package with protoc's `M` option. */
+export function generateFlatProtos(): ReadonlyMap<string, string> {
+  return new Map(
+    protoFiles.map((file) => {
+      const text = readFileSync(join(protoFolder, file), 'utf8')
+        .replaceAll('import "quorate/v1/', 'import "')
+        .replace(/^option go_package .*\n\n/m, '');
+      const notice = `// Generated from ${file} by scripts/flat-protos.ts. Do not edit, and do not load both into one program.\n\n`;
+      return [join(protoFolder, basename(file)), notice + text];
+    }),
+  );
+}
+
+if (process.argv[1] === import.meta.filename)
+  for (const [path, text] of generateFlatProtos()) writeFileSync(path, text);

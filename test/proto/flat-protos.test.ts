@@ -1,0 +1,21 @@
+import { loadSync } from '@grpc/proto-loader';
+import { readFileSync } from 'node:fs';
+import { basename, join } from 'node:path';
+import { expect } from 'chai';
+import { protoFiles, protoFolder } from '../../proto/definitions.js';
+import { generateFlatProtos } from '../../scripts/flat-protos.js';
+
+describe('the .proto files directly in proto/', () => {
+  it('equal those in proto/quorate/v1/', () => {
+    for (const [path, text] of generateFlatProtos()) {
+      const remedy = 'edit proto/quorate/v1/, then run node dist/scripts/flat-protos.js';
+      expect(readFileSync(path, 'utf8'), `${path}: ${remedy}`).to.equal(text);
+    }
+  });
+
+  it('load without include directories, and define the same names', () => {
+    const flat = loadSync(protoFiles.map((file) => join(protoFolder, basename(file))));
+    const nested = loadSync([...protoFiles], { includeDirs: [protoFolder] });
+    expect(Object.keys(flat)).to.include('quorate.v1.KV').and.have.members(Object.keys(nested));
+  });
+});
