@@ -5,7 +5,7 @@ import { realpathSync } from 'node:fs';
 import { Command, CommanderError } from 'commander';
 import {
   ConfigInvalid,
-  environmentName,
+  describeOption,
   loadConfig,
   optionNames,
   strangeVariables,
@@ -42,7 +42,7 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .option('--print-config', 'print the options in force as JSON, and exit')
     .showHelpAfterError('(--help lists the options)')
     .exitOverride();
-  for (const name of optionNames) command.option(`--${kebab(name)} <value>`, environmentName(name));
+  for (const name of optionNames) command.option(`--${kebab(name)} <value>`, describeOption(name));
   command.parse([...args], { from: 'user' });
   const { config: file, printConfig, ...flags } = command.opts<Record<string, unknown>>();
   const config = loadConfig({

@@ -6,7 +6,7 @@ import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { z } from 'zod';
 import { MiB } from '../bytes.js';
-import { parseAddress, type Address } from './address.js';
+import { formatAddress, parseAddress, type Address } from './address.js';
 
 /** One of the first nodes of the cluster: the same list is given to each of them. */
 export interface ClusterMember {
@@ -150,65 +150,127 @@ function show(value: unknown): string {
 
 const schema = z
   .strictObject({
-    clusterId: text(/^[A-Za-z0-9._-]{1,64}$/, 'must be 1 to 64 letters, digits, dots, dashes'),
-    /** 0: the cluster gives it one (`join`). */
-    nodeId: integer(0, 0xffff_ffff).default(0),
-    dataDirectory: text(/./, 'must name a directory'),
-    /** Number of nodes that run as one service (src/instances); absent: one node, in this process. */
-    instances: instanceCount.optional(),
-    clientAddress: address.default({ host: '127.0.0.1', port: 7400 }),
-    peerAddress: address.default({ host: '127.0.0.1', port: 7401 }),
-    /** Where the client and peer ports listen, e.g. 0.0.0.0; empty: at the host of their addresses. */
-    listenHost: text(/^\S*$/, 'must be the address of an interface').default(''),
-    httpAddress: address.default({ host: '127.0.0.1', port: 7402 }),
-    /** Where clients of Redis Cluster connect; absent: by the client address. */
-    redisAddress: addressOrOff.optional(),
-    /** The same, as these clients are to reach it; absent: at that address. */
-    redisAnnounce: address.optional(),
-    /** Where Redis clients without cluster mode connect; absent: nowhere. */
-    redisPlainAddress: address.optional(),
-    /** Whether Redis clients may delete all keys at once. */
-    redisFlush: flag.default(false),
-    /** Folder with `ca.crt`, `tls.crt` and `tls.key`; absent: all ports are without TLS. */
-    tls: text(/./, 'must name a folder').optional(),
-    /** `prefer`: connections without TLS work, too, while a cluster changes to it. */
-    tlsMode: choice(['prefer', 'require']).default('require'),
-    /** DNS name in the certificates of this cluster's nodes. */
-    tlsName: text(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case').default(
-      'node.quorate',
+    clusterId: text(
+      /^[A-Za-z0-9._-]{1,64}$/,
+      'must be 1 to 64 letters, digits, dots, dashes',
+    ).describe('name of the cluster, the same on all its nodes (required)'),
+    nodeId: integer(0, 0xffff_ffff)
+      .default(0)
+      .describe(
+        'id of this node in --initial-cluster; 0 with --join, where the cluster assigns it',
+      ),
+    dataDirectory: text(/./, 'must name a directory').describe(
+      'directory for the data of this node (required)',
     ),
-    /** The first nodes, the same list on each of them; none for a node that joins. */
-    initialCluster: members.default([]),
-    /** Client addresses of nodes of a running cluster, to be joined. */
-    join: addresses.default([]),
-    /** What the operator wants known of this node: `host` tells failure domains apart. */
-    labels: labels.default([]),
-    weight: integer(1, 1000).default(100),
-    /** `memory` keeps state in memory only: it comes back from the Raft log after a restart. */
-    engine: choice(['rocksdb', 'memory']).default('rocksdb'),
-    tickMs: integer(5, 1000).default(25),
-    electionTicks: integer(4, 1000).default(16),
-    heartbeatTicks: integer(1, 500).default(4),
-    /** Time without requests after which a group stops its heartbeats; 0: never. */
-    quietAfterMs: integer(0, 3_600_000).default(5000),
-    leases: flag.default(false),
-    /** Share of an election timeout that a lease lasts, percent; the rest covers clock drift. */
-    leasePercent: integer(10, 80).default(60),
-    segmentMib: integer(1, 4096).default(64),
-    engineMemoryMib: integer(8, 1024 * 1024).default(128),
-    /** Writes are refused when the data directory's file system has less than this free. */
-    diskReserveMib: integer(0, 1024 * 1024).default(256),
-    /** Entries of a group are kept in the log up to this for slow followers. */
-    logKeptMib: integer(1, 1024 * 1024).default(32),
-    keyBytesMax: integer(1, 64 * 1024).default(4 * 1024),
-    valueBytesMax: integer(1, 64 * MiB).default(MiB),
-    requestBytesMax: integer(1024, 256 * MiB).default(4 * MiB),
-    batchLengthMax: integer(1, 1_000_000).default(10_000),
-    uncommittedMib: integer(1, 4096).default(64),
-    /** What speaks HTTP/2 at the client port: the frames of src/api/http2, or Node's own. */
-    http2: choice(['node', 'lean']).default('lean'),
-    unaryDoor: choice(['http2', 'grpc']).default('http2'),
-    logLevel: choice(['debug', 'info', 'warn', 'error', 'silent']).default('info'),
+    instances: instanceCount
+      .optional()
+      .describe(
+        'number of nodes to run as one service, or auto for one per core (default: one node)',
+      ),
+    clientAddress: address
+      .default({ host: '127.0.0.1', port: 7400 })
+      .describe('host:port at which gRPC clients reach this node'),
+    peerAddress: address
+      .default({ host: '127.0.0.1', port: 7401 })
+      .describe('host:port at which other nodes reach this node'),
+    listenHost: text(/^\S*$/, 'must be the address of an interface')
+      .default('')
+      .describe('interface to listen on, such as 0.0.0.0 (default: the host of each address)'),
+    httpAddress: address
+      .default({ host: '127.0.0.1', port: 7402 })
+      .describe('host:port of /metrics, /healthz and /readyz'),
+    redisAddress: addressOrOff
+      .optional()
+      .describe('host:port for Redis Cluster clients, or off (default: the client port minus 21)'),
+    redisAnnounce: address
+      .optional()
+      .describe('host:port that Redis Cluster clients are told to use (default: --redis-address)'),
+    redisPlainAddress: address
+      .optional()
+      .describe('host:port for Redis clients without cluster mode (default: none)'),
+    redisFlush: flag
+      .default(false)
+      .describe('whether Redis clients may delete all keys with FLUSHALL'),
+    tls: text(/./, 'must name a folder')
+      .optional()
+      .describe('directory with ca.crt, tls.crt and tls.key (default: no TLS)'),
+    tlsMode: choice(['prefer', 'require'])
+      .default('require')
+      .describe('require, or prefer to accept connections without TLS as well'),
+    tlsName: text(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case')
+      .default('node.quorate')
+      .describe('DNS name in the certificates of the nodes'),
+    initialCluster: members
+      .default([])
+      .describe(
+        'first nodes of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --join)',
+      ),
+    join: addresses
+      .default([])
+      .describe(
+        'client addresses of a running cluster to join, separated by commas (default: none)',
+      ),
+    labels: labels
+      .default([])
+      .describe(
+        'NAME=VALUE,... of this node; the label host names its failure domain (default: none)',
+      ),
+    weight: integer(1, 1000)
+      .default(100)
+      .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
+    engine: choice(['rocksdb', 'memory'])
+      .default('rocksdb')
+      .describe('rocksdb, or memory to rebuild the state from the Raft log at each start'),
+    tickMs: integer(5, 1000).default(25).describe('length of a Raft tick, in milliseconds'),
+    electionTicks: integer(4, 1000)
+      .default(16)
+      .describe('ticks without a leader after which a follower may start an election'),
+    heartbeatTicks: integer(1, 500).default(4).describe('ticks between the heartbeats of a leader'),
+    quietAfterMs: integer(0, 3_600_000)
+      .default(5000)
+      .describe(
+        'milliseconds without requests after which a group stops its heartbeats; 0 for never',
+      ),
+    leases: flag
+      .default(false)
+      .describe('whether leaders answer LEASE reads locally, which relies on clock rates'),
+    leasePercent: integer(10, 80)
+      .default(60)
+      .describe('length of a lease, in percent of the election timeout'),
+    segmentMib: integer(1, 4096).default(64).describe('size of a file of the Raft log, in MiB'),
+    engineMemoryMib: integer(8, 1024 * 1024)
+      .default(128)
+      .describe('memory for the memtables and block cache of RocksDB, in MiB'),
+    diskReserveMib: integer(0, 1024 * 1024)
+      .default(256)
+      .describe('free disk space below which writes are refused, in MiB'),
+    logKeptMib: integer(1, 1024 * 1024)
+      .default(32)
+      .describe('Raft log that each group keeps for slow followers, in MiB'),
+    keyBytesMax: integer(1, 64 * 1024)
+      .default(4 * 1024)
+      .describe('largest key, in bytes'),
+    valueBytesMax: integer(1, 64 * MiB)
+      .default(MiB)
+      .describe('largest value, in bytes'),
+    requestBytesMax: integer(1024, 256 * MiB)
+      .default(4 * MiB)
+      .describe('largest request, in bytes'),
+    batchLengthMax: integer(1, 1_000_000)
+      .default(10_000)
+      .describe('most operations in a batch or transaction'),
+    uncommittedMib: integer(1, 4096)
+      .default(64)
+      .describe('uncommitted log of a group above which its leader refuses writes, in MiB'),
+    http2: choice(['node', 'lean'])
+      .default('lean')
+      .describe('HTTP/2 implementation of the client port: lean, or node for node:http2'),
+    unaryDoor: choice(['http2', 'grpc'])
+      .default('http2')
+      .describe('what serves KV calls: http2, or grpc for the slower grpc-js'),
+    logLevel: choice(['debug', 'info', 'warn', 'error', 'silent'])
+      .default('info')
+      .describe('least severe level to log: debug, info, warn, error or silent'),
   })
   .superRefine((config, context) => {
     const problem = (path: string, message: string): void => {
@@ -246,6 +308,20 @@ export type Config = Readonly<z.output<typeof schema>>;
 export const optionNames: readonly (keyof Config)[] = Object.freeze(
   Object.keys(schema.shape),
 ) as readonly (keyof Config)[];
+
+/** Describes an option for `--help`: its meaning and unit, its default, and its environment variable. */
+export function describeOption(name: keyof Config): string {
+  const option = schema.shape[name];
+  const value = formatDefault(option.safeParse(undefined).data);
+  const fallback = value === '' ? '' : ` (default: ${value})`;
+  return `${option.description ?? ''}${fallback} [${environmentName(name)}]`;
+}
+
+/** Returns an empty text for an option that is absent or an empty list by default. */
+function formatDefault(value: Config[keyof Config]): string {
+  if (typeof value !== 'object') return String(value ?? '');
+  return 'port' in value ? formatAddress(value) : '';
+}
 
 /** `problems` has one line for each mistake, all of them: what, the rule, what was given. */
 export class ConfigInvalid extends Error {

@@ -1,0 +1,23 @@
+import { expect } from 'chai';
+import { describeOption, optionNames } from '../../src/config/config.js';
+
+describe('the help of a server option', () => {
+  it('has its meaning, its default and its environment variable', () => {
+    for (const name of optionNames)
+      expect(describeOption(name), name).to.match(
+        /^\S+ .{10,}(\(default: .+\)|\(required.*\)) \[QUORATE_\w+\]$/,
+      );
+    expect(describeOption('tickMs')).to.equal(
+      'length of a Raft tick, in milliseconds (default: 25) [QUORATE_TICK_MS]',
+    );
+    expect(describeOption('peerAddress')).to.include('(default: 127.0.0.1:7401)');
+    expect(describeOption('leases')).to.include('(default: false)');
+  });
+
+  it('names the unit of a size or a duration', () => {
+    const units = { Ms: 'milliseconds', Mib: 'MiB', Bytes: 'bytes', Percent: 'percent' };
+    for (const [suffix, unit] of Object.entries(units))
+      for (const name of optionNames.filter((each) => each.includes(suffix)))
+        expect(describeOption(name), name).to.include(unit);
+  });
+});
