@@ -4,12 +4,14 @@
  */
 import type { KeyValueMessage } from '../../proto/messages.js';
 import type { QuorateClient } from '../client/index.js';
+import { KvError } from '../errors.js';
 import {
   additionTo,
   expiredText,
   firstPageLength,
   nextPageLength,
   replacementOf,
+  stepsOf,
   temporaryKey,
   type CollectionType,
   type CommandWords,
@@ -54,12 +56,22 @@ export async function* partsOf(
   type: CollectionType,
 ): AsyncGenerator<PartItem & { readonly type: CollectionType }> {
   let [place, cursor, length] = [0, '0', firstPageLength];
-  for (let number = 1, isLast = false; !isLast; number++) {
+  const readPage = async (): Promise<Buffer[]> => {
     const words =
       type === 'list'
         ? ['LRANGE', key, String(place), String(place + length - 1)]
         : [scans[type], key, cursor, 'COUNT', String(length)];
-    const found = wordsOf(checked(key, await client.command(key, words)));
+    try {
+      return wordsOf(checked(key, await client.command(key, words)));
+    } catch (error) {
+      // These elements are much larger than those of the page before, which chose the length.
+      if (!(error instanceof KvError && error.code === 'KV_TOO_LARGE') || length === 1) throw error;
+      length = Math.ceil(length / 32);
+      return readPage();
+    }
+  };
+  for (let number = 1, isLast = false; !isLast; number++) {
+    const found = await readPage();
     if (type !== 'list') cursor = String(found.shift());
     isLast = type === 'list' ? found.length < length : cursor === '0';
     yield { key, type, value: encodeWords(found), part: { type, number, isLast }, expiresAtMs };
@@ -91,12 +103,13 @@ export class PartWriter {
     if (number > 1 && !(before.key.equals(key) && before.number === number - 1))
       throw new UsageError(`${nameOf(key)}: part ${number} does not follow part ${number - 1}`);
     const [name, copy, words] = [Buffer.from(key), temporaryKey(key), wordsOf(Buffer.from(value))];
-    const place = number === 1 ? 0 : before.place;
-    if (words.length > 0) {
-      const [found] = await this.together(key, additionTo(copy, type, words, place));
+    let place = number === 1 ? 0 : before.place;
+    for (const step of stepsOf(words)) {
+      const [found] = await this.together(key, additionTo(copy, type, step, place));
       if (place > 0 && found !== ':1') throw new UsageError(`${nameOf(key)}: ${expiredText}`);
+      place += step.length;
     }
-    this.before = { key: name, number, place: place + words.length };
+    this.before = { key: name, number, place };
     if (!isLast) return false;
     const replies = await this.together(key, replacementOf(name, copy, expiresAtMs), true);
     return replies.at(-1) === '+OK';
@@ -117,7 +130,7 @@ export class PartWriter {
 }
 
 /** Throws UsageError for a reply that is an error. */
-function checked(key: Uint8Array, reply: Uint8Array): Buffer {
+export function checked(key: Uint8Array, reply: Uint8Array): Buffer {
   const bytes = Buffer.from(reply);
   if (bytes[0] === 0x2d)
     throw new UsageError(`${nameOf(key)}: ${bytes.toString().slice(1).trim()}`);

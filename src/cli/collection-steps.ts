@@ -26,6 +26,25 @@ export function nextPageLength(page: readonly Buffer[]): number {
   return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
 }
 
+/** One step writes no more, unless it is one pair of words. */
+export const stepBytesMax = 2 ** 20;
+/** The number is even, because hashes and sorted sets have pairs. */
+export const stepWordsMax = 4000;
+
+/** Splits any number of words into steps that one command can take. Pairs stay together. */
+export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> {
+  let [from, bytes] = [0, 0];
+  for (let at = 0; at < page.length; at += 2) {
+    const size = bytesOf(page.slice(at, at + 2));
+    if (at > from && (at - from === stepWordsMax || bytes + size > stepBytesMax)) {
+      yield page.slice(from, at);
+      [from, bytes] = [at, 0];
+    }
+    bytes += size;
+  }
+  if (from < page.length) yield page.slice(from);
+}
+
 export function bytesOf(words: readonly Buffer[]): number {
   return words.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }

@@ -57,6 +57,15 @@ function repeatedName(json: string): string | undefined {
   return undefined;
 }
 
+/** Accepts the standard and the URL-safe alphabet, with or without padding and line breaks. */
+function decodeBase64(coded: string): Buffer | undefined {
+  const standard = coded.replace(/\s/g, '').replaceAll('-', '+').replaceAll('_', '/');
+  const bytes = Buffer.from(standard, 'base64');
+  // Node skips what it cannot decode, so the bytes must encode to the same text again.
+  const padded = bytes.toString('base64');
+  return standard === padded || standard === padded.replaceAll('=', '') ? bytes : undefined;
+}
+
 /** The fields of one JSON object. Each method throws UsageError that names the field. */
 export class JsonFields {
   private readonly fields: Readonly<Record<string, unknown>>;
@@ -99,15 +108,14 @@ export class JsonFields {
       return Buffer.from(text, 'utf8');
     }
     if (typeof coded === 'string') {
-      const bytes = Buffer.from(coded, 'base64');
-      if (bytes.toString('base64') === coded) return bytes;
+      const bytes = decodeBase64(coded);
+      if (bytes !== undefined) return bytes;
       throw new UsageError(
-        `${this.where}: "${name}_base64" is not base64 (RFC 4648, with padding): ${coded.slice(0, 80)}`,
+        `${this.where}: "${name}_base64" is not base64 (RFC 4648): ${coded.slice(0, 80)}`,
       );
     }
-    throw new UsageError(
-      `${this.where}: "${name}" must be text, got ${JSON.stringify(text ?? coded)}`,
-    );
+    const [field, given] = text === undefined ? [`${name}_base64`, coded] : [name, text];
+    throw new UsageError(`${this.where}: "${field}" must be text, got ${JSON.stringify(given)}`);
   }
 
   bytes(name: string): Uint8Array {

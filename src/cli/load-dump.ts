@@ -15,12 +15,19 @@ import {
   statSync,
 } from 'node:fs';
 import { once } from 'node:events';
-import { open } from 'node:fs/promises';
 import type { Readable } from 'node:stream';
 import type { Command } from 'commander';
 import type { KeyValueMessage, OperationMessage } from '../../proto/messages.js';
 import type { QuorateClient } from '../client/index.js';
-import { isCollectionType, isLarge, partsOf, PartWriter, type Part } from './collection-parts.js';
+import {
+  checked,
+  isCollectionType,
+  isLarge,
+  partsOf,
+  PartWriter,
+  type Part,
+} from './collection-parts.js';
+import { DumpFile } from './dump-file.js';
 import { JsonFields, parseJson, textOf } from './json-input.js';
 import { formatCount, textOrBase64, UsageError } from './output.js';
 import { withClient, withClientFlags, type ClientFlags } from './options.js';
@@ -56,6 +63,10 @@ const lineNames = [
 /** One line of a dump. Throws UsageError that names the line. */
 export function parseLine(line: string, number: number): Item {
   const where = `line ${number}`;
+  if (line.trimStart().startsWith('['))
+    throw new UsageError(
+      `${where} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
+    );
   const fields = new JsonFields(parseJson(line, where), where, lineNames);
   const item = { key: fields.bytes('key'), ...contentIn(fields, where) };
   const expiresAtMs = fields.integer('expires_at_ms', 1);
@@ -302,13 +313,13 @@ async function itemsOf(
   client: QuorateClient,
   kv: KeyValueMessage,
 ): Promise<readonly Item[] | AsyncGenerator<Item>> {
-  const { type, ...text } = kv;
-  if (!type) return [text];
-  if (isCollectionType(type) && (await isLarge(client, kv.key))) return partsOf(client, kv, type);
-  const reply = Buffer.from(await client.command(kv.key, ['DUMP', kv.key]));
+  const { key, value, type, expiresAtMs } = kv;
+  if (!type) return [{ key, value, expiresAtMs }];
+  if (isCollectionType(type) && (await isLarge(client, key))) return partsOf(client, kv, type);
+  const reply = checked(key, await client.command(key, ['DUMP', key]));
   if (reply.toString('latin1', 0, 3) === '$-1') return [];
   const begin = reply.indexOf(newline) + 1;
-  return [{ ...kv, type, value: reply.subarray(begin, -2) }];
+  return [{ key, type, expiresAtMs, value: reply.subarray(begin, -2) }];
 }
 
 interface LoadFlags extends ClientFlags {
@@ -460,13 +471,16 @@ async function runDump(
     await dump(client, write, { prefix, afterKey: after });
     return;
   }
-  const resume = flags.resume === true && existsSync(file);
-  const afterKey = (resume ? cutToWholeLines(file) : undefined) ?? after;
-  const output = await open(file, resume ? 'a' : 'w');
+  const target = new DumpFile(file);
+  const interrupted = flags.resume === true ? target.findInterrupted() : undefined;
+  const afterKey = (interrupted === undefined ? undefined : cutToWholeLines(interrupted)) ?? after;
+  const output = await target.open(interrupted);
   const shown = process.stderr.isTTY;
-  const release = onInterrupt(() => {
-    console.error(`\nthe dump is incomplete: continue it with --resume`);
-  });
+  const tellIncomplete = (): void => {
+    const remedy = target.isResumable ? `: --resume continues ${target.partialPath}` : '';
+    console.error(`${shown ? '\n' : ''}the dump is incomplete${remedy}`);
+  };
+  const release = onInterrupt(tellIncomplete);
   try {
     const records = await dump(client, (text) => output.appendFile(text), {
       prefix,
@@ -475,8 +489,12 @@ async function runDump(
         if (shown) process.stderr.write(`\r${count} records`);
       },
     });
+    await target.commit(output);
     if (shown) process.stderr.write('\r');
     console.error(`${records} records dumped to ${file}`);
+  } catch (error) {
+    tellIncomplete();
+    throw error;
   } finally {
     release();
     await output.close();

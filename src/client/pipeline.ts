@@ -11,6 +11,7 @@ import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import type { Connections } from './connections.js';
 import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from './wire.js';
+import { fillDefaults } from '../wire/own-fields.js';
 import { rpc } from '../wire/rpc.js';
 
 /** The server works on up to 256 of a stream at once. */
@@ -91,7 +92,7 @@ export class Pipeline {
         onMessage: (message) => {
           let reply: BatchReply;
           try {
-            reply = codec.decode(message);
+            reply = fillDefaults(codec.decode(message));
           } catch (error) {
             this.fail(
               stream,

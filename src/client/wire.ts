@@ -3,6 +3,7 @@ import type { Call } from '../../proto/definitions.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
+import { fillDefaults } from '../wire/own-fields.js';
 import { errorOfStatus } from '../wire/status.js';
 import { stopWatching, watchAbort } from './abort-watch.js';
 import { closedError, type Connections } from './connections.js';
@@ -117,7 +118,7 @@ export function callUnary<Request extends object, Reply extends object>(
         try {
           if (!isSuccess || reply === undefined) throw errorOfEnd(end, endpoint);
           // A copy: what the reply decodes to would keep all alive that came with it.
-          resolve(called.reply.decode(Buffer.from(reply)));
+          resolve(fillDefaults(called.reply.decode(Buffer.from(reply))));
         } catch (error) {
           reject(error instanceof KvError ? error : unreadable(endpoint, error));
         }

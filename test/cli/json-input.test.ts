@@ -74,12 +74,25 @@ describe('JSON from users', () => {
     ['a value twice', '{"key":"k","value":"v","value":"w"}', /"value" twice/],
     ['two expiries', '{"key":"k","value":"v","ttl_ms":5,"expires_at_ms":9}', /use one/],
     ['broken base64', '{"key":"k","value_base64":"!!x!!"}', /not base64/],
+    ['cut base64', '{"key":"k","value_base64":"dmFsd"}', /not base64/],
+    ['padding inside base64', '{"key":"k","value_base64":"dg==dg=="}', /not base64/],
+    ['null as a value', '{"key":"k","value":null}', /"value" must be text, got null/],
+    ['a number as base64', '{"key":"k","value_base64":5}', /"value_base64" must be text, got 5/],
+    ['the start of an array', '[', /line 3 starts a JSON array.*jq -c/],
+    ['a whole array', '[{"key":"k","value":"v"}]', /line 3 starts a JSON array/],
     ['half a surrogate pair', '{"key":"k","value":"a\\ud83d"}', /surrogate/],
   ] as const) {
     it(`is refused by load, with its line, if it has ${what}`, () => {
       expect(() => parseLine(line, 3)).to.throw(UsageError, message);
     });
   }
+
+  it('can have base64 that is URL-safe, unpadded or wrapped', () => {
+    for (const coded of ['/+8=', '/+8', '_-8=', '_-8', '/+\n8=\n']) {
+      const { value } = parseLine(JSON.stringify({ key: 'k', value_base64: coded }), 1);
+      expect([...value], coded).to.deep.equal([0xff, 0xef]);
+    }
+  });
 
   it('can be the output of scan for load, even with field names inside of values', () => {
     const line =

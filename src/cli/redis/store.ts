@@ -3,11 +3,13 @@ import { formatBytes } from '../output.js';
 import {
   addCommands,
   additionTo,
-  bytesOf,
   expiredText,
   firstPageLength,
   nextPageLength,
   replacementOf,
+  stepBytesMax,
+  stepsOf,
+  stepWordsMax,
   temporaryKey,
   type CollectionType,
 } from '../collection-steps.js';
@@ -53,10 +55,6 @@ const forms: Readonly<Record<ValueType, Form>> = {
 };
 
 const stringBytesMax = 4 * 2 ** 20;
-/** One step writes no more, unless it is one element. */
-const stepBytesMax = 2 ** 20;
-/** Even, because hashes and sorted sets have pairs. */
-const stepWordsMax = 4000;
 
 export class Store {
   readonly toleranceMs: number;
@@ -230,20 +228,6 @@ function isValueType(type: string): type is ValueType {
 
 function isNamed(type: ValueType): type is NamedType {
   return Object.hasOwn(named, type);
-}
-
-/** Parts of a page that one command takes. Pairs stay together. */
-function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> {
-  let [from, bytes] = [0, 0];
-  for (let at = 0; at < page.length; at += 2) {
-    const size = bytesOf(page.slice(at, at + 2));
-    if (at > from && (at - from === stepWordsMax || bytes + size > stepBytesMax)) {
-      yield page.slice(from, at);
-      [from, bytes] = [at, 0];
-    }
-    bytes += size;
-  }
-  if (from < page.length) yield page.slice(from);
 }
 
 function sameWords(words: readonly Buffer[], found: Reply): boolean {

@@ -1,0 +1,22 @@
+import { expect } from 'chai';
+import { fillDefaults } from '../../src/wire/own-fields.js';
+import { rpc } from '../../src/wire/rpc.js';
+
+describe('a reply with filled defaults', () => {
+  const key = Buffer.from('k');
+  const kv = { key, value: Buffer.alloc(0), revision: 0, expiresAtMs: 0, type: '' };
+  const results = [{ get: { found: true, kv } }, { increment: { value: 0, revision: 1 } }];
+  const bytes = Buffer.from(rpc.batch.reply.encode({ results }));
+
+  it('keeps empty and zero fields in a spread, at every depth', () => {
+    const [read, counted] = fillDefaults(rpc.batch.reply.decode(bytes)).results ?? [];
+    expect({ ...read?.get?.kv }).to.deep.equal(kv);
+    expect({ ...counted?.increment }).to.deep.equal({ value: 0, revision: 1 });
+  });
+
+  it('has the same oneof members, and encodes to the same bytes', () => {
+    const reply = fillDefaults(rpc.batch.reply.decode(bytes));
+    expect(reply.results?.map(({ result }) => result)).to.deep.equal(['get', 'increment']);
+    expect(Buffer.from(rpc.batch.reply.encode(reply))).to.deep.equal(bytes);
+  });
+});
