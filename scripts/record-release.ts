@@ -1,7 +1,7 @@
 /**
  * Records what a release leaves on disk: `node dist/scripts/record-release.js CHECKOUT NAME`, with a built checkout
- * of its program. Writes test/data/releases/NAME.tar.gz, the data directory of a node that was killed, and
- * NAME.json, what clients saw of it; test/release/ opens it with today's program.
+ * of its program. Writes test/data/releases/NAME.tar.gz, with the data directory of a node that was killed and
+ * two backups, and NAME.json, what clients saw of them; test/release/ opens them with today's program.
  */
 import { execFileSync } from 'node:child_process';
 import { randomBytes } from 'node:crypto';
@@ -20,6 +20,7 @@ import {
   type Recorded,
   type RecordedSession,
 } from '../test/release/recorded-state.js';
+import { readRedisEntries, withRedis, writeRedisValues } from '../test/release/recorded-redis.js';
 import { basePort, recordsFolder } from '../test/release/recorded-directory.js';
 import { projectRoot } from './project-root.js';
 
@@ -78,17 +79,19 @@ async function record(checkout: string, directory: string): Promise<Recorded> {
     shards: 2,
     directory,
     basePort,
+    redis: true,
     flags: { 'segment-mib': '1' },
     program: join(checkout, 'dist/src/main.js'),
   });
   const client = new QuorateClient({ endpoints: cluster.endpoints });
   const [endpoint = ''] = cluster.endpoints;
-  const quorate = (...words: string[]): void => {
+  const quorate = (...words: string[]): string => {
     const command = [join(checkout, 'dist/src/cli/quorate.js'), ...words, '-e', endpoint];
-    execFileSync(process.execPath, command, { stdio: 'inherit' });
+    return execFileSync(process.execPath, command, { encoding: 'utf8' });
   };
   try {
     await writeAll(client, 'first-');
+    await withRedis(cluster, (redis) => writeRedisValues(redis, 'first-'));
     quorate('migration', 'start', '--slots', '0-99,5000-5999', '--to', '2', '--wait');
     quorate('shard', 'split', '1', '--wait');
     quorate('slot', 'pin', 'first-count', '--shard', '2', '--wait');
@@ -96,18 +99,28 @@ async function record(checkout: string, directory: string): Promise<Recorded> {
     quorate('slot', 'pin', 'first-empty', '--shard', '3', '--wait');
     quorate('slot', 'unpin', 'first-empty', '--wait');
     quorate('cluster', 'settings', 'migrationsMax', '3');
+    quorate('slot', 'pin', 'first-large-zset', '--shard', '3', '--wait');
+    quorate('auth', 'role', 'set', 'first', '--read', 'first-', '--write', 'first-');
+    quorate('auth', 'user', 'add', 'ann', '--role', 'first');
+    const made = quorate('auth', 'token', 'add', 'ann', '--days', '0', '-o', 'json');
+    const { token } = JSON.parse(made) as { readonly token: string };
+    const listed: unknown = JSON.parse(quorate('auth', 'list', '-o', 'json'));
+    quorate('backup', 'create', join(directory, 'backup'));
     // A clean stop: the engine writes its tables.
     await cluster.terminate(1);
     cluster.startNode(1);
     await cluster.waitUntilReady(30_000);
     await writeAll(client, 'second-');
+    await withRedis(cluster, (redis) => writeRedisValues(redis, 'second-'));
     await leaveMigration(cluster, client);
     const session = await writeInSession(endpoint);
+    quorate('backup', 'create', join(directory, 'backup'), '--since', 'latest');
+    const redis = await withRedis(cluster, readRedisEntries);
     const hashes = await takeHashes(client, endpoint);
     const state = await stateOf(client);
     const recordedMs = Date.now();
     await cluster.kill(1);
-    return { recordedMs, state, session, hashes };
+    return { recordedMs, state, session, hashes, redis, users: { listed, token } };
   } finally {
     client.close();
     await cluster.stop();
@@ -123,7 +136,7 @@ try {
   const folder = join(projectRoot, recordsFolder);
   mkdirSync(folder, { recursive: true });
   const archive = join(folder, `${name}.tar.gz`);
-  execFileSync('tar', ['-czf', archive, '-C', directory, '--exclude=LOG*', 'node-1']);
+  execFileSync('tar', ['-czf', archive, '-C', directory, '--exclude=LOG*', 'node-1', 'backup']);
   writeFileSync(join(folder, `${name}.json`), `${JSON.stringify(recorded, undefined, 1)}\n`);
   console.log(`wrote ${archive}`);
 } finally {

@@ -1,10 +1,22 @@
 import { expect } from 'chai';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { QuorateCommand } from '../processes/quorate-command.js';
-import { recordedTopology, releases, withRecordedDirectory } from './recorded-directory.js';
+import {
+  clockFrom,
+  readRecord,
+  recordedTopology,
+  releases,
+  withRecordedDirectory,
+  type Opened,
+} from './recorded-directory.js';
+import { readRedisEntries, withRedis } from './recorded-redis.js';
 import {
   bytesOf,
   hashAt,
   incrementInSession,
+  latin1,
   stateOf,
   type ClusterState,
 } from './recorded-state.js';
@@ -25,6 +37,72 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
   return [
     ...new Set([path, ...entries.flatMap(([name, each]) => fieldsOf(each, `${path}.${name}`))]),
   ];
+}
+
+/** Runs `quorate kv dump`, and compares its file with the recorded keys and values. */
+async function expectDump({ recorded, cluster, directory }: Opened): Promise<void> {
+  const file = join(directory, 'dump.jsonl');
+  await new QuorateCommand(cluster.endpoints).expect(`kv dump '${file}'`, 0, /records/);
+  const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
+  const items = lines.map((line) => JSON.parse(line) as Readonly<Record<string, string>>);
+  const field = (item: Readonly<Record<string, string>>, name: string): string => {
+    const base64 = item[`${name}_base64`];
+    return latin1(
+      base64 === undefined ? Buffer.from(item[name] ?? 'absent') : Buffer.from(base64, 'base64'),
+    );
+  };
+  const strings = items.filter((item) => item['type'] === undefined);
+  expect(strings.map((item) => `${field(item, 'key')}=${field(item, 'value')}`)).to.have.members(
+    recorded.state.entries.map(({ key, value }) => `${key}=${value}`),
+  );
+  expect([...new Set(items.map((item) => field(item, 'key')))]).to.have.members(
+    (recorded.redis ?? recorded.state.entries).map(({ key }) => key),
+  );
+}
+
+/** Restores the latest recorded backup into new nodes, and compares every key. */
+async function expectRestore({ recorded, directory }: Opened): Promise<void> {
+  const cluster = await LocalCluster.prepare({
+    nodes: 1,
+    directory: join(directory, 'restored'),
+    basePort: 0,
+    flags: { 'cluster-id': 'restored' },
+    redis: true,
+    execArguments: [...process.execArgv, '--import', clockFrom(recorded.recordedMs)],
+  });
+  cluster.startNode(1);
+  try {
+    await cluster.waitFor(
+      'the node answers',
+      30_000,
+      async () => (await cluster.status(1)) !== undefined,
+    );
+    const command = new QuorateCommand(cluster.endpoints);
+    const backups = `'${join(directory, 'backup')}'`;
+    expect(await command.json(`backup list ${backups}`)).to.have.length(2);
+    await command.expect(`backup verify ${backups}`, 0, /complete/);
+    await command.expect(`backup restore ${backups} --shards 3 --replicas 1`, 0, /restored/);
+    expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
+  } finally {
+    await cluster.stop();
+  }
+}
+
+async function expectUsers({ recorded, cluster, client }: Opened): Promise<void> {
+  const listed = await new QuorateCommand(cluster.endpoints).json('auth list');
+  expect(listed).to.deep.equal(recorded.users?.listed);
+  await withRedis(cluster, async (redis) => {
+    await client.changeCluster({ kind: 'enableRights', enabled: true });
+    const read = (key: string): Promise<string | null> => redis.get(key).catch(String);
+    await cluster.waitFor(
+      'a login is required',
+      10_000,
+      async () => (await read('first-count')) !== '35',
+    );
+    await redis.auth('ann', recorded.users?.token ?? '');
+    expect(await read('first-count')).to.equal('35');
+    expect(await read('second-count')).to.contain('NOPERM');
+  });
 }
 
 describe('the data directory of a release', function () {
@@ -52,6 +130,22 @@ describe('the data directory of a release', function () {
           ).to.include.members(fieldsOf(recordedTopology(release)));
         },
       ));
+
+    it(`is written whole by \`kv dump\`: ${release}`, () =>
+      withRecordedDirectory(release, { wallMs: ({ recordedMs }) => recordedMs }, expectDump));
+
+    if (readRecord(release).redis !== undefined)
+      it(`has the same Redis values and users, and its backup is restored whole: ${release}`, () =>
+        withRecordedDirectory(
+          release,
+          { wallMs: ({ recordedMs }) => recordedMs },
+          async (opened) => {
+            const { cluster, recorded } = opened;
+            expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
+            await expectRestore(opened);
+            await expectUsers(opened);
+          },
+        ));
 
     it(`R41 D16: gives the same bytes when its whole log is applied again: ${release}`, () =>
       withRecordedDirectory(
@@ -84,6 +178,8 @@ describe('the data directory of a release', function () {
           await command.expect(`migration watch ${open?.migrationId}`, 0, /done/);
           await command.expect('slot unpin first-count --wait', 0, /ok/);
           await command.expect('slot unpin --prefix {first-} --wait', 0, /ok/);
+          if (recorded.redis !== undefined)
+            await command.expect('slot unpin first-large-zset --wait', 0, /ok/);
           const after = await stateOf(client);
           expect(after.pins).to.deep.equal([]);
           expect(keysOf(after.entries)).to.have.members(keysOf(kept));

@@ -25,6 +25,13 @@ export interface Opened {
   readonly cluster: LocalCluster;
   readonly client: QuorateClient;
   readonly endpoint: string;
+  /** Holds the unpacked archive: `node-1`, and `backup` from 0.2.0 on. */
+  readonly directory: string;
+}
+
+export function readRecord(release: string): Recorded {
+  const file = join(projectRoot, recordsFolder, `${release}.json`);
+  return JSON.parse(readFileSync(file, 'utf8')) as Recorded;
 }
 
 /** Runs with today's program over the data of a release. `wallMs`: the time at which its clock begins. */
@@ -37,7 +44,7 @@ export async function withRecordedDirectory(
   run: (opened: Opened) => Promise<void>,
 ): Promise<void> {
   const file = join(projectRoot, recordsFolder, release);
-  const recorded = JSON.parse(readFileSync(`${file}.json`, 'utf8')) as Recorded;
+  const recorded = readRecord(release);
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   let cluster: LocalCluster | undefined;
   let client: QuorateClient | undefined;
@@ -47,11 +54,12 @@ export async function withRecordedDirectory(
       nodes: 1,
       directory,
       basePort,
+      redis: true,
       execArguments: [...process.execArgv, '--import', clockFrom(options.wallMs(recorded))],
       ...(options.flags === undefined ? {} : { flags: options.flags }),
     });
     client = new QuorateClient({ endpoints: cluster.endpoints });
-    await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '' });
+    await run({ recorded, cluster, client, endpoint: cluster.endpoints[0] ?? '', directory });
   } finally {
     client?.close();
     await cluster?.stop();
@@ -66,7 +74,7 @@ export function recordedTopology(release: string): unknown {
 }
 
 /** A module for --import: the process's wall clock begins at `wallMs`. */
-function clockFrom(wallMs: number): string {
+export function clockFrom(wallMs: number): string {
   const code = `const now = Date.now; const ahead = ${wallMs} - now(); Date.now = () => now() + ahead;`;
   return `data:text/javascript,${encodeURIComponent(code)}`;
 }

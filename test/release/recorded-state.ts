@@ -4,6 +4,7 @@ import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { callUnary } from '../../src/client/wire.js';
+import type { RedisEntry } from './recorded-redis.js';
 
 /** Bytes stand as text with one character for each (latin1). */
 export interface Recorded {
@@ -14,6 +15,10 @@ export interface Recorded {
   readonly session: RecordedSession;
   /** Hash of each group's state, at an index of its log. */
   readonly hashes: readonly GroupHash[];
+  /** What a Redis client saw. Absent in 0.1.0, like the users and the backups. */
+  readonly redis?: readonly RedisEntry[];
+  /** Roles, users and tokens, and the secret of the token of `ann`, who may read and write `first-`. */
+  readonly users?: { readonly listed: unknown; readonly token: string };
 }
 
 export interface ClusterState {

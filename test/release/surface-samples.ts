@@ -34,6 +34,11 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
     http2: 'lean',
     unaryDoor: 'grpc',
     logLevel: 'warn',
+    listenHost: '0.0.0.0',
+    redisAddress: '10.0.0.2:6380',
+    redisAnnounce: 'db2.example.com:6380',
+    redisPlainAddress: '10.0.0.2:6379',
+    redisFlush: true,
   },
   {
     clusterId: 'prod',
@@ -43,7 +48,7 @@ export const serverOptions: readonly Readonly<Record<string, string | number | b
   },
 ];
 
-/** Run in this order on a new cluster of two nodes with two shards, each with `-o json`. */
+/** Run in this order on a new cluster of two nodes with two shards, each with `-o json`, in an empty directory. */
 export const shownCommands: readonly string[] = [
   'kv put a 1 --previous',
   'kv put a 2 --previous --token new',
@@ -99,4 +104,18 @@ export const shownCommands: readonly string[] = [
   'slot map',
   'slot show --key b',
   'status',
+  'cluster upgrade --dry-run',
+  'auth role set shop --read shop/ --write shop/',
+  'auth user add ann --role shop',
+  'auth token add ann',
+  'auth test ann write shop/1',
+  'auth test ann write other',
+  'auth list',
+  'auth user remove ann',
+  'auth role remove shop',
+  'backup create backups',
+  'backup create backups --since latest',
+  'backup list backups',
+  'backup show backups',
+  'kv dump dump.jsonl',
 ];

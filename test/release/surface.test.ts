@@ -12,18 +12,19 @@ describe('the interface of releases', function () {
   const folder = join(projectRoot, recordsFolder);
   const records = readdirSync(folder).filter((file) => file.endsWith('.surface.txt'));
 
-  for (const record of records)
-    for (const [kinds, linesOf] of Object.entries(surfaceParts))
-      it(`still has every ${kinds.replaceAll(' ', ', ')} of ${record}`, async () => {
-        const today = new Set(await linesOf(projectRoot));
+  for (const [kinds, linesOf] of Object.entries(surfaceParts))
+    it(`still has every ${kinds.replaceAll(' ', ', ')} of each release`, async () => {
+      const today = new Set(await linesOf(projectRoot));
+      for (const record of records) {
         const lines = readFileSync(join(folder, record), 'utf8').trimEnd().split('\n');
         const recorded = lines.filter((line) =>
           kinds.split(' ').includes(line.split(' ')[0] ?? ''),
         );
         expect(recorded).to.not.deep.equal([]);
         const missing = recorded.filter((line) => !today.has(line));
-        expect(missing, 'programs and scripts rely on these').to.deep.equal([]);
-      });
+        expect(missing, `programs and scripts rely on these lines of ${record}`).to.deep.equal([]);
+      }
+    });
 
   it('still serves a program written for 0.1.0', () =>
     withCluster({ nodes: 1 }, async ({ cluster }) => {

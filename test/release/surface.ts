@@ -11,6 +11,7 @@ import { json, text } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
 import protobuf from 'protobufjs';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { withRedis } from './recorded-redis.js';
 import type { Ran } from './run-commands.js';
 import { serverOptions, shownCommands } from './surface-samples.js';
 
@@ -24,7 +25,8 @@ export const surfaceParts: Readonly<Record<string, (root: string) => Promise<rea
     ],
     'command flag': (root) => helpLines(programOf(root)),
     option: (root) => optionLines(programOf(root)),
-    'exit json metric': (root) => clusterLines(programOf(root), join(root, 'dist/src/main.js')),
+    'exit json metric redis': (root) =>
+      clusterLines(programOf(root), join(root, 'dist/src/main.js')),
   };
 
 function programOf(root: string): string {
@@ -77,11 +79,13 @@ async function run(
   program: string,
   commands: readonly (readonly string[])[],
   endpoints = '',
+  cwd?: string,
 ): Promise<readonly Ran[]> {
   const runner = join(import.meta.dirname, 'run-commands.js');
   const env = { ...process.env, QUORATE_ENDPOINTS: endpoints, NO_COLOR: '1', COLUMNS: '80' };
   const child = spawn(process.execPath, [runner, program], {
     env,
+    cwd,
     stdio: ['pipe', 'pipe', 'ignore'],
   });
   child.stdin.end(JSON.stringify(commands));
@@ -160,16 +164,18 @@ async function optionLines(program: string): Promise<readonly string[]> {
   return lines;
 }
 
-/** Exit codes and JSON keys of commands, and metrics, of two nodes that run. */
+/** Exit codes and JSON keys of commands, metrics and Redis commands of two nodes that run. */
 async function clusterLines(program: string, server: string): Promise<readonly string[]> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
   const options = { nodes: 2, shards: 2, replicas: 1, directory, basePort: 0, program: server };
-  const cluster = await LocalCluster.start(options);
+  const cluster = await LocalCluster.start({ ...options, redis: true });
   try {
     const commands = shownCommands.map((line) => [...line.split(' '), '-o', 'json']);
-    const ran = await run(program, commands, cluster.endpoints.join(','));
+    const ran = await run(program, commands, cluster.endpoints.join(','), directory);
     const response = await fetch(`http://${cluster.node(1).httpAddress}/metrics`);
-    return [...ran.flatMap(outputLines), ...metricLines(await response.text())];
+    const metrics = metricLines(await response.text());
+    const names = (await withRedis(cluster, (redis) => redis.call('COMMAND', 'LIST'))) as string[];
+    return [...ran.flatMap(outputLines), ...metrics, ...names.map((name) => `redis ${name}`)];
   } finally {
     await cluster.stop();
     rmSync(directory, { recursive: true, force: true });

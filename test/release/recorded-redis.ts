@@ -1,0 +1,105 @@
+/** Redis values of every type in a recorded release: how they are written, and how they are read back. */
+import { createHash } from 'node:crypto';
+import { Redis } from 'ioredis';
+import type { LocalCluster } from '../../src/cli/local/local-cluster.js';
+
+/** A key as a Redis client sees it. */
+export interface RedisEntry {
+  readonly key: string;
+  readonly type: string;
+  /** The reply to PEXPIRETIME. */
+  readonly expiresAtMs: number;
+  /** SHA-256 of the whole value. Sets and hashes are sorted first. */
+  readonly digest: string;
+}
+
+/** A collection of more than 128 elements is stored with a record for each element. */
+const sizes = { small: 3, large: 400 } as const;
+
+/** Runs with a third-party client on the plain Redis port of node 1. */
+export async function withRedis<T>(
+  cluster: LocalCluster,
+  use: (redis: Redis) => Promise<T>,
+): Promise<T> {
+  const redis = new Redis(`redis://${cluster.node(1).redisPlainAddress}`, {
+    protocol: 2,
+    enableReadyCheck: false,
+  });
+  // The port opens shortly after the cluster serves. ioredis connects again, and a command fails if it gives up.
+  redis.on('error', () => undefined);
+  try {
+    return await use(redis);
+  } finally {
+    redis.disconnect();
+  }
+}
+
+/** Writes every type, small and large, with and without expiry, under keys that contain `prefix`. */
+export async function writeRedisValues(redis: Redis, prefix: string): Promise<void> {
+  const variants = [prefix, `${prefix}for-a-day-`, `{${prefix}}`, `${prefix}deleted-`];
+  for (const variant of variants)
+    for (const [size, count] of Object.entries(sizes)) {
+      const keys = await writeCollections(redis, `${variant}${size}`, count);
+      for (const key of keys) {
+        if (variant.endsWith('for-a-day-')) await redis.expire(key, 24 * 3600);
+        if (variant.endsWith('deleted-')) await redis.del(key);
+      }
+    }
+  await redis.set(`${prefix}redis-empty`, '');
+  await redis.setbit(`${prefix}bitmap`, 70_000, 1);
+  await redis.incrby(`${prefix}64-bits`, '9223372036854775807');
+  await redis.pfadd(`${prefix}sparse-hyperloglog`, 'a', 'b');
+  await redis.pfadd(`${prefix}dense-hyperloglog`, ...Array.from({ length: 5000 }, (_, n) => n));
+  await redis.geoadd(`${prefix}geo`, 11.57, 48.14, 'Munich', -70.67, -33.45, 'Santiago');
+}
+
+async function writeCollections(
+  redis: Redis,
+  name: string,
+  count: number,
+): Promise<readonly string[]> {
+  const numbered = Array.from({ length: count }, (_, n) => Buffer.from(`element ${n}`));
+  const members = [...numbered, Buffer.alloc(0), Buffer.from([0, 255, 13, 10])];
+  const keys = [`${name}-hash`, `${name}-list`, `${name}-set`, `${name}-zset`] as const;
+  const [hash, list, set, zset] = keys;
+  await redis.hset(hash, ...members.flatMap((member) => [member, member]));
+  await redis.hdel(hash, 'element 1');
+  await redis.rpush(list, ...members);
+  await redis.lpop(list);
+  await redis.linsert(list, 'BEFORE', 'element 2', 'inserted');
+  await redis.sadd(set, ...members);
+  await redis.srem(set, 'element 1');
+  await redis.zadd(zset, ...members.flatMap((member, n) => [n / 4 - 1, member]), 'inf', 'last');
+  await redis.zpopmin(zset);
+  return keys;
+}
+
+async function readValue(redis: Redis, key: Buffer, type: string): Promise<readonly string[]> {
+  const read = async (command: string, ...args: string[]): Promise<string[]> => {
+    const reply = (await redis.callBuffer(command, key, ...args)) as Buffer | Buffer[];
+    return [reply].flat().map((bytes) => bytes.toString('hex'));
+  };
+  if (type === 'string') return read('GET');
+  if (type === 'list') return read('LRANGE', '0', '-1');
+  if (type === 'set') return (await read('SMEMBERS')).sort();
+  if (type === 'zset') return read('ZRANGE', '0', '-1', 'WITHSCORES');
+  const values = await read('HVALS');
+  return (await read('HKEYS')).map((field, n) => `${field}=${values[n]}`).sort();
+}
+
+export async function readRedisEntries(redis: Redis): Promise<readonly RedisEntry[]> {
+  const keys = (await redis.keysBuffer('*')).sort((one, other) => one.compare(other));
+  return Promise.all(
+    keys.map(async (key) => {
+      const type = await redis.type(key);
+      const value = JSON.stringify(await readValue(redis, key, type));
+      const digest = createHash('sha256').update(value).digest('base64').slice(0, 16);
+      return {
+        key: key.toString('latin1'),
+        type,
+        expiresAtMs: await redis.pexpiretime(key),
+        digest,
+      };
+    }),
+  );
+}
