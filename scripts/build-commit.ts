@@ -1,6 +1,6 @@
 /** Another commit's program, built from the repository's history into `.build/`, once. */
 import { execFileSync } from 'node:child_process';
-import { existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
+import { existsSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from './project-root.js';
 
@@ -10,6 +10,8 @@ export interface CommitBuild {
   /** The client library's entry. */
   readonly client: string;
 }
+
+const compiler = join(projectRoot, 'node_modules/typescript/bin/tsc');
 
 function run(cwd: string, command: string, ...args: readonly string[]): string {
   return execFileSync(command, args, { cwd, stdio: 'pipe', encoding: 'utf8' }).trim();
@@ -49,11 +51,24 @@ function build(commit: string, folder: string): string | undefined {
   run(projectRoot, 'git', 'archive', '-o', archive, commit);
   run(unfinished, 'tar', '-xf', archive);
   try {
-    run(unfinished, 'npm', 'ci', '--no-audit', '--no-fund', '--prefer-offline');
+    run(
+      unfinished,
+      'npm',
+      'ci',
+      '--omit=dev',
+      '--ignore-scripts',
+      '--no-audit',
+      '--prefer-offline',
+    );
   } catch (error) {
     return `the packages of commit ${commit} cannot be installed: ${String(error)}`;
   }
-  run(unfinished, 'npm', 'run', 'build');
+  // Only the product is compiled, and without a type check, which the commit has passed before.
+  const include = ['proto', 'raft', 'storage', 'src'];
+  const compilerOptions = { noCheck: true, declaration: false };
+  const config = JSON.stringify({ extends: './tsconfig.json', compilerOptions, include });
+  writeFileSync(join(unfinished, 'product.json'), config);
+  run(unfinished, process.execPath, compiler, '-p', 'product.json');
   renameSync(unfinished, folder);
   return undefined;
 }

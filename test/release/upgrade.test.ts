@@ -8,83 +8,118 @@ import { QuorateCommand } from '../processes/quorate-command.js';
 import { RedisClient } from '../support/redis-client.js';
 import { Counting } from './counting.js';
 
-const release = '1475a8e';
+const releases = { '0.1.0': '1475a8e', '0.2.0': '0ab2a7a' } as const;
 
-describe('an upgrade node by node', function () {
-  this.timeout(180_000);
-  let released: CommitBuild;
-  let releasedClient: typeof client;
-
-  before(async function () {
-    // Building it takes a minute, the first time.
-    this.timeout(900_000);
-    const found = buildCommit(release);
-    if (typeof found === 'string') {
-      console.log(`      skipped: ${found}`);
-      this.skip();
-    }
-    released = found;
-    releasedClient = (await import(pathToFileURL(found.client).href)) as typeof client;
-  });
-
-  /** Runs over a cluster of the released program while its client and today's count. */
-  const whileCounting = (
-    run: (cluster: LocalCluster, counting: Counting) => Promise<void>,
-  ): Promise<void> =>
-    withCluster({ shards: 4, program: released.server, redis: true }, async ({ cluster }) => {
-      const options = { endpoints: cluster.endpoints, timeoutMs: 20_000 };
-      const clients = {
-        today: new client.QuorateClient(options),
-        released: new releasedClient.QuorateClient(options),
-      };
-      const counting = new Counting(clients);
-      try {
-        await counting.goesOn(cluster);
-        await run(cluster, counting);
-        await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
-      } finally {
-        await counting.stop();
-        for (const client of Object.values(clients)) client.close();
+/** Sends Redis commands of each kind through every node, whichever version leads the key's shard. */
+async function expectRedisServes({ nodes }: LocalCluster): Promise<void> {
+  for (const { redisPlainAddress } of nodes) {
+    const port = Number(redisPlainAddress?.split(':').at(-1));
+    const [redis, worker] = [new RedisClient(port), new RedisClient(port)];
+    try {
+      // These four keys are in four shards.
+      for (const key of ['a', 'b', 'c', 'd']) {
+        const blocked = worker.ask(`BLPOP {${key}}queue 20`);
+        const replies = await redis.askAll([
+          ...[
+            `DEL ${key}`,
+            `WATCH ${key}`,
+            'MULTI',
+            `HSET ${key} f 1`,
+            `EXPIRE ${key} 600`,
+            'EXEC',
+          ],
+          ...[`EVAL return(redis.call('hget',KEYS[1],'f')) 1 ${key}`, `RPUSH {${key}}queue job`],
+        ]);
+        expect(replies.slice(-3)).to.deep.equal([[1, 1], '1', 1]);
+        expect(await blocked).to.deep.equal([`{${key}}queue`, 'job']);
+        expect(await redis.ask(`TTL ${key}`)).to.be.within(540, 600);
       }
-      expect(counting.failures).to.deep.equal([]);
+      expect(await redis.ask('KEYS ?')).to.have.members(['a', 'b', 'c', 'd']);
+    } finally {
+      redis.close();
+      worker.close();
+    }
+  }
+}
+
+for (const [version, commit] of Object.entries(releases))
+  describe(`an upgrade node by node from ${version}`, function () {
+    this.timeout(180_000);
+    let released: CommitBuild;
+    let releasedClient: typeof client;
+
+    before(async function () {
+      // The first run installs the release's packages and compiles it.
+      this.timeout(900_000);
+      const found = buildCommit(commit);
+      if (typeof found === 'string') {
+        console.log(`      skipped: ${found}`);
+        this.skip();
+      }
+      released = found;
+      releasedClient = (await import(pathToFileURL(found.client).href)) as typeof client;
     });
 
-  const restartAll = async (
-    cluster: LocalCluster,
-    counting: Counting,
-    program: string,
-    stop: 'terminate' | 'kill' = 'terminate',
-  ): Promise<void> => {
-    cluster.program = program;
-    for (const { node } of cluster.nodes) {
-      await cluster[stop](node);
-      cluster.startNode(node);
-      await cluster.waitUntilReady(30_000);
-      await counting.goesOn(cluster);
-    }
-  };
+    /** Runs over a cluster of the released program while its client and today's count. */
+    const whileCounting = (
+      run: (cluster: LocalCluster, counting: Counting) => Promise<void>,
+    ): Promise<void> =>
+      withCluster({ shards: 4, program: released.server, redis: true }, async ({ cluster }) => {
+        const options = { endpoints: cluster.endpoints, timeoutMs: 20_000 };
+        const clients = {
+          today: new client.QuorateClient(options),
+          released: new releasedClient.QuorateClient(options),
+        };
+        const counting = new Counting(clients);
+        try {
+          await counting.goesOn(cluster);
+          await run(cluster, counting);
+          await new QuorateCommand(cluster.endpoints).expect('cluster check', 0, /ok/);
+        } finally {
+          await counting.stop();
+          for (const client of Object.values(clients)) client.close();
+        }
+        expect(counting.failures).to.deep.equal([]);
+      });
 
-  it('from 0.1.0 fails no call of old or new clients, and loses or doubles no write', () =>
-    whileCounting(async (cluster, counting) => {
-      await restartAll(cluster, counting, ownProgram);
-      await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
-      await counting.goesOn(cluster);
-      for (const { redisAddress } of cluster.nodes) {
-        const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
-        expect(await redis.ask('PING')).to.equal('PONG');
-        redis.close();
+    const restartAll = async (
+      cluster: LocalCluster,
+      counting: Counting,
+      program: string,
+      stop: 'terminate' | 'kill' = 'terminate',
+    ): Promise<void> => {
+      cluster.program = program;
+      for (const { node } of cluster.nodes) {
+        await cluster[stop](node);
+        cluster.startNode(node);
+        await cluster.waitUntilReady(30_000);
+        await counting.goesOn(cluster);
+        if (version !== '0.1.0') await expectRedisServes(cluster);
       }
-    }));
+    };
 
-  it('can be reverted node by node without a loss', () =>
-    whileCounting(async (cluster, counting) => {
-      await restartAll(cluster, counting, ownProgram);
-      await restartAll(cluster, counting, released.server);
-    }));
+    it('fails no call of old or new clients, and loses or doubles no write', () =>
+      whileCounting(async (cluster, counting) => {
+        await restartAll(cluster, counting, ownProgram);
+        await new QuorateCommand(cluster.endpoints).expect('cluster upgrade', 0, /ok/);
+        await counting.goesOn(cluster);
+        await expectRedisServes(cluster);
+        for (const { redisAddress } of cluster.nodes) {
+          const redis = new RedisClient(Number(redisAddress?.split(':').at(-1)));
+          expect(await redis.ask('PING')).to.equal('PONG');
+          redis.close();
+        }
+      }));
 
-  it('can be reverted after kill -9, which leaves zeros behind the Raft log', () =>
-    whileCounting(async (cluster, counting) => {
-      await restartAll(cluster, counting, ownProgram);
-      await restartAll(cluster, counting, released.server, 'kill');
-    }));
-});
+    it('can be reverted node by node without a loss', () =>
+      whileCounting(async (cluster, counting) => {
+        await restartAll(cluster, counting, ownProgram);
+        await restartAll(cluster, counting, released.server);
+      }));
+
+    it('can be reverted after kill -9, which leaves zeros behind the Raft log', () =>
+      whileCounting(async (cluster, counting) => {
+        await restartAll(cluster, counting, ownProgram);
+        await restartAll(cluster, counting, released.server, 'kill');
+      }));
+  });
