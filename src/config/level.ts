@@ -10,7 +10,7 @@ import { KvError } from '../errors.js';
 export const firstLevel = 3;
 
 /** The highest level whose codes and formats this program knows. */
-export const programLevel = 4;
+export const programLevel = 5;
 
 /** Level from a message: 0 stands for a field that was not sent. */
 export function levelSaid(level = 0): number {

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { firstLevel } from '../../src/config/level.js';
+import { firstLevel, programLevel } from '../../src/config/level.js';
 import { Stage, until, type TestNode } from './stage.js';
 
 /** Lines of a refusal for an old program, at either end. */
@@ -20,7 +20,7 @@ describe('D16: the cluster level between nodes', () => {
     expect(node.transport.peers()[0]?.level).to.equal(firstLevel);
     const peer = await stage.rawPeer(node.port);
     peer.hello();
-    expect(await peer.reply()).to.include({ accepted: true, level: 4 });
+    expect(await peer.reply()).to.include({ accepted: true, level: programLevel });
   });
 
   it('excludes a program that does not support it, with TOO_OLD, before its identity is stored', async () => {
