@@ -1,3 +1,4 @@
+import { admissionMutants } from './admission-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
@@ -16,6 +17,7 @@ export const allMutants: readonly Mutant[] = [
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
 ];

@@ -2,6 +2,7 @@
  * Ports that take TLS. In front of the server that knows the protocol there is one that looks at the first
  * byte: a TLS handshake begins with 0x16, and nothing else that a node understands does.
  */
+import { constants } from 'node:crypto';
 import { Server, type ServerOpts, type Socket } from 'node:net';
 import { createServer, type TLSSocket, type Server as TlsServer } from 'node:tls';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -40,8 +41,9 @@ export const tlsOnly = 'this port takes only connections with TLS';
 const handshakesPerTurn = 8;
 /** Also for the first byte, where only TLS is taken: Redis clients without it may wait with their first command. */
 const handshakeMsMax = 10_000;
-/** Connections that have sent nothing yet, or wait for their handshake; above it the oldest of them goes. */
-const silentMax = 10_000;
+const expiryCheckEveryMs = 1000;
+/** A resumed session skips the verification of the client's certificate, and renews its own ticket without end (D78). */
+const noResumption = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
 const handshakeByte = 0x16;
 
 /** All ports of one node. */
@@ -49,7 +51,8 @@ export class TlsPorts {
   /** Open connections without TLS. */
   plainConnections = 0;
   readonly options: TlsPortsOptions;
-  private readonly waiting: (() => void)[] = [];
+  private readonly waiting = new Map<Socket, () => void>();
+  private isScheduled = false;
 
   constructor(options: TlsPortsOptions) {
     this.options = options;
@@ -60,16 +63,30 @@ export class TlsPorts {
     return new Front(this, server, terms);
   }
 
+  get handshakesWaiting(): number {
+    return this.waiting.size;
+  }
+
   /** Runs it in its turn. */
-  enqueue(handshake: () => void): void {
-    this.waiting.push(handshake);
-    if (this.waiting.length === 1) this.beginSome();
+  enqueue(socket: Socket, handshake: () => void): void {
+    this.waiting.set(socket, handshake);
+    // Evicted connections leave the queue, so the connection budget bounds it.
+    socket.once('close', () => this.waiting.delete(socket));
+    this.beginSome();
   }
 
   private beginSome(): void {
+    if (this.isScheduled || this.waiting.size === 0) return;
+    this.isScheduled = true;
     this.options.clock.endOfTurn(() => {
-      for (const begin of this.waiting.splice(0, handshakesPerTurn)) begin();
-      if (this.waiting.length > 0) this.beginSome();
+      this.isScheduled = false;
+      let left = handshakesPerTurn;
+      for (const [socket, begin] of this.waiting) {
+        if (left-- === 0) break;
+        this.waiting.delete(socket);
+        begin();
+      }
+      this.beginSome();
     });
   }
 }
@@ -90,6 +107,7 @@ class Front extends Server {
     const { credentials } = ports.options;
     this.tls = createServer({
       ...credentials.pem,
+      ...noResumption,
       requestCert: terms.callers !== 'browsers',
       // Who has no valid certificate has no identity, and may have a token.
       rejectUnauthorized: false,
@@ -97,7 +115,7 @@ class Front extends Server {
       ...(terms.protocols && { ALPNProtocols: [...terms.protocols] }),
     });
     credentials.onChange.push(() => {
-      this.tls.setSecureContext(credentials.pem);
+      this.tls.setSecureContext({ ...credentials.pem, ...noResumption });
     });
     this.tls.on('tlsClientError', ({ message }, socket) => {
       ports.options.log('debug', { address: socket.remoteAddress, message }, 'no TLS handshake');
@@ -123,8 +141,6 @@ class Front extends Server {
   private look(socket: Socket): void {
     const key = keyOf(socket);
     this.silent.set(key, socket);
-    const [oldest] = this.silent.values();
-    if (this.silent.size > silentMax) oldest?.destroy();
     const { mode, clock } = this.ports.options;
     const stop: Cancel =
       mode === 'require' ? clock.after(handshakeMsMax, () => socket.destroy()) : () => undefined;
@@ -154,17 +170,37 @@ class Front extends Server {
       if (!socket.destroyed) this.tls.emit('connection', socket);
     };
     if (this.terms.callers === 'nodes') begin();
-    else this.ports.enqueue(begin);
+    else this.ports.enqueue(socket, begin);
   }
 
   private onSecure(socket: TLSSocket): void {
+    if (this.terms.callers !== 'nodes') {
+      this.pass(socket);
+      return;
+    }
     const { nodeName, log } = this.ports.options;
-    if (this.terms.callers === 'nodes' && identityOf(socket, nodeName)?.kind !== 'node') {
+    const identity = identityOf(socket, nodeName);
+    if (identity?.kind !== 'node') {
       const { remoteAddress: address, authorizationError } = socket;
       const reason = authorizationError ?? `its certificate is not for ${nodeName}`;
       log('warn', { address, reason }, 'refused a peer without the certificate of a node');
       socket.destroy();
-    } else this.pass(socket);
+      return;
+    }
+    this.closeAtExpiry(socket, identity.expiresAtMs ?? Infinity);
+    this.pass(socket);
+  }
+
+  /** The peer connects again at once, with its renewed certificate if it has one (D78). */
+  private closeAtExpiry(socket: TLSSocket, expiresAtMs: number): void {
+    const { clock, log } = this.ports.options;
+    const stop = clock.every(expiryCheckEveryMs, () => {
+      if (clock.wallMs() < expiresAtMs) return;
+      const { remoteAddress: address } = socket;
+      log('info', { address }, "the certificate of a peer's connection has expired: closed it");
+      socket.destroy();
+    });
+    socket.once('close', stop);
   }
 
   private onPlain(socket: Socket): void {

@@ -5,6 +5,7 @@
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { Duplex } from 'node:stream';
 import { KvError } from '../errors.js';
+import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
 import { Prefixes } from './prefixes.js';
 import type { Rights, StoredToken } from './rights.js';
@@ -19,8 +20,18 @@ export interface AccessControlOptions {
   readonly isCurrent: () => boolean;
   /** By the certificate of a connection. */
   readonly identityOf: (socket: Duplex) => Identity | undefined;
+  readonly budget?: ConnectionBudget;
   readonly wallMs: () => number;
   readonly onRefused: (user: string, reason: string) => void;
+}
+
+/** The certificate was valid when its connection was made. The hint to retry tells clients that a new connection may succeed. */
+export class CertificateExpired extends KvError {
+  constructor() {
+    super('the certificate of this connection has expired: connect again with a renewed one', {
+      ...{ code: 'KV_UNAUTHENTICATED', outcome: 'notApplied', retryAfterMs: 25 },
+    });
+  }
 }
 
 /** The rights of one user, at one version. Each `need` throws KvError if the right is missing. */
@@ -100,6 +111,8 @@ export class AccessControl {
   follow(): void {
     const rights = this.options.rights();
     this.rules = rights?.enabled === false ? undefined : new Rules(rights, this.options);
+    const { budget } = this.options;
+    if (budget !== undefined) budget.isLoginNeeded = this.isOn;
   }
 }
 
@@ -129,8 +142,19 @@ class Rules {
       this.options.onRefused('', 'a call without a token or certificate');
       throw unauthenticated('this cluster wants to know who calls: send a token or a certificate');
     }
-    if (identity.kind === 'node') return { access: undefined, expiresAtMs: Infinity };
-    return { access: this.ofUser(identity.name), expiresAtMs: Infinity };
+    if (identity.kind === 'rejected') {
+      this.checkKnown();
+      const problem = `the certificate was refused, because ${identity.reason}`;
+      this.options.onRefused('', problem);
+      throw unauthenticated(problem);
+    }
+    const { expiresAtMs = Infinity } = identity;
+    const user = identity.kind === 'user' ? identity.name : undefined;
+    if (expiresAtMs <= this.options.wallMs()) {
+      this.options.onRefused(user ?? '', 'the certificate has expired');
+      throw new CertificateExpired();
+    }
+    return { access: user === undefined ? undefined : this.ofUser(user), expiresAtMs };
   }
 
   private ofToken(text: string): Found {
@@ -203,6 +227,18 @@ export class Caller {
       this.token = token;
     }
     return this.found.access;
+  }
+
+  /** Tells whether `access` succeeds. A caller that has shown no credentials is not logged as refused. */
+  isKnown(token: string | undefined): boolean {
+    if (token === undefined && (this.who()?.kind ?? 'rejected') === 'rejected') return false;
+    try {
+      this.access(token);
+      return true;
+    } catch (error) {
+      if (error instanceof KvError) return false;
+      throw error;
+    }
   }
 
   who(): Identity | undefined {

@@ -9,6 +9,8 @@ import { createSecureContext, type SecureContext } from 'node:tls';
 import { messageOf } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
+import { findFirstToExpire, normalizePem, splitPem, type Expiry } from './chain.js';
+import { findHandshakeProblem } from './self-handshake.js';
 import { identityIn } from './identity.js';
 
 /** Text of the three files, by the names that `node:tls` has for them. */
@@ -32,13 +34,15 @@ export class Credentials {
   /** For new connections; those that are open go on with what they began with. */
   context: SecureContext;
   pem: Pem;
-  /** End of the certificate, milliseconds since 1970. */
-  endsMs: number;
+  /** Of the certificate, or of a CA of its chain if that expires earlier. */
+  expiry: Expiry;
   /** Called with each new pair of certificate and key, and each new list of CAs. */
   readonly onChange: (() => void)[] = [];
   readonly directory: string;
   readonly wallMs: () => number;
   readonly nodeName: string | undefined;
+  /** Why other nodes would refuse the files in use, as `verify` has found. */
+  problem: string | undefined;
 
   /** `nodeName`: the certificate must be that of a node. Throws an error that names the file and the remedy. */
   constructor(directory: string, wallMs: () => number, nodeName?: string) {
@@ -46,18 +50,53 @@ export class Credentials {
     this.wallMs = wallMs;
     this.nodeName = nodeName;
     this.pem = readPem(directory);
-    this.endsMs = check(this.pem, this);
+    this.expiry = check(this.pem, this);
     this.context = createSecureContext(this.pem);
   }
 
-  /** Takes what has changed. Throws like the constructor, and then keeps what it has. */
+  /** When the chain expires, in milliseconds since 1970. */
+  get endsMs(): number {
+    return this.expiry.atMs;
+  }
+
+  /** For a node: tries the files in a handshake with itself, and sets `problem`. */
+  async verify(): Promise<void> {
+    this.problem = await this.findProblem(this.pem);
+  }
+
+  /** For a client: takes what has changed. Throws like the constructor, and then keeps what it has. */
   refresh(): void {
+    const pem = this.readChanged();
+    if (pem !== undefined) this.use(pem, check(pem, this));
+  }
+
+  /** For a node: as `refresh`, but also rejects files that fail in a handshake with itself. Returns whether it took new ones. */
+  async reload(): Promise<boolean> {
+    const pem = this.readChanged();
+    if (pem === undefined) return false;
+    const expiry = check(pem, this);
+    const problem = await this.findProblem(pem);
+    // A single node may run with a problem, and must be able to renew its certificate with the same one.
+    if (problem !== undefined && problem !== this.problem) throw new CertificateError(problem);
+    this.problem = problem;
+    this.use(pem, expiry);
+    return true;
+  }
+
+  private readChanged(): Pem | undefined {
     const pem = readPem(this.directory);
-    if (Object.values(pem).join() === Object.values(this.pem).join()) return;
-    const endsMs = check(pem, this);
+    return Object.values(pem).join() === Object.values(this.pem).join() ? undefined : pem;
+  }
+
+  private async findProblem(pem: Pem): Promise<string | undefined> {
+    const problem = await findHandshakeProblem(pem);
+    return problem && `${join(this.directory, files.cert)} ${problem}`;
+  }
+
+  private use(pem: Pem, expiry: Expiry): void {
     this.context = createSecureContext(pem);
     this.pem = pem;
-    this.endsMs = endsMs;
+    this.expiry = expiry;
     for (const tell of this.onChange) tell();
   }
 
@@ -65,17 +104,18 @@ export class Credentials {
   follow(clock: Clock, log: Log): Cancel {
     let known = '';
     return clock.every(lookEveryMs, () => {
-      try {
-        const { pem } = this;
-        this.refresh();
-        known = '';
-        if (this.pem !== pem) log('info', { until: dateOf(this.endsMs) }, 'new certificate in use');
-      } catch (error) {
-        const problem = messageOf(error);
-        if (problem !== known)
-          log('error', { problem }, 'cannot use the new certificate: the old one stays in use');
-        known = problem;
-      }
+      this.reload().then(
+        (isNew) => {
+          known = '';
+          if (isNew) log('info', { until: dateOf(this.endsMs) }, 'new certificate in use');
+        },
+        (error: unknown) => {
+          const problem = messageOf(error);
+          if (problem !== known)
+            log('error', { problem }, 'cannot use the new certificate: the old one stays in use');
+          known = problem;
+        },
+      );
     });
   }
 }
@@ -89,14 +129,18 @@ function readPem(directory: string): Pem {
       throw new CertificateError(`cannot read ${path} (${messageOf(cause)}): ${remedy}`, { cause });
     }
   };
-  return { ca: read(files.ca), cert: read(files.cert), key: read(files.key) };
+  return {
+    ca: normalizePem(read(files.ca)),
+    cert: normalizePem(read(files.cert)),
+    key: read(files.key),
+  };
 }
 
-/** Returns when the certificate ends. Throws if others would refuse it. */
+/** Returns when the chain expires. Throws for the mistakes that show without a handshake. */
 function check(
   { ca, cert, key }: Pem,
   { directory, wallMs, nodeName }: Pick<Credentials, 'directory' | 'wallMs' | 'nodeName'>,
-): number {
+): Expiry {
   const nowMs = wallMs();
   const path = (name: keyof typeof files): string => join(directory, files[name]);
   const trusted = certificatesIn(ca, path('ca'));
@@ -122,13 +166,14 @@ function check(
     throw new CertificateError(
       `${path('cert')} is valid from ${new Date(fromMs).toISOString()} on: check this machine's clock`,
     );
-  return endsMs;
+  return findFirstToExpire(own, chain, trusted);
 }
 
 /** At least one. */
 function certificatesIn(text: string, path: string): [X509Certificate, ...X509Certificate[]] {
-  const blocks = text.match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g) ?? [];
-  const [first, ...rest] = blocks.map((block) => parsed(path, () => new X509Certificate(block)));
+  const [first, ...rest] = splitPem(text).map((block) =>
+    parsed(path, () => new X509Certificate(block)),
+  );
   if (first === undefined)
     throw new CertificateError(`${path} contains no whole certificate: ${remedy}`);
   return [first, ...rest];

@@ -6,7 +6,13 @@ import type { X509Certificate } from 'node:crypto';
 import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
 
-export type Identity = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
+type Holder = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
+
+export type Identity =
+  /** A connection can outlive its certificate, so `expiresAtMs` is checked with each request (D78). Absent: never. */
+  | (Holder & { readonly expiresAtMs?: number })
+  /** The other end has shown a certificate that gives it no identity. */
+  | { readonly kind: 'rejected'; readonly reason: string };
 
 /** DNS name in the certificates of nodes, unless a cluster has its own (`--tls-name`). */
 export const defaultNodeName = 'node.quorate';
@@ -20,21 +26,51 @@ const userNames = /\bDNS:([a-z0-9_-]+)\.user\.quorate\b/gi;
 const exactly = { subject: 'never', wildcards: false } as const;
 
 /**
- * Undefined without TLS, and without a verified certificate. Costs about 50 us: ask once for each
+ * Undefined without TLS, and without a certificate. Costs about 50 us: ask once for each
  * connection. The socket of an HTTP/2 session will do.
  */
 export function identityOf(socket: Duplex, nodeName = defaultNodeName): Identity | undefined {
-  if (!(socket instanceof TLSSocket) || !socket.authorized) return undefined;
+  if (!(socket instanceof TLSSocket)) return undefined;
   // A client that resumes its session counts as authorized, also if it never had a certificate.
   const certificate = socket.getPeerX509Certificate();
-  return certificate && identityIn(certificate, nodeName);
+  if (certificate === undefined) return undefined;
+  if (!socket.authorized)
+    return { kind: 'rejected', reason: explainRejection(String(socket.authorizationError)) };
+  const holder = identityIn(certificate, nodeName);
+  if (holder !== undefined) return { ...holder, expiresAtMs: Date.parse(certificate.validTo) };
+  return {
+    kind: 'rejected',
+    reason: `it is neither for ${nodeName} nor for one NAME${userSuffix}`,
+  };
+}
+
+/** Says why a certificate was not verified, and what to do. `code` is that of OpenSSL. */
+export function explainRejection(code: string): string {
+  switch (code) {
+    case 'CERT_HAS_EXPIRED':
+      return 'it has expired, or a CA of its chain has: renew it';
+    case 'CERT_NOT_YET_VALID':
+      return 'it is not valid yet, or a CA of its chain is not: check the clocks';
+    case 'INVALID_PURPOSE':
+      return 'its key usage does not allow this: a user needs the extended key usage clientAuth, a node serverAuth and clientAuth';
+    case 'UNABLE_TO_GET_ISSUER_CERT':
+      return "the node's ca.crt has an intermediate CA of its chain, but not the root CA: add the root";
+    case 'UNABLE_TO_GET_ISSUER_CERT_LOCALLY':
+    case 'UNABLE_TO_VERIFY_LEAF_SIGNATURE':
+    case 'SELF_SIGNED_CERT_IN_CHAIN':
+    case 'DEPTH_ZERO_SELF_SIGNED_CERT':
+    case 'CERT_SIGNATURE_FAILURE':
+      return "its chain does not lead to a root CA in the node's ca.crt: add the root there, and intermediate CAs to tls.crt";
+    default:
+      return `OpenSSL reports ${code}`;
+  }
 }
 
 /** The identity that a verified certificate gives. */
 export function identityIn(
   certificate: X509Certificate,
   nodeName = defaultNodeName,
-): Identity | undefined {
+): Holder | undefined {
   if (certificate.checkHost(nodeName, exactly) !== undefined) return { kind: 'node' };
   const found = (certificate.subjectAltName ?? '').matchAll(userNames);
   const names = new Set([...found].map(([, name = '']) => name.toLowerCase()));

@@ -9,6 +9,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { isIP } from 'node:net';
 import { join } from 'node:path';
 import { makeDirectoryDurably, writeFileDurably } from '../config/durable-file.js';
+import { normalizePem } from './chain.js';
 
 const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const dayMs = 86_400_000;
@@ -133,7 +134,7 @@ async function readCa(directory: string): Promise<Ca> {
         `${join(directory, name)} is missing: name the folder of the CA with --ca, or make one with ` +
           '`quorate cert ca`',
       );
-  const trusted = readFileSync(join(directory, 'ca.crt'), 'utf8');
+  const trusted = normalizePem(readFileSync(join(directory, 'ca.crt'), 'utf8'));
   const certificate = new X509Certificate(trusted);
   const key = createPrivateKey(readFileSync(join(directory, 'ca.key')));
   if (!certificate.checkPrivateKey(key))

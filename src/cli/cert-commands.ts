@@ -2,8 +2,9 @@
 import { X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { isIP } from 'node:net';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { Command } from 'commander';
+import { findFirstToExpire, splitPem } from '../auth/chain.js';
 import type * as issue from '../auth/issue.js';
 import { parseForm, parseInteger } from './options.js';
 import {
@@ -131,22 +132,33 @@ function tell(directory: string, certificate: string, others: string): void {
 interface Facts {
   readonly identity: string;
   readonly issuer: string;
+  /** The earliest expiry in the chain. */
   readonly ends: Date;
+  /** The CA that expires then; undefined: the certificate itself. */
+  readonly limitedBy: string | undefined;
 }
 
 function factsOf(path: string): Facts {
-  const { subject, subjectAltName, issuer, validTo } = read(path);
+  const [own, ...chain] = read(path);
+  const caPath = join(dirname(path), 'ca.crt');
+  const trusted = caPath !== path && existsSync(caPath) ? read(caPath) : [];
+  const expiry = findFirstToExpire(own, chain, trusted);
+  const { subject, subjectAltName, issuer } = own;
   const names = subjectAltName?.replaceAll(/(DNS|IP Address):/g, '');
   return {
     identity: names ?? subject.replace('CN=', ''),
     issuer: issuer.replace('CN=', ''),
-    ends: new Date(validTo),
+    ends: new Date(expiry.atMs),
+    limitedBy: expiry.ca,
   };
 }
 
-function read(path: string): X509Certificate {
+function read(path: string): [X509Certificate, ...X509Certificate[]] {
   try {
-    return new X509Certificate(readFileSync(path));
+    const bytes = readFileSync(path);
+    // A file without a PEM block may be in DER.
+    const [first = bytes, ...rest] = splitPem(bytes.toString());
+    return [new X509Certificate(first), ...rest.map((block) => new X509Certificate(block))];
   } catch (cause) {
     throw new Error(`${path} is no certificate: copy or make it again`, { cause });
   }
@@ -160,17 +172,28 @@ function show(directory: string, { output }: { readonly output: OutputForm }): v
     throw new Error(
       `${directory} has neither tls.crt nor ca.crt: name a folder made by \`quorate cert\``,
     );
-  const { identity, issuer, ends } = factsOf(path);
+  const { identity, issuer, ends, limitedBy } = factsOf(path);
   const leftMs = ends.getTime() - Date.now();
-  if (output === 'json') printJson({ identity, issuer, ends: ends.toISOString() });
-  else
+  if (output === 'json')
+    printJson({
+      identity,
+      issuer,
+      ends: ends.toISOString(),
+      ...(limitedBy !== undefined && { limitedBy }),
+    });
+  else {
     printTable(
       ['identity', 'issuer', 'ends', 'left'],
       [[identity, issuer, dayOf(ends), leftMs < 0 ? 'expired' : formatAge(leftMs)]],
     );
+    if (limitedBy !== undefined)
+      console.log(`the CA '${limitedBy}' expires on that day, before the certificate itself`);
+  }
   if (leftMs < 0)
     throw new Unhealthy(
-      `${path} expired on ${dayOf(ends)}: make a new one with \`quorate cert\` --force`,
+      limitedBy === undefined
+        ? `${path} expired on ${dayOf(ends)}: make a new one with \`quorate cert\` --force`
+        : `the CA '${limitedBy}' of ${path} expired on ${dayOf(ends)}: renew the CA and the certificate`,
     );
 }
 

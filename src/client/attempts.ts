@@ -21,7 +21,9 @@ const passing: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 ]);
 
 /** Another attempt may fare better. */
-export function isPassing({ code }: KvError): boolean {
+export function isPassing({ code, fields }: KvError): boolean {
+  // The certificate of the connection has expired: the next connection shows the renewed one.
+  if (code === 'KV_UNAUTHENTICATED') return (fields.retryAfterMs ?? 0) > 0;
   return passing.has(code);
 }
 

@@ -118,7 +118,9 @@ export class Pipeline {
     this.flying.delete(reply.id ?? 0);
     this.bytes -= flying.bytes;
     flying.stopSilence();
-    if (this.flying.size === 0) this.idleTimer = setTimeout(this.endIdle, idleMs).unref();
+    // After GOAWAY the next batch belongs on a new connection.
+    if (!stream.connection.takesCalls) this.endIdle();
+    else if (this.flying.size === 0) this.idleTimer = setTimeout(this.endIdle, idleMs).unref();
     flying.done(undefined, reply);
   }
 

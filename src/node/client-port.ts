@@ -79,6 +79,7 @@ export class ClientPort {
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
       grpcEndpoint: new GrpcEndpoint(this.grpc.server),
       tls: foundations.tls.ports,
+      budget: foundations.budget,
       onCall: (path) => foundations.meters.calling(methodName(path)),
     });
     this.endpoint = await HttpEndpoint.open({
@@ -89,6 +90,7 @@ export class ClientPort {
         new Caller(accessControl, () => undefined).access(authorization);
       },
       tls: foundations.tls.ports,
+      budget: foundations.budget,
     });
     await this.redis.open();
     const { health } = this.grpc;

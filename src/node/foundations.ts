@@ -4,6 +4,8 @@
 import { join } from 'node:path';
 import { nodeId, type NodeId } from '../../raft/index.js';
 import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../../storage/index.js';
+import { ConnectionBudget } from '../auth/connection-budget.js';
+import { RefusalLog } from '../auth/refusal-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { NodeCalls } from '../router/forwarder.js';
 import { fetchTopology, joinCluster, type Joined } from './joining.js';
@@ -24,7 +26,7 @@ import { stopwatchOf, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { Meters } from '../observe/meters.js';
 import type { MetricsSource } from '../observe/metrics.js';
-import { warningOfTables } from './open-files.js';
+import { openFilesMax, warningOfTables } from './open-files.js';
 
 export interface FoundationOptions {
   readonly config: Config;
@@ -53,6 +55,7 @@ export interface Foundations {
   readonly topology: Topology | undefined;
   readonly machine: Machine;
   readonly tls: NodeTls;
+  readonly budget: ConnectionBudget;
 }
 
 /** What a node has on disk, and the topology that it begins with. */
@@ -174,11 +177,20 @@ export function peerAddresses(
   return addresses;
 }
 
+function budgetConnections({ log, clock }: FoundationOptions): ConnectionBudget {
+  const refusals = new RefusalLog(log, clock);
+  return new ConnectionBudget(openFilesMax(), (address) => {
+    refusals.add('', `too many connections: closed one from ${address} that had not logged in`);
+  });
+}
+
 /** Opens what is on disk; rejects with a message that names the remedy. Opens no port yet. */
 export async function layFoundations(options: FoundationOptions): Promise<Foundations> {
   const { config, log, clock, onFatal, machine = realMachine } = options;
   const meters = new Meters(stopwatchOf(clock));
   const tls = new NodeTls(options);
+  await tls.verify();
+  const budget = budgetConnections(options);
   const forwarder = machine.openCalls(clock, tls.dial);
   const link = new NodeLink(forwarder, clock);
   const { engine, identity, topology, raftLog } = await openStorage(options, { link, meters });
@@ -201,6 +213,7 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
     },
     dial: tls.dial,
     tls: tls.ports,
+    budget,
   });
   const host = new Host({
     node: own.nodeId,
@@ -226,7 +239,7 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
   });
   const node = own.nodeId;
   const below = { node, identity, engine, raftLog, transport, host };
-  return { ...below, forwarder, link, meters, topology, machine, tls };
+  return { ...below, forwarder, link, meters, topology, machine, tls, budget };
 }
 
 function raftSettings(config: Config): RaftSettings {
@@ -254,14 +267,14 @@ function raftSettings(config: Config): RaftSettings {
 
 /** Where the figures of `/metrics` come from; `rest`: those of the services above. */
 export function metricsSource(
-  { host, transport, raftLog, engine, forwarder }: Foundations,
+  { host, transport, raftLog, engine, forwarder, budget }: Foundations,
   rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues'>,
 ): MetricsSource {
   return {
     ...rest,
     shards: () => host.allGroups().map(sampleOf),
     peers: () => transport.peers(),
-    queues: () => [...host.queues(), ...transport.queues(), ...rest.queues()],
+    queues: () => [...host.queues(), ...transport.queues(), ...budget.queues(), ...rest.queues()],
     transport: () => transport.statistics(),
     raftLog: () => ({ ...raftLog.statistics() }),
     engine: () => engine.statistics(),

@@ -126,7 +126,7 @@ export async function openParts(options: FoundationOptions): Promise<NodeParts> 
     view,
     cache,
     rights,
-    accessControl: controlAccess(options, rights),
+    accessControl: controlAccess(options, rights, foundations),
     disk,
     onTopology,
   };
@@ -136,12 +136,14 @@ export async function openParts(options: FoundationOptions): Promise<NodeParts> 
 function controlAccess(
   { config, clock, log }: FoundationOptions,
   rights: RightsKeeper,
+  { budget }: Foundations,
 ): AccessControl {
   const refusals = new RefusalLog(log, clock);
   const control = new AccessControl({
     rights: () => (rights.areMissing ? undefined : rights.known),
     isCurrent: () => rights.isCurrent,
     identityOf: (socket) => identityOf(socket, config.tlsName),
+    budget,
     wallMs: () => clock.wallMs(),
     onRefused: (user, reason) => {
       refusals.add(user, reason);

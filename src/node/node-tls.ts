@@ -2,7 +2,7 @@
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { StatusReply } from '../../proto/messages.js';
 import { TlsPorts } from '../auth/accept.js';
-import { Credentials } from '../auth/credentials.js';
+import { CertificateError, Credentials } from '../auth/credentials.js';
 import { tlsDial } from '../auth/dial.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
@@ -12,6 +12,7 @@ import type { Log } from '../observe/log.js';
 const dayMs = 86_400_000;
 /** A certificate that ends within so many days is reported. */
 const warningDays = 30;
+const noPeers = 'no other node can work with this one';
 const loopback = /^(127\.\d+\.\d+\.\d+|::1|localhost)$/;
 
 export interface NodeTlsOptions {
@@ -46,12 +47,25 @@ export class NodeTls {
     this.warn();
   }
 
+  /** Called at the start. Rejects if other nodes would refuse the certificate. A single node can serve with it, and only warns. */
+  async verify(): Promise<void> {
+    const { config, log } = this.options;
+    await this.credentials?.verify();
+    const problem = this.credentials?.problem;
+    if (problem === undefined) return;
+    if (config.initialCluster.length > 1 || config.join.length > 0) {
+      this.close();
+      throw new CertificateError(problem);
+    }
+    log('warn', { problem }, noPeers);
+  }
+
   /** Open connections that others could read. */
   get plainConnections(): number {
     return this.ports?.plainConnections ?? 0;
   }
 
-  /** Days until the certificate ends; without one there is none to end. */
+  /** Days until the certificate or a CA of its chain expires; without one there is none to end. */
   get daysLeft(): number {
     if (this.credentials === undefined) return Infinity;
     return (this.credentials.endsMs - this.options.clock.wallMs()) / dayMs;
@@ -89,11 +103,16 @@ export class NodeTls {
         `takes connections without TLS, ${this.plainConnections} are open: when no node has any, ` +
           'start each with --tls-mode require',
       );
-    if (this.daysLeft < warningDays)
-      found.push(
-        `the certificate in ${tls} ends in ${Math.max(0, Math.floor(this.daysLeft))} days: ` +
-          'make a new one with `quorate cert node`, the node takes it without a restart',
-      );
+    const { problem, expiry } = this.credentials ?? {};
+    if (problem !== undefined) found.push(`${noPeers}: ${problem}`);
+    if (this.daysLeft < warningDays) {
+      const ends = `ends in ${Math.max(0, Math.floor(this.daysLeft))} days`;
+      const text =
+        expiry?.ca === undefined
+          ? `the certificate in ${tls} ${ends}: make a new one with \`quorate cert node\``
+          : `the CA '${expiry.ca}' of the certificate in ${tls} ${ends}: renew the CA and the certificate`;
+      found.push(`${text}, the node takes it without a restart`);
+    }
     return found;
   }
 

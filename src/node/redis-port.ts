@@ -19,7 +19,6 @@ import { listeningAt } from './foundations.js';
 import type { NodeParts } from './node-parts.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
-import { openFilesMax } from './open-files.js';
 
 /** Commands of one connection that run at the same time: each may read a value of 1 MiB. */
 const runningMax = 128;
@@ -27,6 +26,8 @@ const unreadBytesMax = 32 * MiB;
 const allUnreadBytesMax = 256 * MiB;
 /** Sent by all clients of a port, of commands that are not whole yet. */
 const unfinishedBytesMax = 256 * MiB;
+/** Commands up to this size are served also when others have used up `unfinishedBytesMax`. */
+const exemptBytes = 64 * KiB;
 /** What a command has beside its keys and values. */
 const wordsBytes = 64 * KiB;
 /** Its commands write codes of this cluster level. */
@@ -226,12 +227,12 @@ export class RedisPorts {
         argumentsMax: limits.batchLengthMax,
         runningMax,
         unreadBytesMax,
-        unfinished: { bytes: 0, bytesMax: unfinishedBytesMax },
+        unfinished: { bytes: 0, bytesMax: unfinishedBytesMax, exemptBytes },
       },
       allUnreadBytesMax,
       context: { ...this.context, ...context },
-      // The engine and the Raft log need the rest.
-      connectionsMax: Math.min(connectionsMax, Math.floor(openFilesMax() / 2)),
+      connectionsMax,
+      budget: this.options.parts.foundations.budget,
     });
   }
 }

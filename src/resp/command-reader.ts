@@ -18,6 +18,14 @@ export interface ReaderLimits {
 export interface Unfinished {
   bytes: number;
   readonly bytesMax: number;
+  /** Commands up to this size are never refused for what other clients hold. */
+  readonly exemptBytes?: number;
+}
+
+/** The number of a command's arguments, with its name, and their bytes. */
+export interface CommandSize {
+  readonly count: number;
+  readonly bytes: number;
 }
 
 export type ReadCommand =
@@ -84,19 +92,41 @@ export class CommandReader {
       this.at = this.bytes.length;
       found.push({ kind: 'broken', why: problem.message });
     }
+    this.holdUnread();
+    // Many clients may have announced their arguments while there was room, and send them now.
+    if (this.length !== undefined && this.refuseIfNoRoom(0)) {
+      this.skipping = this.length + 2;
+      this.length = undefined;
+      this.skip();
+      this.holdUnread();
+    }
     // An idle client must not keep the last piece in memory.
     if (this.at >= this.bytes.length) {
       this.bytes = none;
       this.at = 0;
     }
-    const words = this.words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    this.hold(words + this.bytes.length - this.at);
     return found;
+  }
+
+  /** A command has begun, and is incomplete. */
+  get isUnfinished(): boolean {
+    return this.missing > 0 || this.bytes.length > 0;
+  }
+
+  /** What the client has announced or sent of the incomplete command. */
+  get unfinishedSize(): CommandSize {
+    const { missing, words, size, held } = this;
+    return { count: words.length + missing, bytes: Math.max(missing > 0 ? size : 0, held) };
   }
 
   /** No more bytes come. */
   close(): void {
     this.hold(0);
+  }
+
+  private holdUnread(): void {
+    const words = this.words.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    this.hold(words + this.bytes.length - this.at);
   }
 
   private hold(bytes: number): void {
@@ -157,16 +187,24 @@ export class CommandReader {
     const length = countIn(this.bytes, start + 1, stop);
     if (length === undefined || length < 0 || length > announcedBytesMax)
       throw new Broken('invalid bulk length');
-    const { argumentBytesMax, commandBytesMax, unfinished } = this.limits;
+    const { argumentBytesMax, commandBytesMax } = this.limits;
     this.size += length;
     if (length > argumentBytesMax) this.exceed('length of an argument in bytes', argumentBytesMax);
     else if (this.size > commandBytesMax)
       this.exceed('size of a command in bytes', commandBytesMax);
-    else if (unfinished !== undefined && unfinished.bytes + length > unfinished.bytesMax)
-      this.exceed('size of the unfinished commands of all clients in bytes', unfinished.bytesMax);
+    else this.refuseIfNoRoom(length);
     if (this.excess === undefined) this.length = length;
     else this.skipping = length + 2;
     return 'more';
+  }
+
+  /** Returns whether the current command is refused, because `more` bytes do not fit beside those of all clients. */
+  private refuseIfNoRoom(more: number): boolean {
+    const { unfinished } = this.limits;
+    if (unfinished === undefined || unfinished.bytes + more <= unfinished.bytesMax) return false;
+    if (this.size <= (unfinished.exemptBytes ?? 0)) return false;
+    this.exceed('size of the unfinished commands of all clients in bytes', unfinished.bytesMax);
+    return true;
   }
 
   private exceed(what: string, limit: number): void {

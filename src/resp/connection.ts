@@ -4,6 +4,7 @@
  */
 import type { Socket } from 'node:net';
 import type { Slot } from '../slots/slot.js';
+import { Admission } from './admission.js';
 import { beginCommand, carryOut } from './carry-out.js';
 import type { Caller, Command, CommandContext } from './command.js';
 import { refusalOf } from './command-rights.js';
@@ -32,8 +33,9 @@ const placesPerKey = 8;
 const aheadBytesMax = 1024 * 1024;
 /** Unread messages that no client is cut off for, however many share the limit: another node brings as much at once. */
 const toldBytesMin = 2 * 1024 * 1024;
-/** A client that takes nothing for so long, or keeps its half of a closed connection, is cut off, ms. */
+/** A client that takes nothing for so long, stalls within a command, or keeps its half of a closed connection, is cut off, ms. */
 const silentMsMax = 30_000;
+const anonymousPieceBytes = 2048;
 /** What a browser sends: a page must not write through a port that trusts its network. */
 const ofHttp: ReadonlySet<string> = new Set(['post', 'host:']);
 
@@ -67,6 +69,7 @@ export class RespConnection implements Caller {
   private readonly context: CommandContext;
   private readonly limits: ConnectionLimits;
   private readonly reader: CommandReader;
+  private readonly admission: Admission;
   /** Read, and not begun. While there are any nothing more is read. */
   private readonly queue: ReadCommand[] = [];
   private readonly places: Place[] = [];
@@ -90,9 +93,12 @@ export class RespConnection implements Caller {
     {
       context,
       limits,
+      takePlace = () => true,
     }: {
       readonly context: Omit<CommandContext, 'caller'>;
       readonly limits: ConnectionLimits;
+      /** Called once, when the client has logged in. False: there are too many clients. */
+      readonly takePlace?: () => boolean;
     },
   ) {
     this.id = id;
@@ -103,6 +109,7 @@ export class RespConnection implements Caller {
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
     this.login = new Login(context.accessControl, socket);
+    this.admission = new Admission(this.login, takePlace);
     this.listening = new Listening(context.messages, this);
     socket.on('data', (piece) => {
       this.take(piece);
@@ -138,9 +145,17 @@ export class RespConnection implements Caller {
     this.unblock(silence);
   }
 
-  /** The client has replies to take, or its half of the connection to close. */
+  /** The client has replies to take, a command to finish, or its half of the connection to close. */
   private get waitsForClient(): boolean {
-    return this.socket.writableLength > 0 || this.socket.writableEnded;
+    const { socket } = this;
+    if (socket.writableLength > 0 || socket.writableEnded) return true;
+    return this.reader.isUnfinished && this.queue.length === 0 && this.running === 0;
+  }
+
+  /** The timer runs only while it is needed, because each read and write restarts it. */
+  private watchSilence(): void {
+    if (this.waitsForClient && !this.socket.timeout)
+      this.socket.setTimeout(this.limits.silentMsMax ?? silentMsMax);
   }
 
   get isWaiting(): boolean {
@@ -188,6 +203,17 @@ export class RespConnection implements Caller {
       this.socket.destroy();
       return;
     }
+    // One read can bring 30,000 commands. Those of an anonymous client are not parsed beyond its limit.
+    let rest = piece;
+    while (this.isAnonymous && rest.length > anonymousPieceBytes) {
+      this.parse(rest.subarray(0, anonymousPieceBytes));
+      rest = rest.subarray(anonymousPieceBytes);
+    }
+    if (!this.isLeaving) this.parse(rest);
+    this.watchSilence();
+  }
+
+  private parse(piece: Buffer): void {
     for (const read of this.reader.push(piece)) this.queue.push(read);
     this.pump();
   }
@@ -199,12 +225,26 @@ export class RespConnection implements Caller {
     while (!this.isFull()) {
       const read = this.queue.shift();
       if (read === undefined) break;
+      if (this.isAnonymous) this.leaveWith(this.admission.checkCommand(read));
       if (!this.isLeaving) this.begin(read);
     }
+    if (this.isAnonymous && this.queue.length === 0 && this.running === 0)
+      this.leaveWith(this.admission.check(this.reader.unfinishedSize));
     // While it waits for a value, the end of the connection must be noticed: so all is read that comes.
     if (this.isWaiting && this.socket.bytesRead > this.readMax) this.socket.destroy();
     else if (this.queue.length > 0 && !this.isWaiting) this.socket.pause();
     else if (this.socket.isPaused()) this.socket.resume();
+  }
+
+  private get isAnonymous(): boolean {
+    return !this.admission.isAdmitted && !this.isLeaving && !this.socket.destroyed;
+  }
+
+  /** Ends the connection with this error, if there is one. */
+  private leaveWith(problem: string | undefined): void {
+    if (problem === undefined) return;
+    this.isLeaving = true;
+    this.answerWith(error(problem));
   }
 
   private isFull(): boolean {
@@ -222,8 +262,7 @@ export class RespConnection implements Caller {
       return;
     }
     if (read.kind === 'broken') {
-      this.isLeaving = true;
-      this.answerWith(error(`ERR Protocol error: ${read.why}`));
+      this.leaveWith(`ERR Protocol error: ${read.why}`);
       return;
     }
     const { words } = read;
@@ -246,6 +285,7 @@ export class RespConnection implements Caller {
     else {
       const refusal = refusalOf(command, words, this);
       if (refusal !== undefined) {
+        if (this.login.hasExpired) this.isLeaving = true;
         this.refuse(name, refusal);
         return;
       }
@@ -376,8 +416,6 @@ export class RespConnection implements Caller {
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
     const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
     if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
-    // The timer runs only while it is needed, because each read and write restarts it.
-    if (this.waitsForClient && !this.socket.timeout)
-      this.socket.setTimeout(this.limits.silentMsMax ?? silentMsMax);
+    this.watchSilence();
   }
 }

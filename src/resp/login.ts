@@ -1,6 +1,6 @@
 /** Who a Redis client is: the user of its token, or of its certificate. */
 import type { Access, AccessControl } from '../auth/access.js';
-import { Caller } from '../auth/access.js';
+import { Caller, CertificateExpired } from '../auth/access.js';
 import { toKvError } from '../wire/status.js';
 import type { Socket } from 'node:net';
 
@@ -8,6 +8,8 @@ import type { Socket } from 'node:net';
 const anyUser = 'default';
 
 export class Login {
+  /** A command was refused because the certificate has expired. Only a new connection can show a renewed one. */
+  hasExpired = false;
   private readonly control: AccessControl | undefined;
   private readonly socket: Socket;
   private caller: Caller | undefined;
@@ -25,10 +27,25 @@ export class Login {
 
   /** Undefined: may do everything. Throws KvError for an unknown client, also when its token was revoked. */
   access(): Access | undefined {
-    const { control, socket } = this;
+    const { control } = this;
     if (control?.isOn !== true) return undefined;
-    this.caller ??= new Caller(control, () => control.identityOf(socket));
-    return this.caller.access(this.token);
+    this.hasExpired = false;
+    try {
+      return this.callerAt(control).access(this.token);
+    } catch (error) {
+      this.hasExpired = error instanceof CertificateExpired;
+      throw error;
+    }
+  }
+
+  /** The client has valid credentials, or needs none. */
+  get isKnown(): boolean {
+    const { control } = this;
+    return control?.isOn !== true || this.callerAt(control).isKnown(this.token);
+  }
+
+  private callerAt(control: AccessControl): Caller {
+    return (this.caller ??= new Caller(control, () => control.identityOf(this.socket)));
   }
 
   /** Tells whether the token is that of this user. If not, the client stays who it was. */

@@ -1,6 +1,7 @@
 /** The port for Redis clients. */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { tlsOnly, type TlsPorts } from '../auth/accept.js';
+import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { formatAddress, type Address } from '../config/address.js';
 import type { CommandContext } from './command.js';
 import { RespConnection, type ConnectionLimits } from './connection.js';
@@ -10,14 +11,22 @@ export interface RespListenerOptions {
   readonly address: Address;
   readonly context: Omit<CommandContext, 'caller'>;
   readonly limits: ConnectionLimits;
+  /** Connections that have logged in. */
   readonly connectionsMax?: number;
+  readonly budget?: ConnectionBudget;
   /** Replies that all clients together have not read, about: each has an equal share. */
   readonly allUnreadBytesMax?: number;
   /** Left out: the port takes no TLS. */
   readonly tls?: TlsPorts | undefined;
 }
 
-const sockets = { noDelay: true, keepAlive: true, allowHalfOpen: true } as const;
+/** Keepalive probes begin before load balancers drop an idle subscriber, which many do after some minutes. */
+const sockets = {
+  noDelay: true,
+  keepAlive: true,
+  keepAliveInitialDelay: 60_000,
+  allowHalfOpen: true,
+} as const;
 const refusal = `-ERR ${tlsOnly}\r\n`;
 
 /** A client gets its last replies this long, ms. */
@@ -34,13 +43,14 @@ export class RespListener {
     connectionsMax = Infinity,
     allUnreadBytesMax = Infinity,
     tls,
+    budget,
   }: RespListenerOptions) {
     let id = 0;
-    const { open } = this;
+    const admitted = new Set<Socket>();
     const shared: ConnectionLimits = {
       ...limits,
       get unreadBytesMax() {
-        return Math.min(limits.unreadBytesMax, allUnreadBytesMax / open.size);
+        return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
       },
     };
     const info = (): ReturnType<CommandContext['info']> => ({
@@ -57,14 +67,19 @@ export class RespListener {
       const socket = withSharedReads(accepted);
       // A connection that breaks ends its own commands; 'close' follows.
       socket.on('error', () => undefined);
-      if (this.open.size >= connectionsMax) {
-        socket.end('-ERR max number of clients reached\r\n', () => socket.destroy());
-        return;
-      }
-      this.open.set(socket, new RespConnection(socket, ++id, options));
-      socket.on('close', () => this.open.delete(socket));
+      const takePlace = (): boolean => {
+        const hasRoom = admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
+        if (hasRoom) admitted.add(socket);
+        return hasRoom;
+      };
+      this.open.set(socket, new RespConnection(socket, ++id, { ...options, takePlace }));
+      socket.on('close', () => {
+        this.open.delete(socket);
+        admitted.delete(socket);
+      });
     });
     this.front = tls?.inFrontOf(server, { sockets, callers: 'anyone', refusal }) ?? server;
+    budget?.watch(this.front);
   }
 
   /** Rejects when the port is taken, with the address and the remedy in the message. */

@@ -6,6 +6,7 @@ import { createServer, type AddressInfo, type Server, type Socket } from 'node:n
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../auth/accept.js';
+import type { ConnectionBudget } from '../auth/connection-budget.js';
 import { firstLevel } from '../config/level.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
@@ -59,6 +60,7 @@ export interface TcpTransportOptions {
   /** Left out: without TLS. */
   readonly dial?: Dial | undefined;
   readonly tls?: TlsPorts | undefined;
+  readonly budget?: ConnectionBudget;
 }
 
 export class TcpTransport implements Transport {
@@ -69,7 +71,7 @@ export class TcpTransport implements Transport {
   private readonly front: Server;
   private readonly outgoing = new Map<NodeId, OutgoingConnection>();
   private readonly incoming = new Set<IncomingConnection>();
-  private readonly strangers = new Set<IncomingConnection>();
+  private readonly strangers = new Map<IncomingConnection, Socket>();
   private readonly receiving = new Set<IncomingConnection>();
   private readonly senders = new Set<SnapshotSender>();
   private readonly counts: Record<string, number> = {
@@ -101,6 +103,7 @@ export class TcpTransport implements Transport {
     this.limits = options.limits ?? defaultConnectionLimits;
     this.front =
       options.tls?.inFrontOf(this.server, { sockets: {}, callers: 'nodes' }) ?? this.server;
+    options.budget?.watch(this.front);
   }
 
   async start(receiver: TransportReceiver): Promise<void> {
@@ -274,7 +277,9 @@ export class TcpTransport implements Transport {
         this.count(name, by);
       },
       onWelcome: (connection) => {
+        const socket = this.strangers.get(connection);
         this.strangers.delete(connection);
+        if (socket !== undefined) this.options.budget?.admit(socket, 'node');
       },
       twinOf: ({ nodeId: node, purpose }) => {
         if (purpose !== 'raft') return undefined;
@@ -295,13 +300,13 @@ export class TcpTransport implements Transport {
   private accept(socket: Socket, options: IncomingOptions): void {
     const connection = new IncomingConnection(socket, options);
     this.incoming.add(connection);
-    this.strangers.add(connection);
+    this.strangers.set(connection, socket);
     socket.on('close', () => {
       this.incoming.delete(connection);
       this.strangers.delete(connection);
       this.receiving.delete(connection);
     });
-    const [oldest] = this.strangers;
+    const [oldest] = this.strangers.keys();
     if (this.strangers.size > strangersMax) oldest?.destroy();
   }
 

@@ -51,5 +51,7 @@ export function withSharedReads(accepted: Socket): Socket {
   const socket = new BufferingSocket(options);
   // The server counts the accepted socket, and waits for it when it closes.
   socket.once('close', () => accepted.destroy());
+  // The connection budget knows only the accepted socket.
+  accepted.once('close', () => socket.destroy());
   return socket;
 }

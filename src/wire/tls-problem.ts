@@ -12,7 +12,7 @@ const problems: ReadonlyMap<unknown, string> = new Map([
   ],
   [
     'CERT_HAS_EXPIRED',
-    'the certificate of the node has expired: make a new one with `quorate cert node DIR --force`',
+    'the certificate of the node has expired: make a new one with `quorate cert node DIR --force`, or renew the CA if that has expired',
   ],
   ['CERT_NOT_YET_VALID', 'the certificate of the node is not valid yet: check the clocks'],
   [
@@ -22,7 +22,10 @@ const problems: ReadonlyMap<unknown, string> = new Map([
   ['SELF_SIGNED_CERT_IN_CHAIN', foreign],
   ['DEPTH_ZERO_SELF_SIGNED_CERT', foreign],
   ['UNABLE_TO_VERIFY_LEAF_SIGNATURE', foreign],
-  ['UNABLE_TO_GET_ISSUER_CERT', foreign],
+  [
+    'UNABLE_TO_GET_ISSUER_CERT',
+    "ca.crt has an intermediate CA of the node's certificate, but not the root CA: add the root",
+  ],
   ['UNABLE_TO_GET_ISSUER_CERT_LOCALLY', foreign],
   ['CERT_SIGNATURE_FAILURE', foreign],
 ]);

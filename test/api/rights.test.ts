@@ -1,7 +1,9 @@
+import { once } from 'node:events';
+import { Socket } from 'node:net';
 import { expect } from 'chai';
 import type { Identity } from '../../src/auth/identity.js';
-import { forwardedHeader, type UnaryMethod } from '../../src/router/unary.js';
-import { identityHeader } from '../../src/api/endpoints/entrance.js';
+import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../src/router/unary.js';
+import { Entrance, identityHeader, identityIn } from '../../src/api/endpoints/entrance.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall } from './client-port.js';
@@ -68,8 +70,43 @@ for (const kind of endpointKinds)
       ]);
     });
 
+    it('refuse an expired certificate, and make its client connect again (D78)', async () => {
+      const expiring = { rights, nowMs: 0, identity: { kind: 'node', expiresAtMs: 10 } as const };
+      const port = await openPort({
+        kind,
+        accessControl: new TestControl(expiring),
+        unaryMethods: new Map(),
+      });
+      const session = connectTo(port.port);
+      const statusOfCall = async (): Promise<string | undefined> => {
+        const call = new RawCall(session, rpc.status.path, framed(new Uint8Array()));
+        await call.closed;
+        return call.status;
+      };
+      try {
+        expect(await statusOfCall()).to.equal(ok);
+        expiring.nowMs = 10;
+        const left = once(session, 'goaway');
+        expect(await statusOfCall()).to.equal(unauthenticated);
+        await left;
+      } finally {
+        session.destroy();
+        await port.close();
+      }
+    });
+
+    it('tell the services behind grpc-js when a certificate expires (D78)', () => {
+      const identity = { kind: 'user', name: 'ann', expiresAtMs: 10 } as const;
+      const terms = {
+        accessControl: new TestControl({ rights, identity }),
+      } as unknown as CallTerms;
+      const connection = { leave: () => undefined, destroy: () => undefined };
+      const entrance = new Entrance(terms, new Socket(), connection);
+      expect(identityIn(entrance.identity)).to.deep.equal(identity);
+    });
+
     it('trust what only nodes may say when a node says it', async () => {
-      const claims = { [forwardedHeader]: '1', [identityHeader]: 'node' };
+      const claims = { [forwardedHeader]: '1', [identityHeader]: 'node:Infinity:' };
       const calls = [rpc.get.path, rpc.transferLeader.path] as const;
       const asked = (headers: object) => ask(calls.map((path) => [path, headers] as const));
       expect(await asked(claims)).to.deep.equal([unauthenticated, unauthenticated]);

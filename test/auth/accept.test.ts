@@ -28,6 +28,7 @@ describe('taking connections with TLS', () => {
   let certificates: Certificates;
   let credentials: Credentials;
   let clock: SteppedClock;
+  let ports: TlsPorts;
   let front: Server;
   let taken: Socket[];
   let clients: TLSSocket[];
@@ -51,16 +52,22 @@ describe('taking connections with TLS', () => {
       socket.pipe(socket);
     });
     const options = { credentials, mode: 'require', nodeName: 'node.quorate' } as const;
-    const ports = new TlsPorts({ ...options, clock, log: silentLog });
+    ports = new TlsPorts({ ...options, clock, log: silentLog });
     front = ports.inFrontOf(echo, { sockets: {}, callers });
     front.listen(0, '127.0.0.1');
     await once(front, 'listening');
   }
 
-  function dial(): TLSSocket {
+  function dial(session?: Buffer): TLSSocket {
     const { port } = front.address() as AddressInfo;
     const pem = pemOf(certificates.anyNode);
-    const client = connect({ port, host: '127.0.0.1', servername: 'node.quorate', ...pem });
+    const client = connect({
+      port,
+      host: '127.0.0.1',
+      servername: 'node.quorate',
+      session,
+      ...pem,
+    });
     clients.push(client.on('error', () => undefined));
     return client;
   }
@@ -75,15 +82,13 @@ describe('taking connections with TLS', () => {
 
   it('begins 8 handshakes of clients in a turn of the event loop', async () => {
     await listen('anyone');
-    const all = Array.from({ length: 20 }, dial);
-    await Promise.all(all.map((client) => once(client, 'connect')));
+    for (let n = 0; n < 20; n++) dial();
+    await until(() => ports.handshakesWaiting === 20);
     for (const expected of [8, 16, 20]) {
-      await until(() => clock.turn !== undefined);
-      // All others wait behind the first one by now.
-      await new Promise((resolve) => setTimeout(resolve, 50));
       const run = clock.turn;
       clock.turn = undefined;
       run?.();
+      assert.equal(ports.handshakesWaiting, 20 - expected);
       await until(() => taken.length === expected);
     }
   });
@@ -107,6 +112,26 @@ describe('taking connections with TLS', () => {
     await ended;
     secure.write('still here');
     assert.equal(String((await once(secure, 'data'))[0]), 'still here');
+  });
+
+  it('closes the connection of a peer when its certificate expires (D78)', async () => {
+    await listen('nodes');
+    const closed = once(dial().resume(), 'close');
+    await until(() => taken.length === 1);
+    clock.wallOffsetMs = credentials.endsMs - 1001;
+    clock.jump(1000);
+    assert.equal(taken[0]?.destroyed, false);
+    clock.jump(1000);
+    assert.equal(taken[0].destroyed, true);
+    await closed;
+  });
+
+  it('verifies the certificate of each connection, and resumes no session (D78)', async () => {
+    await listen('nodes');
+    const [session] = (await once(dial().resume(), 'session')) as [Buffer];
+    const again = dial(session);
+    await once(again, 'secureConnect');
+    assert.equal(again.isSessionReused(), false);
   });
 
   it('shows a new certificate to new connections, and leaves the open ones alone', async () => {

@@ -75,20 +75,25 @@ describe('credentials', () => {
     const { context, endsMs } = credentials;
     let changes = 0;
     credentials.onChange.push(() => changes++);
-    const stop = credentials.follow(clock, (level, _, message) =>
-      lines.push(`${level} ${message}`),
-    );
+    let onLine = (): void => undefined;
+    const stop = credentials.follow(clock, (level, _, message) => {
+      lines.push(`${level} ${message}`);
+      onLine();
+    });
     clock.jump(10_000);
+    await clock.settle();
     assert.deepEqual([changes, lines], [0, []]);
 
     const next = await certificates.node(undefined, [], { days: 500 });
     copy(next, 'tls.key');
     for (let look = 0; look < 3; look++) clock.jump(10_000);
+    await clock.settle();
     assert.equal(credentials.context, context);
     assert.deepEqual(lines, ['error cannot use the new certificate: the old one stays in use']);
 
     copy(next, 'tls.crt');
     clock.jump(10_000);
+    await new Promise<void>((resolve) => (onLine = resolve));
     assert.notEqual(credentials.context, context);
     assert.ok(credentials.endsMs > endsMs);
     assert.equal(changes, 1);

@@ -83,10 +83,11 @@ describe('identity', () => {
   it('a connection has the identity of its certificate, also when it resumes its session', async () => {
     const own = pemOf(await certificates.user('alice'));
     const { identity, session } = await meet(own);
-    assert.deepEqual(identity, alice);
+    const expiresAtMs = Date.parse(new X509Certificate(own.cert).validTo);
+    assert.deepEqual(identity, { ...alice, expiresAtMs });
     const resumed = await meet(own, session);
     assert.equal(resumed.isResumed, true);
-    assert.deepEqual(resumed.identity, alice);
+    assert.deepEqual(resumed.identity, identity);
   });
 
   it('a resumed session without a certificate counts as authorized, and has no identity', async () => {
@@ -99,9 +100,9 @@ describe('identity', () => {
 
   it('a certificate of another CA gives no identity, nor does one that has expired', async () => {
     const { cert, key } = pemOf(await foreign.node());
-    assert.equal((await meet({ cert, key })).identity, undefined);
+    assert.match(JSON.stringify((await meet({ cert, key })).identity), /rejected.*root CA/);
     const old = await certificates.user('alice', { fromMs: Date.now() - 2 * 86_400_000, days: 1 });
-    assert.equal((await meet(pemOf(old))).identity, undefined);
+    assert.match(JSON.stringify((await meet(pemOf(old))).identity), /rejected.*has expired/);
   });
 
   it('the socket of an HTTP/2 session has the identity, too', async () => {
@@ -119,7 +120,8 @@ describe('identity', () => {
       servername: 'node.quorate',
     });
     const [session] = (await once(http2, 'session')) as [ServerHttp2Session];
-    assert.deepEqual(identityOf(session.socket), alice);
+    const expiresAtMs = Date.parse(new X509Certificate(own.cert).validTo);
+    assert.deepEqual(identityOf(session.socket), { ...alice, expiresAtMs });
     client.destroy();
     http2.close();
   });

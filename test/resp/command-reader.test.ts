@@ -101,6 +101,24 @@ describe('commands from the bytes of a Redis client', () => {
     expect(other.push(Buffer.from('PING\r\n'))).to.have.length(1);
   });
 
+  it('are refused when others have taken the room since they were announced, unless they are small (D77)', () => {
+    const unfinished = { bytes: 0, bytesMax: 1000, exemptBytes: 100 };
+    const wide = { argumentBytesMax: 1000, commandBytesMax: 2000, argumentsMax: 5, unfinished };
+    const readers = Array.from({ length: 3 }, () => new CommandReader(wide));
+    for (const reader of readers) reader.push(Buffer.from('*2\r\n$3\r\nGET\r\n$990\r\n'));
+    for (const reader of readers) reader.push(Buffer.alloc(989));
+    expect(unfinished.bytes).to.equal(992);
+    const small = Buffer.from('*2\r\n$3\r\nGET\r\n$10\r\n0123456789\r\n');
+    expect(new CommandReader(wide).push(small)[0]?.kind).to.equal('command');
+    const kinds = readers.map((reader) =>
+      reader
+        .push(Buffer.from('x\r\nPING\r\n'))
+        .map(({ kind }) => kind)
+        .join(),
+    );
+    expect(kinds).to.deep.equal(['command,command', 'tooLarge,command', 'tooLarge,command']);
+  });
+
   it('never throw, and never hold more than a command, whatever comes', () => {
     const pieces = fc.oneof(
       fc.constantFrom(

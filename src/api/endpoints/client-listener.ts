@@ -14,6 +14,7 @@ import { status as statusCodes } from '@grpc/grpc-js';
 import { serviceDefinition } from '../../../proto/definitions.js';
 import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
 import type { Access } from '../../auth/access.js';
+import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { toKvError } from '../../wire/status.js';
 import { Entrance } from './entrance.js';
@@ -51,6 +52,7 @@ export interface ClientListenerOptions {
   readonly onCall: (path: string) => (code: string) => void;
   /** Left out: the port takes no TLS. */
   readonly tls?: TlsPorts | undefined;
+  readonly budget?: ConnectionBudget;
 }
 
 /** A client port that listens. */
@@ -131,7 +133,14 @@ export class ClientListener implements OpenPort {
     this.server.on('session', (session) => {
       this.sessions.set(session, {
         resets: new Allowance(resetsMax, terms.clock),
-        entrance: new Entrance(terms, session.socket),
+        entrance: new Entrance(terms, session.socket, {
+          leave: () => {
+            session.close();
+          },
+          destroy: () => {
+            session.destroy();
+          },
+        }),
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
       session.on('error', () => {
@@ -193,11 +202,13 @@ const refusal = Buffer.concat([
 /** The server that listens for `server`: itself, if the port takes no TLS. */
 export function clientFront(
   server: Server,
-  { tls }: ClientListenerOptions,
+  { tls, budget }: ClientListenerOptions,
   sockets: ServerOpts,
 ): Server {
   const terms = { sockets, callers: 'anyone', protocols: ['h2'], refusal } as const;
-  return tls?.inFrontOf(server, terms) ?? server;
+  const front = tls?.inFrontOf(server, terms) ?? server;
+  budget?.watch(front);
+  return front;
 }
 
 /** Rejects when the port is taken, with the address and the remedy in the message. */

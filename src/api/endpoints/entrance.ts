@@ -2,8 +2,8 @@
  * Where calls enter the node, one for each connection: refuses those for another cluster, and callers without the
  * right to the call.
  */
-import type { Duplex } from 'node:stream';
-import { Caller, type Access } from '../../auth/access.js';
+import type { Socket } from 'node:net';
+import { Caller, CertificateExpired, type Access } from '../../auth/access.js';
 import type { Identity } from '../../auth/identity.js';
 import { checkCall, isOpen } from '../../router/call-rights.js';
 import { wrongCluster } from '../../router/cluster-guard.js';
@@ -20,13 +20,28 @@ export interface Arrival {
   readonly authorization: string | undefined;
 }
 
+export interface ClosableConnection {
+  /** Sends GOAWAY: the client makes its next calls on a new connection. */
+  leave(): void;
+  destroy(): void;
+}
+
+/** After the certificate of a connection has expired, its calls in flight have so long to end. */
+const expiredGraceMs = 5000;
+
 export class Entrance {
   private readonly terms: CallTerms;
   private readonly caller: Caller | undefined;
+  private readonly socket: Socket;
+  private readonly connection: ClosableConnection;
+  private isAdmitted = false;
+  private isLeaving = false;
 
-  constructor(terms: CallTerms, socket: Duplex) {
+  constructor(terms: CallTerms, socket: Socket, connection: ClosableConnection) {
     const { accessControl } = terms;
     this.terms = terms;
+    this.socket = socket;
+    this.connection = connection;
     this.caller =
       accessControl && new Caller(accessControl, () => accessControl.identityOf(socket));
   }
@@ -37,9 +52,36 @@ export class Entrance {
       cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
     if (foreign !== undefined) throw foreign;
     if (this.caller === undefined || isOpen(path)) return undefined;
-    const access = this.caller.access(authorization);
+    const access = this.logIn(this.caller, authorization);
     if (access !== undefined) checkCall(access, path);
     return access;
+  }
+
+  private logIn(caller: Caller, authorization: string | undefined): Access | undefined {
+    try {
+      const access = caller.access(authorization);
+      // Beyond the clients' share of the budget the call is served, but its connection can be evicted.
+      if (!this.isAdmitted) {
+        const holder = caller.who()?.kind === 'node' ? 'node' : 'client';
+        const budget = this.terms.accessControl?.options.budget;
+        this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
+      }
+      return access;
+    } catch (error) {
+      if (error instanceof CertificateExpired) this.leave();
+      throw error;
+    }
+  }
+
+  /** Only a new connection can show a renewed certificate. A client that keeps a stream open is made to open one, too. */
+  private leave(): void {
+    if (this.isLeaving) return;
+    this.isLeaving = true;
+    this.connection.leave();
+    const cancel = this.terms.clock.after(expiredGraceMs, () => {
+      this.connection.destroy();
+    });
+    this.socket.once('close', cancel);
   }
 
   /** For `identityHeader`. */
@@ -49,11 +91,14 @@ export class Entrance {
 }
 
 function textOf(identity: Identity | undefined): string {
-  if (identity === undefined) return '';
-  return identity.kind === 'node' ? 'node' : `user:${identity.name}`;
+  if (identity === undefined || identity.kind === 'rejected') return '';
+  const name = identity.kind === 'user' ? identity.name : '';
+  return `${identity.kind}:${identity.expiresAtMs ?? Infinity}:${name}`;
 }
 
 export function identityIn(text: string | undefined): Identity | undefined {
-  if (text === 'node') return { kind: 'node' };
-  return text?.startsWith('user:') === true ? { kind: 'user', name: text.slice(5) } : undefined;
+  const [kind, expires, name = ''] = text?.split(':') ?? [];
+  const expiresAtMs = Number(expires);
+  if (kind === 'node') return { kind, expiresAtMs };
+  return kind === 'user' ? { kind, name, expiresAtMs } : undefined;
 }

@@ -2,6 +2,7 @@
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo, Server as NetServer, Socket } from 'node:net';
 import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
+import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import type { Address } from '../../config/address.js';
 import { formatAddress } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
@@ -16,6 +17,8 @@ export interface HttpEndpointOptions {
   readonly admit: (authorization: string | undefined) => void;
   /** Left out: the port takes no TLS. */
   readonly tls?: TlsPorts | undefined;
+  /** Connections to this port stay anonymous there: a scraper or probe connects again. */
+  readonly budget?: ConnectionBudget;
 }
 
 const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsOnly}: use https\n`;
@@ -42,6 +45,7 @@ export class HttpEndpoint {
     notReady,
     admit,
     tls,
+    budget,
   }: HttpEndpointOptions): Promise<HttpEndpoint> {
     const answer = async (
       path: string,
@@ -79,6 +83,7 @@ export class HttpEndpoint {
       );
     });
     const endpoint = new HttpEndpoint(server, tls);
+    budget?.watch(endpoint.front);
     await new Promise<void>((resolve, reject) => {
       // Stays: a connection that cannot be accepted (no file descriptors) must not end the process.
       endpoint.front.on('error', (error: NodeJS.ErrnoException) => {

@@ -116,7 +116,6 @@ export class LeanListener implements OpenPort {
         connection.endCalmly(reason);
       },
     });
-    const entrance = new Entrance(this.options.terms, socket);
     const connection: ServerConnection = new ServerConnection({
       socket,
       clock: this.options.terms.clock,
@@ -127,6 +126,7 @@ export class LeanListener implements OpenPort {
         this.open.delete(connection);
       },
     });
+    const entrance: Entrance = new Entrance(this.options.terms, socket, connection);
     this.open.add(connection);
   }
 

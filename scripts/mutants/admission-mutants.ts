@@ -1,0 +1,48 @@
+/** Bugs in what a client gets without valid credentials: connections, memory, and access after its certificate has expired. */
+import { tests, type Mutant } from './mutant.js';
+
+const budget = tests('auth/connection-budget');
+const admission = tests('resp/admission');
+
+export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'connections-without-a-budget',
+    breaks: 'Idle connections take all file descriptors (D76)',
+    file: 'src/auth/connection-budget.ts',
+    find: 'this.accepted.size > this.connectionsMax || hasTooManyAnonymous',
+    replace: 'hasTooManyAnonymous',
+    checks: [budget],
+  },
+  {
+    name: 'clients-take-the-reserve',
+    breaks: 'Clients leave no connection for other nodes (D76)',
+    file: 'src/auth/connection-budget.ts',
+    find: 'this.counts.client >= this.clientsMax',
+    replace: 'this.counts.client >= this.connectionsMax',
+    checks: [budget],
+  },
+  {
+    name: 'large-command-before-the-login',
+    breaks: 'A Redis client without a login holds megabytes of an unfinished command (D77)',
+    file: 'src/resp/admission.ts',
+    find: 'bytes > commandBytesMax',
+    replace: 'bytes > 1024 * commandBytesMax',
+    checks: [admission],
+  },
+  {
+    name: 'certificate-never-expires',
+    breaks: 'An expired certificate keeps its access on an open connection (D78)',
+    file: 'src/auth/access.ts',
+    find: 'this.ofUser(user), expiresAtMs }',
+    replace: 'this.ofUser(user), expiresAtMs: Infinity }',
+    checks: [admission],
+  },
+  {
+    name: 'peer-outlives-its-certificate',
+    breaks: 'A node with an expired certificate keeps its connections to the peer port (D78)',
+    file: 'src/auth/accept.ts',
+    find: 'identity.expiresAtMs ?? Infinity',
+    replace: 'Infinity',
+    checks: [tests('auth/accept')],
+  },
+];

@@ -1,0 +1,62 @@
+/** Files with several certificates, and the chain from a certificate up to its root CA. */
+import type { X509Certificate } from 'node:crypto';
+
+const pemBlocks = /-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]+-----END \1-----/g;
+
+/** When a chain stops being valid. */
+export interface Expiry {
+  /** Milliseconds since 1970. */
+  readonly atMs: number;
+  /** The name of the CA that expires then; undefined: the certificate itself does. */
+  readonly ca: string | undefined;
+}
+
+/** Returns the text of each certificate. */
+export function splitPem(text: string): readonly string[] {
+  return text.match(pemBlocks) ?? [];
+}
+
+/**
+ * Puts each certificate on lines of its own. `cat` joins a file without a last newline to the next one, and OpenSSL then
+ * ignores both certificates without an error.
+ */
+export function normalizePem(text: string): string {
+  return splitPem(text)
+    .map((block) => `${block}\n`)
+    .join('');
+}
+
+/**
+ * Follows the chain of `leaf` to its root, and returns the earliest expiry on the way. As in OpenSSL, a trusted issuer comes
+ * before one that is sent with the leaf. Of a CA that was renewed with the same key, the later certificate counts.
+ */
+export function findFirstToExpire(
+  leaf: X509Certificate,
+  intermediates: readonly X509Certificate[],
+  trusted: readonly X509Certificate[],
+): Expiry {
+  let first: Expiry = { atMs: expiresAtMs(leaf), ca: undefined };
+  const seen = new Set<X509Certificate>();
+  for (let current = leaf; !current.checkIssued(current) && !seen.has(current);) {
+    seen.add(current);
+    const issuer = findIssuer(current, trusted) ?? findIssuer(current, intermediates);
+    if (issuer === undefined) break;
+    if (expiresAtMs(issuer) < first.atMs)
+      first = { atMs: expiresAtMs(issuer), ca: issuer.subject.replaceAll('\n', ', ') };
+    current = issuer;
+  }
+  return first;
+}
+
+function findIssuer(
+  certificate: X509Certificate,
+  candidates: readonly X509Certificate[],
+): X509Certificate | undefined {
+  return candidates
+    .filter((each) => certificate.checkIssued(each) && certificate.verify(each.publicKey))
+    .sort((one, other) => expiresAtMs(other) - expiresAtMs(one))[0];
+}
+
+function expiresAtMs({ validTo }: X509Certificate): number {
+  return Date.parse(validTo);
+}

@@ -1,0 +1,130 @@
+/**
+ * Admission control for the connections that a node accepts, on all its ports together (D76). Each connection takes a file
+ * descriptor, and a node stops when its storage cannot open a file, so connections get only half of the process's limit.
+ *
+ * A new connection is anonymous. When there is no room, an anonymous connection is closed: the oldest one of the address that has
+ * the most, so that one flooding host evicts only its own. A connection that has logged in is never closed for another. Clients may
+ * take only three quarters of the budget, which leaves room for other nodes, health checks and logins.
+ */
+import type { Server, Socket } from 'node:net';
+
+/** Of the descriptors. Storage and the connections that this node opens need the rest. */
+const acceptedShare = 0.5;
+/** Of the budget. */
+const clientShare = 0.75;
+/** Where a login is needed. Each can hold about 200 KiB of an unfinished handshake or request. */
+const anonymousMax = 2048;
+
+type Holder = 'client' | 'node';
+
+interface Accepted {
+  readonly socket: Socket;
+  readonly address: string;
+  /** Undefined: the connection is anonymous. */
+  holder: Holder | undefined;
+}
+
+export class ConnectionBudget {
+  readonly connectionsMax: number;
+  readonly clientsMax: number;
+  /** Without permissions nobody is an outsider, and a pool may open all its connections before it uses one. */
+  isLoginNeeded = false;
+  /** By both ends: the servers behind a port see wrappers of the accepted socket, such as a TLS socket. */
+  private readonly accepted = new Map<string, Accepted>();
+  /** The keys of anonymous connections by remote address, oldest first. */
+  private readonly anonymous = new Map<string, Set<string>>();
+  private readonly counts = { anonymous: 0, client: 0, node: 0 };
+  private readonly onEvicted: (address: string) => void;
+
+  /** `filesMax`: the process's limit of file descriptors. */
+  constructor(filesMax: number, onEvicted: (address: string) => void) {
+    this.connectionsMax = Math.floor(filesMax * acceptedShare);
+    this.clientsMax = Math.floor(this.connectionsMax * clientShare);
+    this.onEvicted = onEvicted;
+  }
+
+  /** Counts the connections of a listening server, before its own listeners see them. */
+  watch(server: Server): void {
+    server.prependListener('connection', (socket: Socket) => {
+      this.add(socket);
+    });
+  }
+
+  /** Protects a connection that has logged in from eviction. Returns false if clients have used up their share. */
+  admit(socket: Socket, holder: Holder): boolean {
+    const key = keyOf(socket);
+    const connection = this.accepted.get(key);
+    if (connection === undefined || connection.holder !== undefined) return true;
+    this.removeAnonymous(key, connection);
+    if (holder === 'client' && this.counts.client >= this.clientsMax) {
+      // It is in use, so idle connections go before it.
+      this.addAnonymous(key, connection);
+      return false;
+    }
+    connection.holder = holder;
+    this.counts[holder]++;
+    return true;
+  }
+
+  /** For metrics. */
+  queues(): readonly { queue: string; length: number; limit: number }[] {
+    return [
+      { queue: 'connections', length: this.accepted.size, limit: this.connectionsMax },
+      { queue: 'client_connections', length: this.counts.client, limit: this.clientsMax },
+    ];
+  }
+
+  private add(socket: Socket): void {
+    const { remoteAddress: address } = socket;
+    if (address === undefined) {
+      // The other end has reset the connection already.
+      socket.destroy();
+      return;
+    }
+    const key = keyOf(socket);
+    // An earlier connection with the same ends is dead, although its socket may not have noticed.
+    this.close(key);
+    const connection: Accepted = { socket, address, holder: undefined };
+    this.accepted.set(key, connection);
+    this.addAnonymous(key, connection);
+    socket.once('close', () => {
+      if (this.accepted.get(key) === connection) this.close(key);
+    });
+    const hasTooManyAnonymous = this.isLoginNeeded && this.counts.anonymous > anonymousMax;
+    if (this.accepted.size > this.connectionsMax || hasTooManyAnonymous) this.evict();
+  }
+
+  private evict(): void {
+    let [address, most] = ['', new Set<string>()];
+    for (const [each, keys] of this.anonymous)
+      if (keys.size > most.size) [address, most] = [each, keys];
+    const [oldest = ''] = most;
+    this.close(oldest);
+    this.onEvicted(address);
+  }
+
+  private close(key: string): void {
+    const connection = this.accepted.get(key);
+    if (connection === undefined) return;
+    this.accepted.delete(key);
+    if (connection.holder === undefined) this.removeAnonymous(key, connection);
+    else this.counts[connection.holder]--;
+    connection.socket.destroy();
+  }
+
+  private addAnonymous(key: string, { address }: Accepted): void {
+    this.anonymous.set(address, (this.anonymous.get(address) ?? new Set<string>()).add(key));
+    this.counts.anonymous++;
+  }
+
+  private removeAnonymous(key: string, { address }: Accepted): void {
+    const keys = this.anonymous.get(address);
+    keys?.delete(key);
+    if (keys?.size === 0) this.anonymous.delete(address);
+    this.counts.anonymous--;
+  }
+}
+
+function keyOf({ localAddress, localPort, remoteAddress, remotePort }: Socket): string {
+  return `${localAddress} ${localPort} ${remoteAddress} ${remotePort}`;
+}
