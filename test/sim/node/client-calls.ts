@@ -98,14 +98,19 @@ export class ClientCalls {
     });
   }
 
-  /** One command of a Redis client, whose node never repeats what may have been applied. */
-  async command(words: readonly string[], key: Uint8Array, withinMs: number): Promise<string> {
+  /** Sends Redis commands as one transaction, once, and returns their encoded replies. A command may block for `waitMs`. */
+  async command(
+    argvs: readonly (readonly string[])[],
+    key: Uint8Array,
+    withinMs: number,
+    waitMs: number,
+  ): Promise<readonly string[]> {
     const endpoint = this.routes.endpointOf(this.routes.slotOf(key));
-    const commands = [{ words: words.map((word) => Buffer.from(word)) }];
-    const bytes = rpc.command.request.encode({ commands, protocol: 2 });
+    const commands = argvs.map((argv) => ({ words: argv.map((word) => Buffer.from(word)) }));
+    const bytes = rpc.command.request.encode({ commands, protocol: 2, waitMs });
     const reply = await this.attempt(endpoint, rpc.command.path, bytes, withinMs);
-    const [text = noBytes] = rpc.command.reply.decode(Buffer.from(reply)).replies ?? [];
-    return Buffer.from(text).toString();
+    const { replies = [] } = rpc.command.reply.decode(Buffer.from(reply));
+    return replies.map((encoded) => Buffer.from(encoded).toString());
   }
 
   /** A batch of so many operations, to wherever the key should be. */
@@ -201,8 +206,6 @@ export class ClientCalls {
     }
   }
 }
-
-const noBytes = new Uint8Array();
 
 type SendBatch = (
   operations: readonly OperationMessage[],

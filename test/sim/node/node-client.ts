@@ -20,6 +20,7 @@ import {
   type Together,
 } from './client-calls.js';
 import { HistoryBroken, type ClientRecord, type Operation } from './record.js';
+import { RedisWorkload } from './redis-workload.js';
 import type { NodeWorld } from './sim-node.js';
 import { rpc } from '../../../src/wire/rpc.js';
 
@@ -42,6 +43,7 @@ export class NodeClient {
   private readonly record: ClientRecord;
   private readonly random: SimRandom;
   private readonly calls: ClientCalls;
+  private readonly redis: RedisWorkload;
   private book: SessionBook;
   private begun = 0;
   private written = 0;
@@ -52,6 +54,7 @@ export class NodeClient {
     this.record = record;
     this.random = random;
     this.calls = new ClientCalls(world, this.place, random);
+    this.redis = new RedisWorkload(world, this.place, record, this.calls, random);
     this.book = this.newSessions();
   }
 
@@ -80,19 +83,14 @@ export class NodeClient {
     this.book = this.newSessions();
     await this.increment(`{${tag}}ctr`, patient);
     for (const name of names) await this.read(`{${tag}}${name}`, patient);
-    if (this.world.plan.commandShare === 0) return this.scan(tag, patient);
-    await this.count(`{${tag}}red`, patient);
-    await this.look(`{${tag}}red`, patient);
+    if (this.world.plan.commandShare > 0) await this.redis.conclude(tag, patient);
     await this.scan(tag, patient);
   }
 
   private async operate(tag: string): Promise<void> {
     const { random } = this;
     const { commandShare } = this.world.plan;
-    if (commandShare > 0 && random.chance(commandShare)) {
-      const key = `{${tag}}red`;
-      return random.chance(0.4) ? this.look(key, usual) : this.count(key, usual);
-    }
+    if (commandShare > 0 && random.chance(commandShare)) return this.redis.operate(tag, usual);
     const isRead = random.chance(this.world.plan.readShare);
     const name = isRead ? (random.pick(names) ?? 'reg') : '';
     if (isRead && random.chance(0.1)) return this.scan(tag, usual);
@@ -290,51 +288,6 @@ export class NodeClient {
     return together === undefined
       ? this.calls.call(called, request, options)
       : this.calls.callTogether(called, request, { ...options, together });
-  }
-
-  // ---- as a Redis client: work that the leader plans
-
-  private async count(key: string, bounds: Bounds): Promise<void> {
-    const operation = this.record.begin(this.place, key, 'increment');
-    const reply = await this.command(['INCR', key], operation, bounds);
-    if (reply !== undefined) operation.value = /^:(\d+)\r\n$/.exec(reply)?.[1];
-  }
-
-  private async look(key: string, bounds: Bounds): Promise<void> {
-    const operation = this.record.begin(this.place, key, 'read');
-    const reply = await this.command(['GETRANGE', key, '0', '-1'], operation, bounds);
-    if (reply !== undefined) operation.value = /^\$\d+\r\n(\d+)\r\n$/.exec(reply)?.[1];
-  }
-
-  private async command(
-    words: readonly string[],
-    operation: Operation,
-    bounds: Bounds,
-  ): Promise<string | undefined> {
-    const { coverage, timeline } = this.world;
-    const key = Buffer.from(operation.key);
-    const untilMs = timeline.now + bounds.withinMs;
-    for (;;) {
-      try {
-        const reply = await this.calls.command(words, key, untilMs - timeline.now);
-        if (reply.startsWith('-')) throw new HistoryBroken(`${operation.key}: ${reply}`);
-        this.record.end(operation, 'ok');
-        coverage.count('command ok');
-        return reply;
-      } catch (error) {
-        if (!(error instanceof KvError)) throw error;
-        const isUnknown = error.outcome === 'unknown' && operation.kind !== 'read';
-        // The node has waited for a leader already. Only at the end of a run one must be found.
-        if (bounds.mustWork === true && !isUnknown && timeline.now < untilMs) {
-          await this.calls.pause(50);
-          continue;
-        }
-        this.record.end(operation, isUnknown ? 'unknown' : 'fail');
-        coverage.count(isUnknown ? 'command unknown' : 'command failed');
-        rethrow(error, bounds);
-        return undefined;
-      }
-    }
   }
 
   private note({ revision, ending }: Operation): void {

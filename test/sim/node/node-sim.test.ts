@@ -31,6 +31,8 @@ describe('the simulation of whole nodes', () => {
     const later = [
       'batch',
       'command ok',
+      'Redis transaction ok',
+      'blocking pop ok',
       'asked a pin',
       'pin handed over',
       'damage found',

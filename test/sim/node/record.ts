@@ -4,6 +4,7 @@
  * that is checked without a search. Whether the values agree, too, is searched for (linearizable.ts).
  */
 import type { Timeline } from '../timeline.js';
+import { JobLedger } from './job-ledger.js';
 
 /** `refused`: it was applied, and had no effect, since its condition was not met. `fail`: nor was it applied. */
 export type Ending = 'open' | 'ok' | 'refused' | 'fail' | 'unknown';
@@ -29,6 +30,7 @@ export class HistoryBroken extends Error {
 
 export class ClientRecord {
   readonly operations: Operation[] = [];
+  private readonly ledgers = new Map<string, JobLedger>();
   private readonly timeline: Timeline;
 
   constructor(timeline: Timeline) {
@@ -61,6 +63,13 @@ export class ClientRecord {
     operation.revision = revision;
     // What is unknown may still happen.
     if (ending !== 'unknown') operation.endedMs = this.timeline.now;
+  }
+
+  /** The pushes and pops of all clients on one job queue. */
+  ledger(key: string): JobLedger {
+    const ledger = this.ledgers.get(key) ?? new JobLedger();
+    this.ledgers.set(key, ledger);
+    return ledger;
   }
 
   /** Throws HistoryBroken. The last read of each key must have been answered. */
