@@ -1,6 +1,7 @@
 /** `quorate backup create`: writes a backup of a cluster that serves. */
+import type { QuorateClient } from '../../client/index.js';
 import { parseBytes, withClient, type ClientFlags } from '../options.js';
-import { formatBytes, formatCount, printJson, UsageError } from '../output.js';
+import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
 import { startBar } from '../terminal.js';
 import { clusterCalls } from './cluster-calls.js';
 import { takeCut } from './cut.js';
@@ -21,7 +22,7 @@ export async function create(path: string, flags: CreateFlags): Promise<void> {
   if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte a second');
   const folder = await folderAt(path);
   let heldMs = 0;
-  const { manifest, copied } = await withClient(flags, async (client): Promise<WrittenBackup> => {
+  const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
     const cut = await takeCut(clusterCalls(client), perShard);
     heldMs = cut.heldMs;
     const bar = process.stderr.isTTY ? startBar(cut.sources.length, barOptions) : undefined;
@@ -29,12 +30,15 @@ export async function create(path: string, flags: CreateFlags): Promise<void> {
       const onProgress = ({ slots }: { readonly slots: number }): void => {
         bar?.update(slots);
       };
-      return await writeBackup(folder, cut, { since, bytesPerSecond, onProgress });
+      return await writeBackup(folder, cut, { since, bytesPerSecond, onProgress, signal });
     } finally {
       bar?.stop();
       await cut.close();
     }
-  });
+  };
+  const { manifest, copied } = await withCleanStop((signal) =>
+    withClient(flags, (client) => write(client, signal)),
+  );
   const summary = summaryOf(manifest);
   if (metricsFile !== undefined) await writeMetrics(metricsFile, summary);
   if (flags.output === 'json') {
@@ -47,4 +51,33 @@ export async function create(path: string, flags: CreateFlags): Promise<void> {
       `${formatCount(copied.length)} of ${formatCount(manifest.slots.length)} slots were copied; writes waited for ` +
       `${heldMs} ms`,
   );
+}
+
+/**
+ * Turns SIGINT and SIGTERM into an abort, so that the backup removes its marker and closes its views. The process then
+ * ends by that signal, as its parent expects. A second signal ends it at once.
+ */
+async function withCleanStop<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const controller = new AbortController();
+  let received: NodeJS.Signals | undefined;
+  const stopListening = (): void => {
+    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
+  };
+  const onSignal = (name: NodeJS.Signals): void => {
+    received = name;
+    stopListening();
+    controller.abort(new Error(`the backup was given up after ${name}`));
+  };
+  process.on('SIGINT', onSignal).on('SIGTERM', onSignal);
+  try {
+    return await work(controller.signal);
+  } catch (error) {
+    if (received !== undefined) {
+      reportError(error);
+      process.kill(process.pid, received);
+    }
+    throw error;
+  } finally {
+    stopListening();
+  }
 }

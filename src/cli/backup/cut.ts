@@ -158,7 +158,13 @@ function contentOf(
     const reader = new ViewReader(numbers, (some, after) =>
       read(calls, view, { slots: [...some], after }),
     );
-    return own.map((saved): SlotSource => ({ saved, pieces: () => reader.pieces(saved.slot) }));
+    return own.map((saved): SlotSource => ({
+      saved,
+      pieces: () => reader.pieces(saved.slot),
+      skip: () => {
+        reader.skip(saved.slot);
+      },
+    }));
   });
   const stop = calls.every(keepEveryMs, () => {
     for (const view of views)

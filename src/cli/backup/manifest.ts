@@ -80,12 +80,12 @@ export function homeOf({ slot, pin }: Pick<StoredSlot, 'slot' | 'pin'>): number 
   return pin === undefined ? slot : slotOf(Buffer.from(pin.key, 'base64'));
 }
 
-/** Groups what belongs to one hash slot, in the order of the first of each. */
-export function byHome<T>(all: readonly T[], home: (each: T) => number): Map<number, T[]> {
+/** Groups items by a number, such as their hash slot, in the order of the first of each group. */
+export function groupBy<T>(all: readonly T[], keyOf: (each: T) => number): Map<number, T[]> {
   const groups = new Map<number, T[]>();
   for (const each of all) {
-    const group = groups.get(home(each));
-    if (group === undefined) groups.set(home(each), [each]);
+    const group = groups.get(keyOf(each));
+    if (group === undefined) groups.set(keyOf(each), [each]);
     else group.push(each);
   }
   return groups;

@@ -11,7 +11,8 @@ import { promisify } from 'node:util';
 import { constants, gunzip, gunzipSync, gzip, gzipSync } from 'node:zlib';
 import { KiB, MiB } from '../../bytes.js';
 import { Unhealthy } from '../output.js';
-import type { Manifest, Pack, Place } from './manifest.js';
+import type { Pack, Place } from './manifest.js';
+import { inParallel } from './parallel.js';
 import type { Store } from './store.js';
 
 export const packFolder = 'data';
@@ -31,10 +32,12 @@ const blockBytesMax = 1024 * MiB;
 
 /** Up to here a thread that does it costs more than it saves. */
 const smallBytes = 64 * KiB;
-/** Small blocks are read together. */
-const togetherBytes = MiB;
-/** Pieces of packs that a reader keeps: those of neighbouring slots. */
-const piecesMax = 8;
+/** A reader fetches so much ahead, or one place if that is larger. */
+const windowBytes = 8 * MiB;
+/** Places of one pack that are at most so far apart are fetched together: a request costs more than the gap. */
+const gapBytesMax = 256 * KiB;
+const readsAtOnce = 4;
+const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
 
 const [gzipInThread, gunzipInThread] = [promisify(gzip), promisify(gunzip)];
 
@@ -127,57 +130,121 @@ async function expand(packed: Buffer): Promise<Buffer> {
     : gunzipInThread(packed, options);
 }
 
-/** Reads the records of slots. It is quick for slots in the order in which they were written. */
+/** What a reader will be asked for. */
+export interface ReadPlan {
+  readonly packs: readonly Pack[];
+  /** In the order in which they will be read. */
+  readonly slots: readonly { readonly places: readonly Place[] }[];
+}
+
+/**
+ * Reads the records of slots. After incremental backups, neighbouring slots are spread over many packs. So the reader
+ * takes the next places of its plan as a window, and fetches them pack by pack, in few ranges.
+ */
 export class PackReader {
   private readonly store: Store;
   private readonly packs: readonly Pack[];
-  /** A piece of each pack that was read last, by the pack's index. */
-  private readonly pieces = new Map<number, { readonly from: number; readonly bytes: Buffer }>();
+  private readonly plan: readonly Place[];
+  private window = new Map<Place, Buffer>();
 
-  constructor(store: Store, { packs }: Pick<Manifest, 'packs'>) {
+  constructor(store: Store, { packs, slots }: ReadPlan) {
     this.store = store;
     this.packs = packs;
+    this.plan = slots.flatMap(({ places }) => places);
   }
 
   /** Yields whole records, a block at a time. Rejects with Unhealthy if a pack is missing or damaged. */
   async *read(places: readonly Place[]): AsyncGenerator<Buffer> {
-    for (const [pack, from, bytes] of places)
-      for (let at = from; at < from + bytes;) {
-        const size = (await this.bytesAt(pack, at, headBytes)).readUInt32BE();
-        at += headBytes;
-        if (at + size > from + bytes) throw damaged(this.nameOf(pack));
-        const packed = await this.bytesAt(pack, at, size);
-        at += size;
-        yield await expand(packed).catch(() => {
-          throw damaged(this.nameOf(pack));
-        });
-      }
+    for (const place of places) {
+      if (!this.window.has(place)) await this.fetch(this.windowFrom(place));
+      const bytes = this.window.get(place);
+      if (bytes === undefined) throw new Error('a place that is not in the plan was asked for');
+      yield* expandBlocks(bytes, this.nameOf(place[0]));
+    }
   }
 
   private nameOf(pack: number): string {
     return this.packs[pack]?.sha256 ?? '';
   }
 
-  private async bytesAt(pack: number, at: number, length: number): Promise<Buffer> {
-    const known = this.pieces.get(pack);
-    const start = at - (known?.from ?? 0);
-    if (known !== undefined && start >= 0 && start + length <= known.bytes.byteLength)
-      return known.bytes.subarray(start, start + length);
-    const sha256 = this.nameOf(pack);
-    const part = { from: at, length: Math.max(length, togetherBytes) };
-    const bytes = await readPack(this.store, sha256, part);
-    if (bytes.byteLength < length) throw damaged(sha256);
-    // The one that was not used for the longest time goes first.
-    this.pieces.delete(pack);
-    this.pieces.set(pack, { from: at, bytes });
-    for (const [old] of this.pieces) if (this.pieces.size > piecesMax) this.pieces.delete(old);
-    return bytes.subarray(0, length);
+  private windowFrom(first: Place): readonly Place[] {
+    const ahead = this.plan.slice(this.plan.indexOf(first));
+    let bytes = 0;
+    const end = ahead.findIndex(([, , length]) => (bytes += length) > windowBytes);
+    return end < 0 ? ahead : ahead.slice(0, Math.max(1, end));
+  }
+
+  private async fetch(places: readonly Place[]): Promise<void> {
+    this.window = new Map();
+    await inParallel(readsAtOnce, mergeRanges(places), async (ranges) => {
+      for (const { pack, from, end, places: inside } of ranges) {
+        const sha256 = this.nameOf(pack);
+        const bytes = await readPack(this.store, sha256, { from, length: end - from });
+        if (bytes.byteLength < end - from) throw missing(sha256);
+        for (const place of inside) {
+          const start = place[1] - from;
+          // The copy lets the gaps be freed.
+          this.window.set(place, Buffer.from(bytes.subarray(start, start + place[2])));
+        }
+      }
+    });
   }
 }
 
-/** Compares a pack's content with its name. */
-export async function checkPack(store: Store, { sha256 }: Pack): Promise<void> {
-  if (digest(await readPack(store, sha256)) !== sha256) throw damaged(sha256);
+/** The bytes of a pack that one request fetches. */
+interface Range {
+  readonly pack: number;
+  readonly from: number;
+  end: number;
+  readonly places: Place[];
+}
+
+function mergeRanges(places: readonly Place[]): readonly Range[] {
+  const ranges: Range[] = [];
+  for (const place of places.toSorted((a, b) => a[0] - b[0] || a[1] - b[1])) {
+    const [pack, from, bytes] = place;
+    const last = ranges.at(-1);
+    if (last?.pack === pack && from - last.end <= gapBytesMax) {
+      last.end = from + bytes;
+      last.places.push(place);
+    } else ranges.push({ pack, from, end: from + bytes, places: [place] });
+  }
+  return ranges;
+}
+
+/** Yields the records of each block in the bytes of one place. `sha256` names their pack in errors. */
+export async function* expandBlocks(bytes: Buffer, sha256: string): AsyncGenerator<Buffer> {
+  for (let at = 0; at < bytes.byteLength;) {
+    const start = at + headBytes;
+    if (start > bytes.byteLength) throw damaged(sha256);
+    at = start + bytes.readUInt32BE(at);
+    if (at > bytes.byteLength) throw damaged(sha256);
+    yield await expand(bytes.subarray(start, at)).catch(() => {
+      throw damaged(sha256);
+    });
+  }
+}
+
+/** Reads a whole pack, and compares its content with its name. */
+export async function readCheckedPack(store: Store, sha256: string): Promise<Buffer> {
+  const bytes = await readPack(store, sha256);
+  if (digest(bytes) !== sha256) throw damaged(sha256);
+  return bytes;
+}
+
+export function isPackName(name: string): boolean {
+  return /^[0-9a-f]{64}$/.test(name);
+}
+
+/** Tells whether a file of `data/` begins as a pack does. */
+export async function hasPackHeader(store: Store, name: string): Promise<boolean> {
+  const part = { from: randomLength + headBytes, length: gzipMagic.byteLength };
+  return (await store.read(`${packFolder}/${name}`, part))?.equals(gzipMagic) === true;
+}
+
+/** Throws Unhealthy unless a listing of `data/` has each of the packs with its length. */
+export function requirePacks(files: ReadonlyMap<string, number>, packs: readonly Pack[]): void {
+  for (const { sha256, bytes } of packs) if (files.get(sha256) !== bytes) throw missing(sha256);
 }
 
 async function readPack(
@@ -191,7 +258,7 @@ async function readPack(
 }
 
 /** Error for a pack that is not there, or not as long as it was. */
-export function missing(sha256: string): Unhealthy {
+function missing(sha256: string): Unhealthy {
   return unusable(sha256, 'missing or incomplete');
 }
 

@@ -8,22 +8,32 @@ import {
   printJson,
   printTable,
   textOrBase64,
+  UsageError,
   type OutputForm,
 } from '../output.js';
 import { formatLine } from '../load-dump.js';
 import { startBar } from '../terminal.js';
 import { BackupFolder } from './folder.js';
 import type { Manifest, StoredSlot } from './manifest.js';
+import { pruneBackups } from './prune.js';
 import { restoreBackup } from './restore.js';
 import { FolderStore } from './store.js';
 import { savedItems } from './saved-items.js';
 import { checkBackup } from './verify.js';
 
-/** `path`: a folder, or s3://BUCKET/PATH. */
+/** `path`: a directory, or s3://BUCKET/PATH. Throws UsageError for any other URL. */
 export async function folderAt(path: string): Promise<BackupFolder> {
-  if (!path.startsWith('s3://')) return new BackupFolder(new FolderStore(path));
-  const { S3Store } = await import('./s3-store.js');
-  return new BackupFolder(new S3Store(path, process.env));
+  if (path.startsWith('s3://')) {
+    const { S3Store } = await import('./s3-store.js');
+    return new BackupFolder(new S3Store(path, process.env));
+  }
+  // An unset shell variable gives an empty path, and programs that normalize paths turn s3:// into s3:/.
+  if (path === '' || /^([a-z][a-z0-9+.-]*:\/\/|s3:)/i.test(path))
+    throw new UsageError(
+      `'${path}' is neither a directory nor s3://BUCKET/PATH: for another service with the protocol of S3, use s3:// ` +
+        'and set AWS_ENDPOINT_URL',
+    );
+  return new BackupFolder(new FolderStore(path));
 }
 
 interface FormFlag {
@@ -32,10 +42,15 @@ interface FormFlag {
 
 export async function list(path: string, { output }: FormFlag): Promise<void> {
   const folder = await folderAt(path);
-  const names = await folder.names();
-  if (names.length === 0) await folder.read();
-  const all = [];
-  for (const name of names) all.push(summaryOf(await folder.read(name)));
+  const { manifests } = await folder.list();
+  if (manifests.length === 0) await folder.read();
+  const copies: Summary[] = [];
+  const originals: Summary[] = [];
+  for (const name of manifests) {
+    const manifest = await folder.readListed(name);
+    (manifest.id === name ? originals : copies).push({ ...summaryOf(manifest), backup: name });
+  }
+  const all = [...copies, ...originals];
   if (output === 'json') {
     printJson(all);
     return;
@@ -54,7 +69,7 @@ export async function list(path: string, { output }: FormFlag): Promise<void> {
   );
 }
 
-export function summaryOf({ id, clusterId, takenMs, isConsistent, packs, slots }: Manifest): {
+interface Summary {
   readonly backup: string;
   readonly taken: string;
   readonly clusterId: string;
@@ -62,7 +77,16 @@ export function summaryOf({ id, clusterId, takenMs, isConsistent, packs, slots }
   readonly keys: number;
   readonly bytes: number;
   readonly fileBytes: number;
-} {
+}
+
+export function summaryOf({
+  id,
+  clusterId,
+  takenMs,
+  isConsistent,
+  packs,
+  slots,
+}: Manifest): Summary {
   return {
     backup: id,
     taken: new Date(takenMs).toISOString(),
@@ -186,7 +210,7 @@ export async function prune(path: string, flags: { readonly keep: string }): Pro
   const folder = await folderAt(path);
   // Its error names the folder.
   await folder.read();
-  const { backups, packs, running } = await folder.prune(keep);
+  const { backups, packs, running } = await pruneBackups(folder, keep);
   console.log(`${backups.length} backups and ${packs} files removed`);
   if (running === undefined) return;
   console.error(

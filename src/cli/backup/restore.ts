@@ -8,7 +8,7 @@ import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
 import { UsageError } from '../output.js';
 import type { BackupFolder } from './folder.js';
-import { byHome, homeOf, type Manifest, type StoredSlot } from './manifest.js';
+import { groupBy, homeOf, type Manifest, type StoredSlot } from './manifest.js';
 import { inParallel } from './parallel.js';
 import { ShardImport, type SavedHome } from './shard-import.js';
 import { addContent, noContent } from './records.js';
@@ -99,7 +99,7 @@ async function refuseSameId(
 
 /** What each hash slot gets: its own records and those of its pins. */
 function homesOf({ slots }: Manifest): readonly SavedHome[] {
-  const groups = byHome(slots, homeOf);
+  const groups = groupBy(slots, homeOf);
   return Array.from({ length: slotCount }, (_, slot) => {
     const parts = groups.get(slot) ?? [];
     const highest = (numberOf: (part: StoredSlot) => number): number =>

@@ -1,47 +1,111 @@
 /** Backups in a bucket of S3, or of a service with the same protocol. */
+import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { S3mini, S3ServiceError } from 's3mini';
 import { UsageError } from '../output.js';
+import {
+  errorCode,
+  networkFailure,
+  parsePage,
+  S3Failure,
+  serviceFailure,
+  type Reply,
+} from './s3-replies.js';
+import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
 import type { Store } from './store.js';
 
-const triesMax = 6;
-const firstPauseMs = 100;
+/** A request is repeated for so long after its first failure. */
+const retryMsMax = 5 * 60_000;
+/** The limit while the service has never answered, and for the cleanup after a request was given up. */
+const shortRetryMsMax = 10_000;
+const [firstPauseMs, pauseMsMax] = [100, 15_000];
 /** Then a request counts as lost. */
 const requestMsMax = 120_000;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
+/** What retries need of the outside. */
+export interface RetryHost {
+  monotonicMs(): number;
+  pause(ms: number): Promise<void>;
+  warn(line: string): void;
+}
+
+const realHost: RetryHost = {
+  monotonicMs: () => performance.now(),
+  pause: (ms) => sleep(ms),
+  warn: console.error,
+};
+
+interface Request {
+  readonly method: 'GET' | 'PUT' | 'DELETE';
+  /** A file below the store's path, or the directory that `query` lists. */
+  readonly path: string;
+  readonly query?: Readonly<Record<string, string>>;
+  readonly headers?: Readonly<Record<string, string>>;
+  readonly body?: Uint8Array;
+}
+
 export class S3Store implements Store {
   readonly name: string;
-  private readonly bucket: S3mini;
+  readonly bucketUrl: string;
   /** Begins the names of all objects; empty, or it ends with a slash. */
   private readonly prefix: string;
+  private readonly credentials: Credentials;
+  private readonly host: RetryHost;
+  private hasAnswered = false;
+  private hasGivenUp = false;
 
   /** `name`: s3://BUCKET/PATH. Throws UsageError for another one, and without credentials in the environment. */
-  constructor(name: string, environment: Environment) {
+  constructor(name: string, environment: Environment, host = realHost) {
     const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(name) ?? [];
-    if (bucket === undefined)
+    // A URL resolves '.' and '..', and a listing does not.
+    if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
       throw new UsageError(`'${name}' must be s3://BUCKET or s3://BUCKET/PATH`);
-    const { AWS_ACCESS_KEY_ID: accessKeyId = '', AWS_SECRET_ACCESS_KEY: secretAccessKey = '' } =
-      environment;
-    if (accessKeyId === '' || secretAccessKey === '')
-      throw new UsageError(`${name} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY`);
-    const region = environment['AWS_REGION'] ?? 'us-east-1';
-    const service = environment['AWS_ENDPOINT_URL'] ?? `https://s3.${region}.amazonaws.com`;
+    const firstSet = (...names: readonly string[]): string | undefined =>
+      names.map((each) => environment[each]?.trim()).find((value) => (value ?? '') !== '');
+    const accessKeyId = firstSet('AWS_ACCESS_KEY_ID');
+    const secretAccessKey = firstSet('AWS_SECRET_ACCESS_KEY');
+    if (accessKeyId === undefined || secretAccessKey === undefined)
+      throw new UsageError(
+        `${name} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: profiles and instance roles are not read`,
+      );
+    const region = firstSet('AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
+    const service =
+      firstSet('AWS_ENDPOINT_URL_S3', 'AWS_ENDPOINT_URL') ?? `s3.${region}.amazonaws.com`;
+    const endpoint = service.includes('://') ? service : `https://${service}`;
+    if (!/^https?:\/\/[^/]/i.test(endpoint) || !URL.canParse(endpoint))
+      throw new UsageError(
+        `'${service}' is no address of S3: check AWS_ENDPOINT_URL and AWS_REGION`,
+      );
+    const sessionToken = firstSet('AWS_SESSION_TOKEN');
     this.name = name;
+    this.bucketUrl = `${endpoint.replace(/\/+$/, '')}/${bucket}`;
     this.prefix = path === '' ? '' : `${path.replace(/\/+$/, '')}/`;
-    this.bucket = new S3mini({
-      endpoint: `${service.replace(/\/+$/, '')}/${bucket}`,
-      requestAbortTimeout: requestMsMax,
-      ...{ accessKeyId, secretAccessKey, region },
-    });
+    this.credentials = { accessKeyId, secretAccessKey, sessionToken, region };
+    this.host = host;
   }
 
   async list(folder: string): Promise<ReadonlyMap<string, number>> {
-    const prefix = `${this.prefix}${folder}/`;
-    const objects = await this.ask(() => this.bucket.listObjects('/', prefix));
-    if (objects === null) throw new UsageError(`${this.name}: there is no such bucket`);
-    return new Map(objects.map(({ Key, Size }) => [Key.slice(prefix.length), Number(Size)]));
+    const path = folder === '' ? '' : `${folder}/`;
+    const prefix = this.prefix + path;
+    const found = new Map<string, number>();
+    const tokens = new Set<string>();
+    for (let token: string | undefined; ;) {
+      const from = token === undefined ? {} : { 'continuation-token': token };
+      const query = { ...from, delimiter: '/', 'list-type': '2', prefix };
+      const { entries, next } = await this.ask({ method: 'GET', path, query }, (reply) => {
+        const page = parsePage(reply);
+        const isRepeated = page.next !== undefined && tokens.has(page.next);
+        if (isRepeated || page.entries.some(([key]) => !key.startsWith(prefix)))
+          throw new S3Failure('the reply is not the list that was asked for', true);
+        return page;
+      });
+      // Consoles create an empty object with the name of the directory.
+      for (const [key, bytes] of entries)
+        if (key !== prefix) found.set(key.slice(prefix.length), bytes);
+      if (next === undefined) return found;
+      tokens.add((token = next));
+    }
   }
 
   read(
@@ -49,47 +113,83 @@ export class S3Store implements Store {
     part?: { readonly from: number; readonly length: number },
   ): Promise<Buffer | undefined> {
     const { from = 0, length = Infinity } = part ?? {};
-    return this.ask(async () => {
-      try {
-        const end = from + length;
-        const key = this.prefix + path;
-        const reply = await this.bucket.getObjectRaw(key, part === undefined, from, end);
-        return Buffer.from(await reply.arrayBuffer());
-      } catch (error) {
-        if (error instanceof S3ServiceError && error.status === 404) return undefined;
-        // It ends before this part.
-        if (error instanceof S3ServiceError && error.status === 416) return Buffer.alloc(0);
-        throw error;
-      }
+    const headers = part === undefined ? {} : { range: `bytes=${from}-${from + length - 1}` };
+    return this.ask({ method: 'GET', path, headers }, (reply) => {
+      if (reply.status === 206) return reply.body;
+      // A proxy may ignore the range.
+      if (reply.status === 200) return reply.body.subarray(from, from + length);
+      // The object ends before this part.
+      if (reply.status === 416) return Buffer.alloc(0);
+      if (isAbsent(reply)) return undefined;
+      throw serviceFailure(reply);
     });
   }
 
-  async write(path: string, bytes: Uint8Array): Promise<void> {
-    await this.ask(() => this.bucket.putObject(this.prefix + path, bytes));
+  write(path: string, body: Uint8Array): Promise<void> {
+    // Buckets with Object Lock refuse an upload without this checksum.
+    const md5 = createHash('md5').update(body).digest('base64');
+    const headers = { 'content-md5': md5, 'content-type': 'application/octet-stream' };
+    return this.ask({ method: 'PUT', path, headers, body }, requireSuccess);
   }
 
-  async remove(path: string): Promise<void> {
-    await this.ask(() => this.bucket.deleteObject(this.prefix + path));
+  remove(path: string): Promise<void> {
+    return this.ask({ method: 'DELETE', path }, (reply) => {
+      if (!isAbsent(reply)) requireSuccess(reply);
+    });
   }
 
-  /** A bucket has no data of nodes. */
-  refuseOthers(): Promise<void> {
-    return Promise.resolve();
-  }
-
-  /** Repeats what failed for a passing reason: each request may be carried out twice. */
-  private async ask<T>(request: () => Promise<T>): Promise<T> {
-    for (let tries = 1; ; tries++)
+  /** Repeats a request after transient failures, with exponential backoff. Each request may be carried out twice. */
+  private async ask<T>(request: Request, accept: (reply: Reply) => T): Promise<T> {
+    const { host } = this;
+    const action = request.query === undefined ? request.method : 'LIST';
+    let firstFailureMs: number | undefined;
+    for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, pauseMsMax))
       try {
-        return await request();
+        return accept(await this.send(request));
       } catch (error) {
-        const isRefused =
-          error instanceof S3ServiceError && error.status < 500 && error.status !== 429;
-        if (isRefused || tries === triesMax)
-          throw new Error(`${this.name}: ${error instanceof Error ? error.message : ''}`, {
+        if (!(error instanceof S3Failure)) throw error;
+        const text = `${this.name}: ${action} ${request.path || '/'}: ${error.message}`;
+        if (!error.isTransient) throw new Error(text, { cause: error });
+        firstFailureMs ??= host.monotonicMs();
+        const failingMs = host.monotonicMs() - firstFailureMs;
+        if (failingMs >= (this.hasAnswered && !this.hasGivenUp ? retryMsMax : shortRetryMsMax)) {
+          this.hasGivenUp = true;
+          throw new Error(`${text} (given up after ${Math.round(failingMs / 1000)} s)`, {
             cause: error,
           });
-        await sleep(firstPauseMs * 2 ** (tries - 1));
+        }
+        host.warn(`warning: ${text} (next attempt in ${pauseMs / 1000} s)`);
+        await host.pause(pauseMs);
       }
   }
+
+  private async send({ method, path, query, headers = {}, body }: Request): Promise<Reply> {
+    const key = (this.prefix + path).split('/').map(escapeUri).join('/');
+    const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
+    const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.sort().join('&')}` : key}`);
+    const signed = signRequest({ method, url, headers, body }, this.credentials, Date.now());
+    try {
+      const response = await fetch(url, {
+        method,
+        headers: signed,
+        body: body ?? null,
+        // The signature holds for one host, and the session token must not reach another.
+        redirect: 'manual',
+        signal: AbortSignal.timeout(requestMsMax),
+      });
+      this.hasAnswered = true;
+      const content = Buffer.from(await response.arrayBuffer());
+      return { status: response.status, headers: response.headers, body: content };
+    } catch (error) {
+      throw networkFailure(error, url.origin);
+    }
+  }
+}
+
+function isAbsent(reply: Reply): boolean {
+  return reply.status === 404 && errorCode(reply) !== 'NoSuchBucket';
+}
+
+function requireSuccess(reply: Reply): void {
+  if (reply.status >= 300 || errorCode(reply) !== undefined) throw serviceFailure(reply);
 }

@@ -18,6 +18,8 @@ import { recordsIn, type SavedRecord } from './records.js';
 const nameAt = birthBytes + 4;
 /** Elements of one line, unless a single one is larger. */
 const lineBytes = 512 * 1024;
+/** `kv load` writes a line in one transaction, whose number of operations is limited. */
+const lineElementsMax = 1000;
 
 /** Yields the keys that begin with `prefix`, slot by slot. Keys that had expired are left out. */
 export async function* savedItems(
@@ -25,8 +27,9 @@ export async function* savedItems(
   manifest: Manifest,
   prefix: Uint8Array,
 ): AsyncGenerator<Item> {
-  const reader = new PackReader(folder.store, manifest);
-  for (const slot of manifest.slots.filter((each) => mayHave(each, prefix))) {
+  const slots = manifest.slots.filter((each) => mayHave(each, prefix));
+  const reader = new PackReader(folder.store, { packs: manifest.packs, slots });
+  for (const slot of slots) {
     const items = new SlotItems(prefix, slot.logTimeMs);
     for await (const block of reader.read(slot.places))
       for (const record of recordsIn(block)) yield* items.take(record);
@@ -113,16 +116,18 @@ class Parts {
   private number = 0;
   private words: Buffer[] = [];
   private bytes = 0;
+  private elements = 0;
 
   constructor(head: Head) {
     this.head = head;
   }
 
   get isFull(): boolean {
-    return this.bytes >= lineBytes;
+    return this.bytes >= lineBytes || this.elements >= lineElementsMax;
   }
 
   add(words: readonly Buffer[]): void {
+    this.elements++;
     this.words.push(...words);
     for (const { byteLength } of words) this.bytes += byteLength;
   }
@@ -131,7 +136,7 @@ class Parts {
     const { type } = this.head;
     const part = { type, number: ++this.number, isLast };
     const value = encodeWords(this.words);
-    [this.words, this.bytes] = [[], 0];
+    [this.words, this.bytes, this.elements] = [[], 0, 0];
     return { ...this.head, value, part };
   }
 }

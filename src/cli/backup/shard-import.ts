@@ -53,19 +53,19 @@ const batchSlots = 256;
 
 export class ShardImport {
   private readonly options: ImportOptions;
-  private readonly reader: PackReader;
 
   constructor(options: ImportOptions) {
     this.options = options;
-    this.reader = new PackReader(options.folder.store, options.manifest);
   }
 
   /** Rejects with UsageError for a shard that has other data. What is there already is not sent again. */
   async run(homes: readonly SavedHome[]): Promise<void> {
+    const { folder, manifest } = this.options;
+    const reader = new PackReader(folder.store, { packs: manifest.packs, slots: homes });
     for (const batch of batchesOf(homes)) {
       const states = await this.step(batch, [stepOf('importBegin', batch.map(termsOf))]);
       const open = batch.flatMap((home, n) => this.openPart(home, states[n]));
-      if (open.length > 0) await this.bring(open);
+      if (open.length > 0) await this.bring(open, reader);
       this.options.onDone(batch);
     }
   }
@@ -85,10 +85,10 @@ export class ShardImport {
     );
   }
 
-  private async bring(homes: readonly OpenHome[]): Promise<void> {
+  private async bring(homes: readonly OpenHome[], reader: PackReader): Promise<void> {
     let [parts, bytes]: [ChunkPart[], number] = [[], 0];
     for (const home of homes) {
-      for await (const part of this.partsOf(home)) {
+      for await (const part of this.partsOf(home, reader)) {
         parts.push(part);
         bytes += bytesOfParts([part]);
         if (bytes < chunkBytes) continue;
@@ -110,7 +110,10 @@ export class ShardImport {
   }
 
   /** The records that the shard does not have yet. Its cursor is the number of those that were sent. */
-  private async *partsOf({ slot, places, sent, copied }: OpenHome): AsyncGenerator<ChunkPart> {
+  private async *partsOf(
+    { slot, places, sent, copied }: OpenHome,
+    reader: PackReader,
+  ): AsyncGenerator<ChunkPart> {
     if (copied) return;
     let [known, after] = [sent, sent];
     const partOf = (records: readonly SavedRecord[], end: boolean): ChunkPart => {
@@ -119,7 +122,7 @@ export class ShardImport {
       after = next;
       return { slot, progress, records };
     };
-    for await (const block of this.reader.read(places)) {
+    for await (const block of reader.read(places)) {
       let [records, bytes]: [SavedRecord[], number] = [[], 0];
       for (const record of recordsIn(block)) {
         if (known > 0) {

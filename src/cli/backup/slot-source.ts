@@ -20,6 +20,8 @@ export interface SlotSource {
    * other, as `record` in src/shard/moving/migration-step.ts describes them.
    */
   pieces(): AsyncIterable<Uint8Array>;
+  /** Says that its records will not be read, so that they are not fetched ahead. */
+  skip?(): void;
 }
 
 /** The cluster at one moment. */

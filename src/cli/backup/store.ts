@@ -1,13 +1,15 @@
 /** Where the files of backups are. Each appears whole or not at all, so a program that is killed leaves nothing half. */
 import { randomBytes } from 'node:crypto';
-import { mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
+import { lstat, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
-import { UsageError } from '../output.js';
 
 export interface Store {
   /** As the user has named it. */
   readonly name: string;
-  /** Lengths of the files in a folder, by their names. */
+  /**
+   * Lengths of the files directly in a directory ('' is the top one), by their names. The name of a subdirectory ends
+   * with a slash. Rejects unless the listing is complete.
+   */
   list(folder: string): Promise<ReadonlyMap<string, number>>;
   /** A part of a file that may end before its `length`, or all of it; undefined: there is no such file. */
   read(
@@ -16,8 +18,14 @@ export interface Store {
   ): Promise<Buffer | undefined>;
   write(path: string, bytes: Uint8Array): Promise<void>;
   remove(path: string): Promise<void>;
-  /** Throws UsageError for a place that has something else, such as the data of a node. */
-  refuseOthers(): Promise<void>;
+}
+
+/** Backups hold every key and value, so only their owner may read them. */
+const [fileMode, directoryMode] = [0o600, 0o700];
+
+/** Returns the name that a temporary file gets when it is complete. Other names stay as they are. */
+export function finalName(name: string): string {
+  return name.replace(/\.[0-9a-f]{12}\.part$/, '');
 }
 
 export class FolderStore implements Store {
@@ -31,8 +39,10 @@ export class FolderStore implements Store {
     const path = join(this.name, folder);
     const names = (await ifThere(readdir(path))) ?? [];
     const sizes = names.map(async (name): Promise<readonly [string, number][]> => {
-      const found = await ifThere(stat(join(path, name)));
-      return found === undefined ? [] : [[name, found.size]];
+      const file = join(path, name);
+      // A link whose target is missing is listed, too: it may be a manifest on a disk that is not mounted.
+      const found = (await ifThere(stat(file))) ?? (await ifThere(lstat(file)));
+      return found === undefined ? [] : [[found.isDirectory() ? `${name}/` : name, found.size]];
     });
     return new Map((await Promise.all(sizes)).flat());
   }
@@ -56,9 +66,9 @@ export class FolderStore implements Store {
   async write(path: string, bytes: Uint8Array): Promise<void> {
     const target = join(this.name, path);
     const part = `${target}.${randomBytes(6).toString('hex')}.part`;
-    await mkdir(dirname(target), { recursive: true });
+    await mkdir(dirname(target), { recursive: true, mode: directoryMode });
     try {
-      const file = await open(part, 'wx');
+      const file = await open(part, 'wx', fileMode);
       try {
         await file.writeFile(bytes);
         await file.sync();
@@ -76,13 +86,6 @@ export class FolderStore implements Store {
 
   async remove(path: string): Promise<void> {
     await rm(join(this.name, path), { force: true });
-  }
-
-  async refuseOthers(): Promise<void> {
-    const names = (await ifThere(readdir(this.name))) ?? [];
-    const others = names.filter((name) => name !== 'lost+found');
-    if (others.length === 0 || others.includes('backups')) return;
-    throw new UsageError(`${this.name} has other files and no backups: name a new or empty folder`);
   }
 }
 

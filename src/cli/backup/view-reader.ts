@@ -3,27 +3,26 @@ import type { ReadViewReply, SlotPart } from '../../../proto/backup-messages.js'
 
 /** Small slots that are asked for together. Each takes some 50 us at the node, where others wait meanwhile. */
 const aheadMax = 64;
-/** Writers take slots in their order, so many at the same time. */
-const nearMax = 16;
 
 export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
 
-interface Ahead {
-  readonly parts: Promise<readonly SlotPart[]>;
-  readonly at: number;
-}
-
+/** Fetches each slot once, although several writers take slots from it at the same time. */
 export class ViewReader {
-  /** In the order in which they will be read. */
-  private readonly slots: readonly number[];
+  /** Slots that are still to be fetched, in the order in which they will be read. */
+  private readonly unfetched: Set<number>;
   private readonly read: ReadParts;
-  private ahead = new Map<number, Ahead>();
-  private lastAt = 0;
-  private count = 1;
+  /** First parts that were fetched ahead, by their slots. */
+  private readonly ahead = new Map<number, SlotPart>();
+  /** Only its reply tells how many slots a request has covered, so the next one waits for it. */
+  private fetching: Promise<void> | undefined;
 
   constructor(slots: readonly number[], read: ReadParts) {
-    this.slots = slots;
+    this.unfetched = new Set(slots);
     this.read = read;
+  }
+
+  skip(slot: number): void {
+    this.unfetched.delete(slot);
   }
 
   async *pieces(slot: number): AsyncGenerator<Uint8Array, void, void> {
@@ -35,35 +34,33 @@ export class ViewReader {
 
   private async next({ slot, next }: SlotPart): Promise<SlotPart> {
     const { parts } = await this.read([slot], next);
-    return partAt(parts, 0);
+    return partOf(parts, slot);
   }
 
   private async first(slot: number): Promise<SlotPart> {
     for (;;) {
-      const known = this.ahead.get(slot) ?? this.ask(slot);
-      const parts = await known.parts;
-      if (this.ahead.get(slot) === known) this.ahead.delete(slot);
-      // The slots before it may have filled the reply.
-      if (known.at < parts.length) return partAt(parts, known.at);
+      const part = this.ahead.get(slot);
+      this.ahead.delete(slot);
+      if (part !== undefined) return part;
+      this.fetching ??= this.fetchFrom(slot).finally(() => {
+        this.fetching = undefined;
+      });
+      await this.fetching;
     }
   }
 
-  /** Asks for more at once as long as the slots behind are wanted, too. */
-  private ask(slot: number): Ahead {
-    const at = this.slots.indexOf(slot);
-    const isNear = at > this.lastAt && at - this.lastAt <= nearMax + this.count;
-    this.count = isNear ? Math.min(aheadMax, 2 * this.count) : 1;
-    this.lastAt = at;
-    const asked = this.slots.slice(at, at + this.count);
-    const parts = this.read(asked, new Uint8Array()).then((reply) => reply.parts);
-    const entries = asked.map((each, n): [number, Ahead] => [each, { parts, at: n }]);
-    this.ahead = new Map(entries);
-    return { parts, at: 0 };
+  private async fetchFrom(slot: number): Promise<void> {
+    const asked = [slot];
+    for (const each of this.unfetched) if (each > slot && asked.push(each) === aheadMax) break;
+    const { parts } = await this.read(asked, new Uint8Array());
+    for (const part of [partOf(parts, slot), ...parts.slice(1)]) {
+      this.unfetched.delete(part.slot);
+      this.ahead.set(part.slot, part);
+    }
   }
 }
 
-function partAt(parts: readonly SlotPart[], at: number): SlotPart {
-  const part = parts[at];
-  if (part === undefined) throw new Error('a node answered without the slot that was asked for');
+function partOf([part]: readonly SlotPart[], slot: number): SlotPart {
+  if (part?.slot !== slot) throw new Error('a node answered without the slot that was asked for');
   return part;
 }

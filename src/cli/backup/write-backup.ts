@@ -1,10 +1,11 @@
 /** Writes a backup of a cluster into a folder, and reads it back. */
+import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { messageOf } from '../../errors.js';
 import { Unhealthy, UsageError } from '../output.js';
 import type { BackupFolder } from './folder.js';
 import {
-  byHome,
+  groupBy,
   homeOf,
   type Manifest,
   type Pack,
@@ -26,6 +27,8 @@ export interface WriteOptions {
   /** Limit of what is read from the cluster; undefined: none. */
   readonly bytesPerSecond?: number | undefined;
   readonly sizes?: PackSizes;
+  /** Gives the backup up at once, with the signal's reason, unless its manifest is being written. */
+  readonly signal?: AbortSignal;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
@@ -44,8 +47,9 @@ export async function writeBackup(
   let id: string | undefined;
   try {
     id = await folder.begin();
-    const before = await earlier(folder, cut.clusterId, options.since);
-    const written = await new BackupRun(folder, id, cut, options).run(before);
+    const run = new BackupRun(folder, id, cut, options);
+    const work = earlier(folder, cut.clusterId, options.since).then((before) => run.run(before));
+    const written = await Promise.race([work, rejectOnAbort(options.signal)]);
     await folder.complete(written.manifest);
     return written;
   } catch (error) {
@@ -58,6 +62,11 @@ export async function writeBackup(
       { cause: error },
     );
   }
+}
+
+async function rejectOnAbort(signal = new AbortController().signal): Promise<never> {
+  if (!signal.aborted) await once(signal, 'abort');
+  throw signal.reason;
 }
 
 async function earlier(
@@ -95,7 +104,9 @@ class BackupRun {
 
   async run(before: Manifest | undefined): Promise<WrittenBackup> {
     const { clusterId, takenMs, isConsistent } = this.cut;
-    await inParallel(writersMax, this.reuse(before), (sources) => this.copy(sources));
+    // Nodes are read ahead in the order of the slots.
+    const changed = this.reuse(before).toSorted((a, b) => a.saved.slot - b.saved.slot);
+    await inParallel(writersMax, changed, (sources) => this.copy(sources));
     const slots = this.slots.toSorted((a, b) => a.slot - b.slot);
     const manifest = { id: this.id, clusterId, takenMs, isConsistent, packs: this.packs, slots };
     await checkSlots(this.folder, manifest, this.copied);
@@ -104,8 +115,8 @@ class BackupRun {
 
   /** Takes over what has not changed since the earlier backup. Returns the rest. */
   private reuse(before: Manifest | undefined): readonly SlotSource[] {
-    const old = byHome(before?.slots ?? [], homeOf);
-    const groups = byHome(this.cut.sources, ({ saved }) => homeOf(entryOf(saved)));
+    const old = groupBy(before?.slots ?? [], homeOf);
+    const groups = groupBy(this.cut.sources, ({ saved }) => homeOf(entryOf(saved)));
     const indexes = new Map<number, number>();
     return [...groups].flatMap(([home, sources]) => {
       const known = old.get(home) ?? [];
@@ -113,6 +124,7 @@ class BackupRun {
         known.length === sources.length &&
         sources.every(({ saved }) => known.some((each) => isUnchanged(each, saved)));
       if (!isSame || before === undefined) return sources;
+      for (const source of sources) source.skip?.();
       for (const slot of known) {
         const places = slot.places.map(([pack, ...rest]): Place => {
           const index = indexes.get(pack) ?? this.packs.push(packAt(before, pack)) - 1;
@@ -142,8 +154,9 @@ class BackupRun {
   }
 
   private async *atRate(pieces: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-    const { bytesPerSecond } = this.options;
+    const { bytesPerSecond, signal } = this.options;
     for await (const piece of pieces) {
+      signal?.throwIfAborted();
       this.bytes += piece.byteLength;
       yield piece;
       if (bytesPerSecond === undefined) continue;

@@ -1,4 +1,5 @@
 /** A bucket as S3 has it, in memory. Some requests fail, as they do under load. */
+import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
@@ -6,7 +7,15 @@ import { buffer } from 'node:stream/consumers';
 
 const pageLength = 3;
 
+/** A reply instead of the bucket's own; 'reset' closes the connection. */
+export type Fault =
+  | { readonly status: number; readonly body: string; readonly headers?: Record<string, string> }
+  | 'reset';
+
 export class BucketServer {
+  /** Chooses the requests that fail. */
+  fault = (_: IncomingMessage): Fault | undefined =>
+    ++this.requests % 7 === 0 ? { status: 503, body: errorOf('SlowDown') } : undefined;
   readonly objects = new Map<string, Buffer>();
   private readonly server = createServer((request, response) => {
     void this.answer(request, response);
@@ -31,10 +40,16 @@ export class BucketServer {
     const end = (status: number, bytes: string | Buffer = '', type = 'application/xml'): void => {
       response.writeHead(status, { 'content-type': type }).end(bytes);
     };
-    if (++this.requests % 7 === 0) end(503, errorOf('SlowDown'));
+    const fault = this.fault(request);
+    const md5 = createHash('md5').update(body).digest('base64');
+    if (fault === 'reset') request.socket.destroy();
+    else if (fault !== undefined) response.writeHead(fault.status, fault.headers).end(fault.body);
     else if (request.headers.authorization?.startsWith('AWS4-HMAC-SHA256 ') !== true)
       end(403, errorOf('AccessDenied'));
     else if (bucket !== 'bucket') end(404, errorOf('NoSuchBucket'));
+    // A bucket with Object Lock demands the checksum.
+    else if (request.method === 'PUT' && request.headers['content-md5'] !== md5)
+      end(400, errorOf('InvalidRequest'));
     else if (request.method === 'PUT') {
       this.objects.set(key, body);
       end(200);
@@ -55,22 +70,25 @@ export class BucketServer {
   private page(query: URLSearchParams): string {
     const prefix = query.get('prefix') ?? '';
     const after = query.get('continuation-token') ?? '';
-    const all = [...this.objects.keys()]
-      .filter((key) => key.startsWith(prefix) && key > after)
-      .sort();
+    const below = [...this.objects.keys()].filter((key) => key.startsWith(prefix));
+    const depth = query.get('delimiter') === '/' ? /^[^/]*\/?/ : /.*/;
+    const names = below.map((key) => prefix + (depth.exec(key.slice(prefix.length))?.[0] ?? ''));
+    const all = [...new Set(names)].filter((key) => key > after).sort();
+    const escaped = (text = ''): string => text.replaceAll('&', '&amp;');
     const keys = all.slice(0, pageLength);
     const isLast = keys.length === all.length;
-    const contents = keys.map(
-      (key) =>
-        `<Contents><Key>${key}</Key><Size>${this.objects.get(key)?.byteLength ?? 0}</Size></Contents>`,
+    const contents = keys.map((key) =>
+      key.endsWith('/') && key !== prefix
+        ? `<CommonPrefixes><Prefix>${escaped(key)}</Prefix></CommonPrefixes>`
+        : `<Contents><Key>${escaped(key)}</Key><Size>${this.objects.get(key)?.byteLength ?? 0}</Size></Contents>`,
     );
     const next = isLast
       ? ''
-      : `<NextContinuationToken>${keys.at(-1) ?? ''}</NextContinuationToken>`;
+      : `<NextContinuationToken>${escaped(keys.at(-1))}</NextContinuationToken>`;
     return `<?xml version="1.0"?><ListBucketResult><IsTruncated>${String(!isLast)}</IsTruncated>${contents.join('')}${next}</ListBucketResult>`;
   }
 }
 
-function errorOf(code: string): string {
-  return `<?xml version="1.0"?><Error><Code>${code}</Code><Message>${code}</Message></Error>`;
+export function errorOf(code: string, message = code): string {
+  return `<?xml version="1.0"?><Error><Code>${code}</Code><Message>${message}</Message></Error>`;
 }

@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { BackupFolder } from '../../../src/cli/backup/folder.js';
 import { PackReader } from '../../../src/cli/backup/packs.js';
 import { FolderStore } from '../../../src/cli/backup/store.js';
+import { pruneBackups } from '../../../src/cli/backup/prune.js';
 import { checkBackup } from '../../../src/cli/backup/verify.js';
 import { writeBackup } from '../../../src/cli/backup/write-backup.js';
 import { KeyKind } from '../../../storage/index.js';
@@ -124,8 +125,8 @@ describe('the files of backups', () => {
   it('lose nothing when backups are written and old ones removed at the same time', async () => {
     const folder = newFolder();
     const written = Array.from({ length: 5 }, () => writeBackup(folder, madeCut(small)));
-    await Promise.all([...written, folder.names().then(() => folder.prune(1))]);
-    expect((await folder.prune(1)).running).to.equal(undefined);
+    await Promise.all([...written, folder.names().then(() => pruneBackups(folder, 1))]);
+    expect((await pruneBackups(folder, 1)).running).to.equal(undefined);
     expect((await folder.names()).length).to.equal(1);
     await checkBackup(folder, await folder.read());
   });
@@ -140,7 +141,7 @@ describe('the files of backups', () => {
     }
     await writeBackup(folder, madeCut(small));
     await writeBackup(folder, madeCut([]));
-    const { packs } = await new BackupFolder(new SlowStore(folder.store.name)).prune(1);
+    const { packs } = await pruneBackups(new BackupFolder(new SlowStore(folder.store.name)), 1);
     expect(packs).to.be.greaterThan(0);
     await checkBackup(folder, await folder.read());
   });

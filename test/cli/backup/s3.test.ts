@@ -1,6 +1,7 @@
 import { expect } from 'chai';
 import { BackupFolder } from '../../../src/cli/backup/folder.js';
 import { S3Store } from '../../../src/cli/backup/s3-store.js';
+import { pruneBackups } from '../../../src/cli/backup/prune.js';
 import { checkBackup } from '../../../src/cli/backup/verify.js';
 import { writeBackup } from '../../../src/cli/backup/write-backup.js';
 import { BucketServer } from './bucket-server.js';
@@ -19,7 +20,15 @@ describe('backups in a bucket', function () {
     server.close();
   });
   const storeOf = (name: string): S3Store =>
-    new S3Store(name, { ...keys, AWS_ENDPOINT_URL: service });
+    new S3Store(
+      name,
+      { ...keys, AWS_ENDPOINT_URL: service },
+      {
+        monotonicMs: () => performance.now(),
+        pause: () => Promise.resolve(),
+        warn: () => undefined,
+      },
+    );
 
   it('are written, read, shared and removed as in a folder, though some requests fail', async () => {
     const folder = new BackupFolder(storeOf('s3://bucket/a/path/'));
@@ -33,7 +42,7 @@ describe('backups in a bucket', function () {
     const next = await writeBackup(folder, madeCut(slots.slice(1)), { since: 'latest', sizes });
     expect(next.copied).to.deep.equal([]);
     await checkBackup(folder, await folder.read());
-    const { backups, packs } = await folder.prune(1);
+    const { backups, packs } = await pruneBackups(folder, 1);
     expect([backups.length, packs]).to.deep.equal([1, 1]);
     await checkBackup(folder, await folder.read());
     const { sha256 = '' } = next.manifest.packs[0] ?? {};
@@ -50,6 +59,6 @@ describe('backups in a bucket', function () {
     const reason: unknown = await storeOf('s3://other')
       .list('data')
       .catch((error: unknown) => error);
-    expect(String(reason)).to.match(/s3:\/\/other: there is no such bucket/);
+    expect(String(reason)).to.match(/s3:\/\/other: .* NoSuchBucket: .* create the bucket/);
   });
 });

@@ -68,19 +68,23 @@ describe('the import of a slot from a backup', () => {
       expect((await target.shards.target.get(`{a}${n}`))?.value).to.deep.equal(value(n));
   });
 
-  it('ends before the slot serves if its content differs', async () => {
-    const { manifest } = await writeBackup(folder, madeCut([{ slot, pieces: [records] }]));
-    const homes = manifest.slots.map((each): SavedHome => ({
-      ...each,
-      slot,
-      content: { ...each, sum: each.sum + 1 },
-    }));
-    const target = new Target();
-    target.left = 100;
-    const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
-    const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
-    expect(String(reason)).to.match(/differ from the 1000 of backup .* does not serve/);
-    const { ownership } = target.shards.stateAt(target.shards.target, slot);
-    expect(ownership).to.equal(SlotOwnership.ready);
-  });
+  for (const field of ['sum', 'keys'] as const)
+    it(`ends before the slot serves if its content differs in its ${field}`, async () => {
+      const { manifest } = await writeBackup(
+        folder,
+        madeCut([{ slot, pieces: [records.slice(0, 10)] }]),
+      );
+      const homes = manifest.slots.map((each): SavedHome => ({
+        ...each,
+        slot,
+        content: { ...each, [field]: each[field] + 1 },
+      }));
+      const target = new Target();
+      target.left = 100;
+      const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+      const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
+      expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
+      const { ownership } = target.shards.stateAt(target.shards.target, slot);
+      expect(ownership).to.equal(SlotOwnership.ready);
+    });
 });

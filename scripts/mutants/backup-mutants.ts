@@ -1,0 +1,112 @@
+/** Bugs of the backup commands: what prune deletes, which backup is the latest, and what verify and restore check. */
+import { tests, type Mutant } from './mutant.js';
+
+const pruning = tests('cli/backup/prune');
+const reading = tests('cli/backup/reading');
+
+export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'prune-takes-any-file-for-a-pack',
+    breaks: 'Prune deletes temporary files of other programs (D60)',
+    file: 'src/cli/backup/prune.ts',
+    find: 'used.has(name) || !isPackName(finalName(name))',
+    replace: "used.has(name) || !isPackName(finalName(name).replace(/.+/, '0'.repeat(64)))",
+    checks: [pruning],
+  },
+  {
+    name: 'prune-trusts-a-pack-name',
+    breaks: 'Prune deletes the file of another program that is named after its SHA-256 (D60)',
+    file: 'src/cli/backup/packs.ts',
+    find: '?.equals(gzipMagic) === true',
+    replace: '?.equals(gzipMagic) !== undefined',
+    checks: [pruning],
+  },
+  {
+    name: 'prune-trusts-a-shorter-listing',
+    breaks: 'Prune continues after a listing that lacks a kept backup (D60)',
+    file: 'src/cli/backup/prune.ts',
+    find: 'kept.find(({ name }) => !listing',
+    replace: 'kept.slice(0, 0).find(({ name }) => !listing',
+    checks: [pruning],
+  },
+  {
+    name: 'prune-ignores-new-manifests',
+    breaks: 'Prune deletes the packs of a backup that its first listing lacked (D60)',
+    file: 'src/cli/backup/prune.ts',
+    find: 'readBackups(folder, added)',
+    replace: 'readBackups(folder, added.slice(0, 0))',
+    checks: [pruning],
+  },
+  {
+    name: 'prune-keeps-only-a-broken-backup',
+    breaks: 'Prune deletes older backups although the latest one lacks a pack (D60)',
+    file: 'src/cli/backup/prune.ts',
+    find: 'requirePacks(files, latest.packs);',
+    replace: 'requirePacks(files, []);',
+    checks: [pruning],
+  },
+  {
+    name: 'partial-listing-accepted',
+    breaks: 'A reply of S3 that is no complete page counts as the end of a listing (D60)',
+    file: 'src/cli/backup/s3-replies.ts',
+    find: "isTruncated !== 'false' &&",
+    replace: "isTruncated === 'true' &&",
+    checks: [tests('cli/backup/s3-faults', 'D60')],
+  },
+  {
+    name: 'copied-manifest-is-latest',
+    breaks: 'A copy of an old manifest counts as the latest backup (D61)',
+    file: 'src/cli/backup/folder.ts',
+    find: 'if (manifest.id === each) return manifest;',
+    replace: "if (manifest.id !== '') return manifest;",
+    checks: [pruning],
+  },
+  {
+    name: 'backup-named-by-the-clock-alone',
+    breaks: 'A new backup sorts before one from a clock that was ahead (D61)',
+    file: 'src/cli/backup/folder.ts',
+    find: 'Math.max(nowMs, lastMs + 1)',
+    replace: 'nowMs',
+    checks: [pruning],
+  },
+  ...(['sum', 'keys', 'bytes'] as const).map((field) => ({
+    name: `verify-ignores-${field}`,
+    breaks: `Verify accepts a slot that differs from the manifest in its ${field}`,
+    file: 'src/cli/backup/verify.ts',
+    find: `content.${field} !== ${field}`,
+    replace: `${field} < 0`,
+    checks: [reading],
+  })),
+  {
+    name: 'verify-ignores-pack-hash',
+    breaks: 'Verify and create accept a pack whose content does not match its name',
+    file: 'src/cli/backup/packs.ts',
+    find: 'digest(bytes) !== sha256',
+    replace: "digest(bytes) === ''",
+    checks: [reading],
+  },
+  {
+    name: 'create-ignores-pack-length',
+    breaks: 'An incremental backup shares a pack that was cut short',
+    file: 'src/cli/backup/packs.ts',
+    find: 'files.get(sha256) !== bytes',
+    replace: '(files.get(sha256) ?? Infinity) > bytes',
+    checks: [reading],
+  },
+  {
+    name: 'manifest-checksum-ignored',
+    breaks: 'A manifest that was changed is used',
+    file: 'src/cli/backup/manifest.ts',
+    find: 'digest(file.backup) !== file.sha256 || ',
+    replace: '',
+    checks: [tests('cli/backup/files', 'name a flipped byte')],
+  },
+  ...(['sum', 'keys'] as const).map((field) => ({
+    name: `restore-ignores-${field}`,
+    breaks: `A restored slot serves although it differs from the manifest in its ${field}`,
+    file: 'src/cli/backup/shard-import.ts',
+    find: `state.${field} === content.${field}`,
+    replace: `state.${field} >= 0`,
+    checks: [tests('cli/backup/shard-import', 'ends before the slot serves')],
+  })),
+];

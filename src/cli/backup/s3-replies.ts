@@ -1,0 +1,118 @@
+/** Reads the replies of S3: pages of a listing, and errors with their remedies. */
+import { messageOf } from '../../errors.js';
+
+export interface Reply {
+  readonly status: number;
+  readonly headers: Headers;
+  readonly body: Buffer;
+}
+
+/** A request that has failed. */
+export class S3Failure extends Error {
+  override readonly name = 'S3Failure';
+  /** True if the same request may succeed later. */
+  readonly isTransient: boolean;
+
+  constructor(message: string, isTransient: boolean) {
+    super(message);
+    this.isTransient = isTransient;
+  }
+}
+
+export interface Page {
+  /** Keys with their lengths, and common prefixes with the length 0. */
+  readonly entries: readonly (readonly [key: string, bytes: number])[];
+  /** The continuation token; undefined on the last page. */
+  readonly next: string | undefined;
+}
+
+/** Throws unless the reply is a whole page of ListObjectsV2. Proxies send errors with status 200, too (D60). */
+export function parsePage(reply: Reply): Page {
+  const xml = reply.body.toString();
+  if (reply.status !== 200 || errorCode(reply) !== undefined) throw serviceFailure(reply);
+  const incomplete = new S3Failure('the reply is not a complete list of objects', true);
+  const [result = ''] = findElements(xml, 'ListBucketResult');
+  const isTruncated = readText(result, 'IsTruncated');
+  const next = isTruncated === 'true' ? readText(result, 'NextContinuationToken') : undefined;
+  if (isTruncated !== 'false' && (next ?? '') === '') throw incomplete;
+  const objects = findElements(result, 'Contents').map((object) => {
+    const [key, size = ''] = [readText(object, 'Key'), readText(object, 'Size')];
+    if (key === undefined || !/^\d+$/.test(size)) throw incomplete;
+    return [key, Number(size)] as const;
+  });
+  const prefixes = findElements(result, 'CommonPrefixes')
+    .flatMap((group) => findElements(group, 'Prefix'))
+    .map((prefix) => [unescapeXml(prefix), 0] as const);
+  return { entries: [...objects, ...prefixes], next };
+}
+
+export function errorCode({ body }: Reply): string | undefined {
+  return readText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
+}
+
+const transientCodes: ReadonlySet<string | undefined> = new Set([
+  ...['RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted'],
+  // The body was damaged on its way.
+  ...['BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch'],
+]);
+
+const remedies: ReadonlyMap<string | undefined, string> = new Map([
+  ['NoSuchBucket', 'create the bucket, or check its name and AWS_ENDPOINT_URL'],
+  ['SignatureDoesNotMatch', 'check AWS_SECRET_ACCESS_KEY'],
+  ['InvalidAccessKeyId', 'check AWS_ACCESS_KEY_ID; temporary credentials need AWS_SESSION_TOKEN'],
+  ['InvalidToken', 'check AWS_SESSION_TOKEN'],
+  ['ExpiredToken', 'get credentials that last for the whole command'],
+  ['RequestTimeTooSkewed', "correct this machine's clock"],
+  ['AccessDenied', 'check the credentials, and their permissions (docs/backup.md)'],
+]);
+
+/** Describes a reply that is an error, with the service's code and message, and the remedy. */
+export function serviceFailure(reply: Reply): S3Failure {
+  const { status, headers } = reply;
+  const [xml, code] = [reply.body.toString(), errorCode(reply)];
+  const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
+  // S3 names the region in other replies, too.
+  const isElsewhere = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
+  const remedy = isElsewhere
+    ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`
+    : remedies.get(code);
+  const parts = [`${status} ${code ?? 'without an error code'}`, readText(xml, 'Message'), remedy];
+  const isTransient =
+    (status >= 500 && status !== 501) || [408, 429].includes(status) || transientCodes.has(code);
+  return new S3Failure(parts.filter((part) => (part ?? '') !== '').join(': '), isTransient);
+}
+
+/** Describes a request without a reply. `fetch` says only "fetch failed", and has the reason in `cause`. */
+export function networkFailure(error: unknown, origin: string): S3Failure {
+  const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
+  const code = String((cause as NodeJS.ErrnoException).code);
+  const reason = `no reply from ${origin}: ${messageOf(cause).trim() || code}`;
+  if (/SELF_SIGNED|UNABLE_TO_(VERIFY|GET_ISSUER)/.test(code))
+    return new S3Failure(`${reason}: set NODE_EXTRA_CA_CERTS to the certificate of its CA`, false);
+  return new S3Failure(reason, !/CERT|WRONG_VERSION_NUMBER/.test(code));
+}
+
+/** Returns the content of each element with this name. S3 nests no element in one of the same name. */
+function findElements(xml: string, name: string): readonly string[] {
+  const element = new RegExp(`<${name}(?:\\s[^>]*)?>(.*?)</${name}>`, 'gs');
+  return Array.from(xml.matchAll(element), ([, content = '']) => content);
+}
+
+function readText(xml: string, name: string): string | undefined {
+  return findElements(xml, name).map(unescapeXml)[0];
+}
+
+const entities: Readonly<Record<string, string>> = {
+  amp: '&',
+  lt: '<',
+  gt: '>',
+  quot: '"',
+  apos: "'",
+};
+
+function unescapeXml(text: string): string {
+  return text.replaceAll(
+    /&(amp|lt|gt|quot|apos|#\d{1,6}|#x[0-9a-fA-F]{1,5});/g,
+    (_, name: string) => entities[name] ?? String.fromCodePoint(Number(name.replace('#', '0'))),
+  );
+}
