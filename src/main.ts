@@ -72,6 +72,8 @@ export async function runServer(args: readonly string[]): Promise<void> {
     return;
   }
   const { config } = parsed;
+  // A node's files hold all keys and values, and RocksDB creates most of them. Instances inherit the mask.
+  process.umask(0o077);
   // A supervisor is no node.
   let nodeId = plan === undefined ? config.nodeId : 0;
   const log = openLog({ level: config.logLevel, node: () => nodeId });

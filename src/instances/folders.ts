@@ -10,6 +10,8 @@ import { folderOf } from './layout.js';
 
 /** Mark of a drain that the supervisor began. It takes back only those, never the drain of an operator. */
 const leavingFile = 'leaving';
+/** What a node and its supervisor write into a folder, including the temporary files of durable writes. */
+const ownName = /^(state|raft-log|((identity|topology|rights)\.json|leaving)(\.new|\.given-up)?)$/;
 
 /** Lists the instances from 2 up that have the files of a node, in ascending order. */
 export function storedInstances(dataDirectory: string): readonly number[] {
@@ -59,14 +61,15 @@ export function unmarkLeaving(folder: string): void {
 
 /**
  * Deletes the files of a removed node. Its identity goes after its data, so that the next run can finish an
- * interrupted deletion. A link or a mounted disk stays, empty.
+ * interrupted deletion. A link or a mounted disk stays, and so do the files of others.
  */
 export async function deleteFolder(folder: string): Promise<void> {
   const isPlain =
     lstatSync(folder).isDirectory() && statSync(folder).dev === statSync(dirname(folder)).dev;
   const last = [identityFile, leavingFile];
-  const first = (await readdir(folder)).filter((name) => ![...last, 'lost+found'].includes(name));
+  const names = await readdir(folder);
+  const first = names.filter((name) => ownName.test(name) && !last.includes(name));
   for (const name of [...first, ...last])
     await rm(join(folder, name), { recursive: true, force: true });
-  if (isPlain) await rmdir(folder);
+  if (isPlain && names.every((name) => ownName.test(name))) await rmdir(folder);
 }

@@ -39,6 +39,14 @@ describe('the folders of instances', () => {
     expect(readdirSync(join(root, 'disk'))).to.deep.equal([]);
   });
 
+  it('keep the files of others when their node is deleted', async () => {
+    const folder = nodeFolder('instance-2', 4);
+    writeTopologyCache(folder, clusterOf(3));
+    mkdirSync(join(folder, 'photos'));
+    await deleteFolder(folder);
+    expect(readdirSync(folder)).to.deep.equal(['photos']);
+  });
+
   it('never take a node of the same id in another directory for their own', () => {
     expect(nodeIn(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
   });

@@ -75,7 +75,7 @@ async function prepareNode(
   const ports =
     base === 0 ? await freePorts(5) : [base, base + 1, base + 2, base - redisDistance, base + 3];
   const directory = join(options.directory, `node-${node}`);
-  mkdirSync(directory, { recursive: true });
+  mkdirSync(directory, { recursive: true, mode: 0o700 });
   const [client, peer, http, ...redis] = ports.map((port) => `${host}:${port}`);
   // Clusters of an earlier version may run beside something that has these ports.
   const areFree = await Promise.all(ports.slice(3).map(isPortFree));
