@@ -1,4 +1,5 @@
 import { admissionMutants } from './admission-mutants.js';
+import { backupMutants } from './backup-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
@@ -19,5 +20,6 @@ export const allMutants: readonly Mutant[] = [
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
 ];

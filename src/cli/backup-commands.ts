@@ -2,6 +2,7 @@
 import { Command } from 'commander';
 import type * as reports from './backup/reports.js';
 import type { CreateFlags } from './backup/create.js';
+import type { RestoreFlags } from './backup/restore-command.js';
 import { parseForm, withClientFlags } from './options.js';
 
 type Reports = typeof reports;
@@ -62,9 +63,12 @@ function addRestore(backup: Command): void {
       'after',
       `
 Start the nodes as for quorate cluster init, with a new --cluster-id and empty data directories, and name them with
---endpoints. Repeat the same command if it was interrupted: it continues. Each slot serves when it is complete.`,
+--endpoints. Repeat the same command if it was interrupted: it continues. Each slot serves when it is complete.
+If all nodes have TLS, users need permissions from the start: the first user has all, and its token is printed once.`,
     )
-    .action(async (...given: Parameters<Reports['restore']>) => (await load()).restore(...given));
+    .action(async (folder: string, name: string | undefined, flags: RestoreFlags) =>
+      (await import('./backup/restore-command.js')).restore(folder, name, flags),
+    );
 }
 
 /** They need no cluster. */

@@ -18,6 +18,10 @@ import { packageVersion } from '../config/package-version.js';
 /** Migrations that this node drives from a shard, by id. */
 export type FiguresOf = (shard: GroupId) => Iterable<readonly [id: number, MigrationFigures]>;
 
+const openWarning =
+  'requires TLS, but permissions are off, so everyone who reaches it may read and write all keys: create users, ' +
+  'then run `quorate auth enable`';
+
 export class NodeStatus {
   private readonly parts: NodeParts;
   private readonly exportsOf: FiguresOf;
@@ -83,6 +87,8 @@ export class NodeStatus {
     const { config, clock, foundations, view, disk, clientAddressOf } = this.parts;
     const { transport, raftLog } = foundations;
     const peers = peerAddresses(config, view.topology);
+    const tls = foundations.tls.status();
+    const isOpen = tls.tls === 'require' && view.version > 0 && !this.parts.accessControl.isOn;
     return {
       clusterId: config.clusterId,
       nodeId: foundations.node,
@@ -106,7 +112,8 @@ export class NodeStatus {
       diskFull: disk.full,
       level: programLevel,
       redisAddress: transport.redisAddress,
-      ...foundations.tls.status(),
+      ...tls,
+      warnings: isOpen ? [...tls.warnings, openWarning] : tls.warnings,
     };
   }
 

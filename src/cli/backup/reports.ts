@@ -1,7 +1,6 @@
 /** The commands of `quorate backup`. */
 import { once } from 'node:events';
-import { slotCount } from '../../slots/slot.js';
-import { endpointsOf, parseInteger, withClient, type ClientFlags } from '../options.js';
+import { parseInteger } from '../options.js';
 import {
   formatBytes,
   formatCount,
@@ -16,7 +15,6 @@ import { startBar } from '../terminal.js';
 import { BackupFolder } from './folder.js';
 import type { Manifest, StoredSlot } from './manifest.js';
 import { pruneBackups } from './prune.js';
-import { restoreBackup } from './restore.js';
 import { FolderStore } from './store.js';
 import { savedItems } from './saved-items.js';
 import { checkBackup } from './verify.js';
@@ -173,36 +171,6 @@ export async function cat(
   const manifest = await folder.read(name);
   for await (const item of savedItems(folder, manifest, Buffer.from(prefix)))
     if (!process.stdout.write(`${formatLine(item)}\n`)) await once(process.stdout, 'drain');
-}
-
-interface RestoreFlags extends ClientFlags {
-  readonly shards: string;
-  readonly replicas: string;
-}
-
-export async function restore(
-  path: string,
-  name: string | undefined,
-  flags: RestoreFlags,
-): Promise<void> {
-  const folder = await folderAt(path);
-  const manifest = await folder.read(name);
-  const bar = process.stderr.isTTY ? startBar(slotCount, barOptions) : undefined;
-  const topology = await withClient(flags, (client) =>
-    restoreBackup(client, folder, manifest, {
-      endpoints: endpointsOf(flags.endpoints),
-      shards: parseInteger('--shards', flags.shards, 1, 1024),
-      replicas: parseInteger('--replicas', flags.replicas, 1, 7),
-      onProgress: ({ slots }) => bar?.update(slots),
-    }),
-  ).finally(() => bar?.stop());
-  const { backup, keys, bytes } = summaryOf(manifest);
-  const { clusterId } = topology;
-  if (flags.output === 'json') printJson({ backup, clusterId, keys, bytes });
-  else
-    console.log(
-      `cluster '${clusterId}' has backup ${backup}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
-    );
 }
 
 export async function prune(path: string, flags: { readonly keep: string }): Promise<void> {

@@ -32,15 +32,13 @@ export async function restoreBackup(
   manifest: Manifest,
   options: RestoreOptions,
 ): Promise<TopologyReply> {
-  await refuseSameId(client, manifest, options.endpoints);
-  const { shards, replicas, onProgress } = options;
-  const topology = await newCluster(client, { shards, replicas, restoring: manifest.id });
+  const topology = await createCluster(client, manifest, options);
   const homes = homesOf(manifest);
   let [slots, bytes] = [0, 0];
   const onDone = (done: readonly SavedHome[]): void => {
     slots += done.length;
     for (const { content } of done) bytes += content.bytes;
-    onProgress?.({ slots, bytes });
+    options.onProgress?.({ slots, bytes });
   };
   const runs = topology.shards.flatMap(({ shardId }) => {
     const own = topology.slots.filter((range) => range.shardId === shardId);
@@ -57,6 +55,16 @@ export async function restoreBackup(
       await new ShardImport({ client, shardId, folder, manifest, onDone }).run(some);
   });
   return topology;
+}
+
+/** Creates the cluster without slots, unless an earlier call has done so. */
+export async function createCluster(
+  client: QuorateClient,
+  manifest: Manifest,
+  { endpoints, shards, replicas }: RestoreOptions,
+): Promise<TopologyReply> {
+  await refuseSameId(client, manifest, endpoints);
+  return newCluster(client, { shards, replicas, restoring: manifest.id });
 }
 
 /** The same again changes nothing, so an interrupted restore can continue. */

@@ -1,0 +1,107 @@
+/**
+ * `quorate backup restore`. A backup has no users, so on nodes with TLS the command sets up permissions as `cluster init`
+ * does, before the first slot serves.
+ */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Rights } from '../../auth/rights.js';
+import { KvError, type QuorateClient } from '../../client/index.js';
+import { slotCount } from '../../slots/slot.js';
+import { rpc } from '../../wire/rpc.js';
+import { startNewRights, userOf, type MadeToken } from '../auth-steps.js';
+import { accessOf, endpointsOf, parseInteger, withClient, type ClientFlags } from '../options.js';
+import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
+import { startBar } from '../terminal.js';
+import { barOptions, folderAt, summaryOf } from './reports.js';
+import { createCluster, restoreBackup } from './restore.js';
+
+/** A change of permissions reaches each node within 2 s, and a node that fails is marked as down. */
+const waitMsMax = 60_000;
+const askEveryMs = 100;
+const replyMsMax = 3000;
+
+export interface RestoreFlags extends ClientFlags {
+  readonly shards: string;
+  readonly replicas: string;
+}
+
+export async function restore(
+  path: string,
+  name: string | undefined,
+  flags: RestoreFlags,
+): Promise<void> {
+  const folder = await folderAt(path);
+  const manifest = await folder.read(name);
+  const options = {
+    endpoints: endpointsOf(flags.endpoints),
+    shards: parseInteger('--shards', flags.shards, 1, 1024),
+    replicas: parseInteger('--replicas', flags.replicas, 1, 7),
+  };
+  const { tls } = accessOf(flags);
+  const first =
+    typeof tls === 'string'
+      ? await withClient(flags, async (client) => {
+          await createCluster(client, manifest, options);
+          return startNewRights(client, userOf(tls) ?? 'admin');
+        })
+      : undefined;
+  // The token is shown at once, because a caller without a certificate needs it to continue an interrupted restore.
+  if (first !== undefined) (flags.output === 'json' ? console.error : console.log)(describe(first));
+  const login = { ...flags, ...(first && { authToken: first.token }) };
+  const { clusterId } = await withClient(login, async (client) => {
+    if (tls !== undefined) {
+      if (first !== undefined || (await client.rights()).enabled) await awaitEnforcement(client);
+      else console.error(openWarning);
+    }
+    const bar = process.stderr.isTTY ? startBar(slotCount, barOptions) : undefined;
+    return restoreBackup(client, folder, manifest, {
+      ...options,
+      onProgress: ({ slots }) => bar?.update(slots),
+    }).finally(() => bar?.stop());
+  });
+  const { backup, keys, bytes } = summaryOf(manifest);
+  if (flags.output === 'json')
+    printJson({ backup, clusterId, keys, bytes, ...(first && { first }) });
+  else
+    console.log(
+      `cluster '${clusterId}' has backup ${backup}: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
+    );
+}
+
+const openWarning =
+  'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
+  'start every node with --tls-mode require, create users, and run quorate auth enable';
+
+function describe({ user, token }: MadeToken): string {
+  return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
+}
+
+/** Waits until every node that is not down enforces permissions. One that does not would serve restored keys to anyone. */
+async function awaitEnforcement(client: QuorateClient): Promise<void> {
+  const deadlineMs = performance.now() + waitMsMax;
+  const enforcing = new Set<number>();
+  for (;;) {
+    const { nodes } = await client.topology();
+    const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
+    for (const { nodeId, clientAddress } of waiting)
+      if (!enforcing.has(nodeId) && (await enforces(client, clientAddress))) enforcing.add(nodeId);
+    const late = waiting.find(({ nodeId }) => !enforcing.has(nodeId));
+    if (late === undefined) return;
+    if (performance.now() > deadlineMs)
+      throw new Unhealthy(
+        `node ${late.nodeId} does not confirm that it enforces permissions: see quorate cluster status, then repeat ` +
+          'the same command',
+      );
+    await sleep(askEveryMs);
+  }
+}
+
+async function enforces(client: QuorateClient, address: string): Promise<boolean> {
+  try {
+    const { document } = await client.at(address, rpc.getRights, {}, { timeoutMs: replyMsMax });
+    return (JSON.parse(document) as Rights).enabled;
+  } catch (error) {
+    // The node does not listen yet, or is still fetching the permissions.
+    if (error instanceof KvError) return false;
+    throw error;
+  }
+}
