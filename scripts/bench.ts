@@ -203,7 +203,7 @@ async function failover(cluster: LocalCluster, options: Options): Promise<void> 
   const at = (share: number): string =>
     (gaps[Math.min(gaps.length - 1, Math.floor(share * gaps.length))] ?? 0).toFixed(0);
   console.log(
-    `write gap after kill -9 of the leader, ${gaps.length} kills: p50 ${at(0.5)} ms, p99 ${at(0.99)} ms`,
+    `write gap after kill -9 of the leader, ${gaps.length} kills: p50 ${median(gaps).toFixed(0)} ms, p99 ${at(0.99)} ms`,
   );
 }
 

@@ -20,6 +20,7 @@ import { writeBackup } from '../../src/cli/backup/write-backup.js';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { Load } from './migrations.js';
+import { median } from './median.js';
 
 const settleMs = 3000;
 const baselineMs = 5000;
@@ -56,7 +57,7 @@ const ascending = (numbers: readonly number[]): readonly number[] =>
 function spread(sorted: readonly number[]): string {
   const at = (share: number): string =>
     (sorted[Math.floor(sorted.length * share)] ?? Number.NaN).toFixed(0);
-  return `p50 ${at(0.5)} ms, p99 ${at(0.99)} ms`;
+  return `p50 ${median(sorted).toFixed(0)} ms, p99 ${at(0.99)} ms`;
 }
 
 /** Writes what a backup copies. */

@@ -10,6 +10,7 @@ import { digestOf, patched } from '../../src/meta/topology-patch.js';
 import { parseTopology, type Topology } from '../../src/meta/topology.js';
 import { overlaid } from '../../src/slots/slot-map.js';
 import { slot } from '../../src/slots/slot.js';
+import { median } from './median.js';
 
 export const changeColumns = [
   'sent as',
@@ -76,10 +77,6 @@ function cpuMs(): number {
   return (user + system) / 1000;
 }
 
-function median(times: readonly number[]): string {
-  return (times.toSorted((a, b) => a - b)[times.length >> 1] ?? NaN).toFixed(2);
-}
-
 /** Returns a row for `changeColumns`. */
 export function costsOfChange(first: Topology, form: Form): readonly string[] {
   const [sender, view, history, routes] = [
@@ -109,5 +106,6 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
   }
   if (digestOf(view.topology) !== digestOf(topology) || routes.mapVersion !== topology.version)
     throw new Error(`the node or the client did not reach version ${topology.version}`);
-  return [form, ...bytes.map(String), median(ms.sender), median(ms.node), median(ms.client)];
+  const medians = [ms.sender, ms.node, ms.client].map((times) => median(times).toFixed(2));
+  return [form, ...bytes.map(String), ...medians];
 }

@@ -34,7 +34,7 @@ function exportFigures([migrationId, figures]: readonly [number, MigrationFigure
     bytesSent,
     recordsSent,
     freezes: sorted.length,
-    freezeMsMedian: at(0.5),
+    freezeMsMedian: ((sorted[(sorted.length - 1) >> 1] ?? 0) + at(0.5)) / 2,
     freezeMsP99: at(0.99),
     freezeMsMax: sorted.at(-1) ?? 0,
   };
