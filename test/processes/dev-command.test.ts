@@ -1,11 +1,14 @@
 import { expect } from 'chai';
-import { execFile, execFileSync, type ChildProcess } from 'node:child_process';
+import { execFile, execFileSync, spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
 import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { freeBase } from '../../src/cli/local/demo-stage.js';
+import { freePorts } from '../../src/cli/local/ports.js';
 import { isSecure } from '../../src/cli/local/secure.js';
+import { RedisClient } from '../support/redis-client.js';
 import { quorate, QuorateCommand } from './quorate-command.js';
 
 describe('quorate dev', function () {
@@ -85,6 +88,34 @@ describe('quorate dev', function () {
     expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
     // The next start needs no option.
     expect(isSecure(directory)).to.equal(true);
+  });
+
+  it('prints the ports for Redis clients without cluster mode, and takes one from the environment', async () => {
+    const port = await freeBase(2);
+    const [chosen = 0] = await freePorts(1);
+    const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
+    const env = { ...process.env, QUORATE_REDIS_PLAIN_ADDRESS: `127.0.0.1:${chosen}` };
+    const child = spawn(process.execPath, [quorate, ...args], { env });
+    const closed = once(child, 'close');
+    try {
+      let out = '';
+      for await (const piece of child.stdout.iterator({ destroyOnReturn: false })) {
+        out += String(piece);
+        if (out.includes('serving until Ctrl-C')) break;
+      }
+      const ports = Array.from(out.matchAll(/without cluster mode \S+:(\d+)/g), ([, at]) =>
+        Number(at),
+      );
+      expect(ports).to.deep.equal([chosen, port + 13]);
+      const [first, second] = ports.map((at) => new RedisClient(at));
+      expect([await first?.ask('SET a 1'), await second?.ask('GET a')]).to.deep.equal(['OK', '1']);
+      first?.close();
+      second?.close();
+    } finally {
+      child.stdout.resume();
+      child.kill('SIGINT');
+      await closed;
+    }
   });
 
   it('names an unusable data directory in one line', async () => {

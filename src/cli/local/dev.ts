@@ -4,7 +4,12 @@ import { once } from 'node:events';
 import { resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { LocalCluster, NodeStopped } from './local-cluster.js';
+import {
+  LocalCluster,
+  NodeStopped,
+  type LocalClusterOptions,
+  type LocalNode,
+} from './local-cluster.js';
 import { commandsFor, enableRights, isSecure, makeCertificates } from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
@@ -48,6 +53,7 @@ async function runDev(flags: DevFlags): Promise<void> {
     directory,
     basePort: parseInteger('--port', flags.port, 1024, 65_000),
     redis: true,
+    firstRedis: readRedisAddresses(process.env),
     flags: { 'redis-flush': 'true', ...(certificates && { tls: certificates.node }) },
   }).catch((error: unknown) => {
     // Ctrl-C reaches the nodes, too.
@@ -67,12 +73,7 @@ async function runDev(flags: DevFlags): Promise<void> {
       await cluster.stop();
       throw error;
     }));
-  for (const { node, clientAddress, httpAddress, redisAddress, logFile } of cluster.nodes) {
-    const redis = redisAddress === undefined ? '' : `redis ${redisAddress}, `;
-    console.log(
-      `node ${node}: clients ${clientAddress}, http ${httpAddress}, ${redis}log ${logFile}`,
-    );
-  }
+  for (const node of cluster.nodes) console.log(describeNode(node));
   if (token !== undefined)
     console.log(`the user admin may do everything; its token, shown only now: ${token}`);
   const [first = '', ...others] = commandsFor(cluster, certificates);
@@ -86,6 +87,29 @@ async function runDev(flags: DevFlags): Promise<void> {
     watching.abort();
     await cluster.stop();
   }
+}
+
+/** One address can serve only one node, so the variables of `quorate server` apply to node 1. */
+function readRedisAddresses(
+  environment: NodeJS.ProcessEnv,
+): NonNullable<LocalClusterOptions['firstRedis']> {
+  const cluster = environment['QUORATE_REDIS_ADDRESS']?.trim();
+  const plain = environment['QUORATE_REDIS_PLAIN_ADDRESS']?.trim();
+  return {
+    ...(cluster && { redisAddress: cluster === 'off' ? undefined : cluster }),
+    ...(plain && { redisPlainAddress: plain }),
+  };
+}
+
+function describeNode(node: LocalNode): string {
+  const facts = Object.entries({
+    clients: node.clientAddress,
+    http: node.httpAddress,
+    redis: node.redisAddress,
+    'redis without cluster mode': node.redisPlainAddress,
+    log: node.logFile,
+  }).flatMap(([name, value]) => (value === undefined ? [] : [`${name} ${value}`]));
+  return `node ${node.node}: ${facts.join(', ')}`;
 }
 
 /** What to do about a cluster that did not start; undefined when the error says all. */

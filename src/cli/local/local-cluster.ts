@@ -55,6 +55,8 @@ export interface LocalClusterOptions {
   readonly flags?: Readonly<Record<string, string>>;
   /** Each node has ports for Redis clients, too, if they are free. */
   readonly redis?: boolean;
+  /** Redis addresses of node 1 in the place of those that follow from the ports. */
+  readonly firstRedis?: Partial<Pick<LocalNode, 'redisAddress' | 'redisPlainAddress'>>;
   /** Until it serves; 30 s if absent. Many shards take longer. */
   readonly startMsMax?: number;
   /** More arguments for node itself, e.g. --cpu-prof. */
@@ -89,6 +91,7 @@ async function prepareNode(
     httpAddress: http ?? '',
     redisAddress,
     redisPlainAddress,
+    ...(node === 1 && options.firstRedis),
     directory,
     logFile: join(options.directory, `node-${node}.log`),
     joins,
