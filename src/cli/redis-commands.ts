@@ -19,6 +19,7 @@ interface ImportFlags extends ClientFlags {
   readonly replace?: boolean;
   readonly delete?: boolean;
   readonly verifyOnly?: boolean;
+  readonly partial?: boolean;
   readonly concurrency: string;
 }
 
@@ -45,6 +46,7 @@ Examples:
     .option('--match <pattern>', 'only keys that match, for example user:*')
     .option('--replace', 'replace keys that have another value in Quorate')
     .option('--delete', 'delete keys that only Quorate has')
+    .option('--partial', 'accept that other databases and functions stay behind')
     .option('--verify-only', 'only compare')
     .option('--concurrency <n>', 'keys that are copied at the same time', '64')
     .action(importAll);
@@ -63,6 +65,7 @@ async function importAll(url: string, flags: ImportFlags): Promise<void> {
     pattern: match,
     concurrency: parseInteger('--concurrency', flags.concurrency, 1, 256),
     copies: !verifyOnly,
+    isPartial: flags.partial === true,
     ...{ replaces: replace, deletes, isJson: output === 'json' },
   };
   // Other commands need not wait for the client library.

@@ -3,6 +3,7 @@ import { setTimeout } from 'node:timers/promises';
 import type { ConnectionOptions } from 'node:tls';
 import { Cluster, Redis } from 'ioredis';
 import { formatAddress, type Address } from '../../config/address.js';
+import { messageOf } from '../../errors.js';
 import { UsageError } from '../output.js';
 
 export interface Server extends Address {
@@ -66,7 +67,10 @@ export class Connection {
     await connect(single, name);
     isOpen = true;
     const info = await single.info();
-    if (!info.includes('redis_mode:cluster')) return new Connection(single, name, info);
+    if (!info.includes('redis_mode:cluster')) {
+      await checkDatabase(single, name, database);
+      return new Connection(single, name, info);
+    }
     single.disconnect();
     if (database !== 0) throw new UsageError(`${name} is a cluster, which has only database 0`);
     const cluster = new Cluster([{ host, port }], {
@@ -93,6 +97,11 @@ export class Connection {
     });
   }
 
+  /** Asks each server that has keys of its own for its current INFO. */
+  readInfos(): Promise<readonly string[]> {
+    return Promise.all(this.masters().map((each) => each.attempt(() => each.client.info())));
+  }
+
   /** Each server that has keys of its own. */
   masters(): readonly Connection[] {
     if (!(this.client instanceof Cluster)) return [this];
@@ -116,6 +125,17 @@ export class Connection {
         await setTimeout(tries * 20);
       }
     }
+  }
+}
+
+/** ioredis ignores a SELECT that fails while it connects, and stays in database 0. */
+async function checkDatabase(client: Redis, name: string, database: number): Promise<void> {
+  if (database === 0) return;
+  try {
+    await client.select(database);
+  } catch (error) {
+    client.disconnect();
+    throw new UsageError(`${name} refuses database ${database}: ${messageOf(error)}`);
   }
 }
 

@@ -11,12 +11,15 @@ import {
 import { onInterrupt } from '../terminal.js';
 import { Connection, type Server } from './connection.js';
 import { Import, type Group, type Tally, type Terms } from './import.js';
+import { countNoun, describeLeftBehind, findLeftBehind, type LeftBehind } from './left-behind.js';
 import { Store } from './store.js';
 
 export interface ImportRequest extends Terms {
   readonly source: Server;
   readonly target: Server;
   readonly isJson: boolean;
+  /** The user accepts that other databases and functions stay behind. */
+  readonly isPartial?: boolean;
 }
 
 interface Result {
@@ -41,16 +44,47 @@ export async function runImport(request: ImportRequest): Promise<void> {
     const to = await open(target);
     if (!to.info.includes('quorate_version'))
       throw new UsageError(`--to: ${formatAddress(target)} is no node of Quorate`);
+    const before = await from.readInfos();
+    checkDeletion(findLeftBehind(before, source.database), request);
     const result = await copyAndCompare(new Store(from), new Store(to), request);
-    if (isJson) printJson(jsonOf(result));
-    else for (const line of linesOf(result, request)) console.log(line);
-    const { problems } = result.last;
-    if (problems > 0)
-      throw new Unhealthy(`Quorate and ${formatAddress(source)} differ in ${keys(problems)}`);
+    const left = findLeftBehind([...before, ...(await from.readInfos())], source.database);
+    if (isJson) printJson({ ...jsonOf(result), left_behind: leftBehindJson(left) });
+    else {
+      for (const line of linesOf(result, request)) console.log(line);
+      for (const what of describeLeftBehind(left)) console.log(`${what} not copied`);
+    }
+    checkComplete(result.last, left, request);
   } finally {
     release();
     for (const connection of connections) connection.close();
   }
+}
+
+/** Quorate has one database, so the keys that only it has may come from an import of another one. */
+function checkDeletion({ databases }: LeftBehind, { deletes, isPartial }: ImportRequest): void {
+  if (!deletes || isPartial === true || databases.length === 0) return;
+  const numbers = databases.map(({ database }) => database).join(', ');
+  throw new UsageError(
+    `--delete would also delete what was imported from other databases of the source (${numbers}): ` +
+      'leave it out, or add --partial if none of the selected keys came from them',
+  );
+}
+
+/** Throws Unhealthy unless programs can switch over to Quorate. */
+function checkComplete({ problems }: Tally, left: LeftBehind, request: ImportRequest): void {
+  const source = formatAddress(request.source);
+  const missing = request.isPartial === true ? '' : describeLeftBehind(left).join(', ');
+  const reasons = [
+    problems > 0 && `Quorate and ${source} differ in ${keys(problems)}`,
+    left.isStaleReplica &&
+      `${source} is a replica whose link to its primary is or was down, so it may lack writes: import from the primary`,
+    missing !== '' && `left behind on ${source}: ${missing} (--partial accepts that)`,
+  ].filter((reason) => reason !== false);
+  if (reasons.length > 0) throw new Unhealthy(reasons.join('; '));
+}
+
+function leftBehindJson({ databases, functions, isStaleReplica }: LeftBehind): object {
+  return { databases, functions, stale_replica: isStaleReplica };
 }
 
 async function copyAndCompare(from: Store, to: Store, terms: Terms): Promise<Result> {
@@ -120,7 +154,6 @@ function namesOf({ count, examples }: Group): string {
   return [...names, ...(left > 0 ? [`${formatCount(left)} more`] : [])].join(', ');
 }
 
-/** '1 key', '1,234 keys'. */
 function keys(count: number): string {
-  return `${formatCount(count)} key${count === 1 ? '' : 's'}`;
+  return countNoun(count, 'key');
 }
