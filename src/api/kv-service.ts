@@ -16,7 +16,7 @@ import {
   transactionOf,
   writeOf,
 } from '../router/convert.js';
-import { checkOperation, checkTransaction } from '../router/call-rights.js';
+import { checkGet, checkOperation, checkTransaction } from '../router/call-rights.js';
 import type { Dispatch } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
@@ -85,7 +85,7 @@ export class KvService {
   private get(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
     const request = decoded(rpc.get, bytes);
     checkKey(request.key, this.limits);
-    call.access?.needKey('read', request.key);
+    const mayRead = call.access === undefined || checkGet(call.access, request);
     const destination = this.dispatch.destinationOf(request.key);
     const positions = positionsOf(request.header, this.dispatch.clusterId, destination.home);
     const level = levelOf(request, positions);
@@ -111,7 +111,7 @@ export class KvService {
         }
         const { values, logTimeMs, positionsAt } = result;
         const header = this.header(request.header, logTimeMs, () => positionsAt(0));
-        const found = values[0];
+        const found = mayRead ? values[0] : undefined;
         const kv =
           found !== undefined && request.withoutValue === true
             ? { ...found, value: new Uint8Array() }

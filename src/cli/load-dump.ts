@@ -266,9 +266,7 @@ class Writer {
   }
 
   private async nowMs(key: Uint8Array): Promise<number> {
-    this.offset ??= this.client
-      .get({ key, header: { wantLogTime: true } })
-      .then(({ header }) => (header?.logTimeMs ?? Date.now()) - performance.now());
+    this.offset ??= this.client.readLogTime(key).then((timeMs) => timeMs - performance.now());
     return (await this.offset) + performance.now();
   }
 }

@@ -15,7 +15,7 @@ export interface CallBounds {
 }
 
 /** Any read of the key, by the leader of its shard; the reply teaches the book. Rejects with KvError. */
-type Ask = (key: Uint8Array, deadline: number) => Promise<void>;
+type Ask = (key: Uint8Array, deadline: number) => Promise<unknown>;
 
 const againMs = 25;
 
@@ -97,7 +97,7 @@ export class LogTime {
 
 /** For the write of this key: it cannot be had in time. What is wrong with a key ends its own write. */
 function isFinal({ key, error }: Failure, own: Uint8Array): boolean {
-  const ofKey = error.code === 'KV_INVALID' || error.code === 'KV_TOO_LARGE';
+  const ofKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
   return ofKey ? key === own : !isPassing(error) || error.fields.tlsFailed === true;
 }
 

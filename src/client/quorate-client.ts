@@ -43,8 +43,11 @@ import { checkToken, closedError, Connections, type Access } from './connections
 import { LogTime, type CallBounds } from './log-time.js';
 import { Operation } from './operation.js';
 import {
+  checkBatch,
+  checkCommands,
   checkDeadline,
   checkMessage,
+  checkRequest,
   checkTxn,
   isForAnyReplica,
   keyWritten,
@@ -95,6 +98,8 @@ type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;
 type Increment = Omit<IncrementRequest, 'header' | 'session'>;
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
+/** A prefix that is a string stands for its UTF-8 bytes. */
+type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
 interface WithHeader {
   header?: ReplyHeader | null | undefined;
 }
@@ -116,7 +121,10 @@ export class QuorateClient {
   private changedVersion = 0;
 
   constructor({ endpoints, timeoutMs = 10_000, batching = true, ...access }: ClientOptions) {
-    if (endpoints.length === 0) throw new RangeError('endpoints must name at least one node');
+    if (!(endpoints instanceof Array) || endpoints.length === 0)
+      throw new RangeError(
+        "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
+      );
     const wrong = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
     if (wrong !== undefined)
       throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${wrong}'`);
@@ -135,7 +143,9 @@ export class QuorateClient {
       this.learn(header);
     };
     this.batcher = new Batcher({ routes, together, alone, onReply });
-    this.logTime = new LogTime(this.book, (key, deadline) => this.askTime(key, deadline));
+    this.logTime = new LogTime(this.book, (key, deadline) =>
+      this.askTime(key, { deadline, signal: undefined }),
+    );
   }
 
   get(request: GetRequest, options: OperationOptions = {}): Promise<GetReply> {
@@ -156,6 +166,7 @@ export class QuorateClient {
 
   /** All keys in one slot (use a `{tag}`). */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
+    checkRequest('txn', request);
     const key = checkTxn(request);
     return this.write(key, options, (session, bounds) =>
       this.callAlone(rpc.txn, { ...request, session }, key, bounds),
@@ -182,6 +193,7 @@ export class QuorateClient {
     commands: readonly (readonly (Uint8Array | string)[])[],
     options: OperationOptions = {},
   ): Promise<readonly Uint8Array[]> {
+    checkCommands(key, commands);
     const request = {
       commands: commands.map((words) => ({ words: words.map((word) => Buffer.from(word)) })),
       protocol: 2,
@@ -199,6 +211,7 @@ export class QuorateClient {
     operations: readonly OperationMessage[],
     options: OperationOptions = {},
   ): Promise<readonly OperationResultMessage[]> {
+    checkBatch(operations);
     const { closed } = this.connections;
     if (closed.aborted) throw closedError('notApplied');
     this.topologyCache.open();
@@ -221,9 +234,18 @@ export class QuorateClient {
    * on where it was, and no key comes twice, when nodes fail and slots move. Begin again with the last
    * `cursor` after a failure.
    */
-  async *scan(request: ScanRequest, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
+  async *scan(request: Scan, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
+    checkRequest('scan', request);
+    const prefix =
+      typeof request.prefix === 'string' ? Buffer.from(request.prefix) : request.prefix;
+    const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
     this.topologyCache.open();
-    yield* scanPages(this.calls, request, () => this.boundsOf(options));
+    yield* scanPages(this.calls, encoded, () => this.boundsOf(options));
+  }
+
+  /** Reads the log time of the key's shard, by which its keys expire. The permission to write the key is enough. */
+  readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
+    return this.askTime(key, this.boundsOf(options));
   }
 
   /** Gets the status of the node at `endpoint`; asks once, and no other node. */
@@ -349,6 +371,7 @@ export class QuorateClient {
 
   private async read(request: GetRequest, bounds: CallBounds): Promise<GetReply> {
     this.topologyCache.open();
+    checkRequest('get', request);
     checkMessage({ get: request });
     const reply = this.batching
       ? replyOf((await this.run({ get: request }, bounds)).get)
@@ -372,12 +395,12 @@ export class QuorateClient {
   }
 
   /** Log time: of the leader of the key's shard. */
-  private async askTime(key: Uint8Array, deadline: number): Promise<void> {
-    const header = { wantLogTime: true };
-    const options = { deadline, key, isRead: true, header };
-    this.learn((await this.calls.call(rpc.get, { key, withoutValue: true }, options)).header);
-    if (!this.book.knowsLogTime)
-      throw asKvError(new Error('the leader did not report its log time'));
+  private async askTime(key: Uint8Array, bounds: CallBounds): Promise<number> {
+    const options = { ...bounds, key, isRead: true, header: { wantLogTime: true } };
+    const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
+    this.learn(header);
+    if (!header?.logTimeMs) throw asKvError(new Error('the leader did not report its log time'));
+    return header.logTimeMs;
   }
 
   private async timeKnown(key: Uint8Array, bounds: CallBounds): Promise<void> {
@@ -389,6 +412,7 @@ export class QuorateClient {
     request: Omit<RequestOf<K>, 'header' | 'session'> & { readonly key: Uint8Array },
     options: OperationOptions,
   ): Promise<ReplyOf<K>> {
+    checkRequest(kind, request);
     checkMessage({ [kind]: request });
     return this.write(request.key, options, async (session, bounds) => {
       const full = { ...request, session } as unknown as RequestOf<K>;

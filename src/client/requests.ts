@@ -7,7 +7,7 @@ import {
   type SessionMessage,
   type TxnRequest,
 } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
+import { invalid, KvError } from '../errors.js';
 import { slotOf } from '../slots/slot.js';
 import { bodyOf, isWrite } from '../wire/operations.js';
 import type { SessionToken } from './session-token.js';
@@ -68,6 +68,35 @@ export function keyWritten(message: OperationMessage): Uint8Array | undefined {
   return key instanceof Uint8Array ? key : undefined;
 }
 
+const examples = {
+  get: "get({ key: Buffer.from('name') })",
+  put: "put({ key: Buffer.from('name'), value: Buffer.from('text') })",
+  delete: "delete({ key: Buffer.from('name') })",
+  increment: "increment({ key: Buffer.from('name'), delta: 1 })",
+  txn: 'txn({ compare: [...], then: [...], else: [...] })',
+  scan: "scan({ prefix: 'user:' })",
+  batch: "batch([{ get: { key: Buffer.from('name') } }])",
+} as const;
+
+/** Refuses a key in the place of a request, which plain JavaScript allows. A scan would take it for "all keys". */
+export function checkRequest(method: keyof typeof examples, request: unknown): void {
+  const isObject = typeof request === 'object' && request !== null;
+  if (isObject && !Array.isArray(request) && !(request instanceof Uint8Array)) return;
+  throw invalid(`${method} takes its arguments in this form: ${examples[method]}`);
+}
+
+export function checkBatch(operations: unknown): void {
+  if (!Array.isArray(operations)) throw invalid(`batch takes an array: ${examples.batch}`);
+  for (const operation of operations) checkRequest('batch', operation);
+}
+
+export function checkCommands(key: unknown, commands: unknown): void {
+  if (key instanceof Uint8Array && Array.isArray(commands) && commands.every(Array.isArray)) return;
+  throw invalid(
+    "a command takes its key as a Uint8Array, and its words as an array: command(Buffer.from('h'), ['HGET', 'h', 'field'])",
+  );
+}
+
 /** A string here would be taken for base64 by the encoder: refused before it does harm. */
 export function checkBytes(field: string, value: unknown): void {
   if (value instanceof Uint8Array) return;
@@ -125,6 +154,7 @@ const checks = new Map(
 export function checkMessage(message: OperationMessage): void {
   const body = bodyOf(message);
   if (body === undefined) return;
+  checkRequest(body.kind, body.request);
   for (const { name, check } of checks.get(body.kind) ?? [])
     check(name, Reflect.get(body.request, name));
 }

@@ -62,6 +62,7 @@ function firstSlot(request: ScanRequest): Slot | undefined {
   const { slot, cursor, afterKey } = request;
   for (const field of ['limit', 'pageBytes', 'maxStalenessMs'] as const)
     checkCount(field, request[field]);
+  checkBytes('prefix', request.prefix);
   if (afterKey !== undefined) checkBytes('afterKey', afterKey);
   if (afterKey !== undefined && afterKey.byteLength > 0) return slotOf(afterKey);
   const isResumed = cursor !== undefined && cursor.byteLength > 0;

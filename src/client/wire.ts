@@ -12,6 +12,9 @@ import { checkDeadline } from './requests.js';
 /** How long after its time at the node a call may be answered, with nothing coming: then the node counts as gone. */
 export const graceMs = 1000;
 
+/** The slowest link that a call allows for. A node that hangs is found sooner, by the connection. */
+const uploadBytesPerSecondMin = 32 * 1024;
+
 /** The end of a call that brought no reply. */
 export function errorOfEnd(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'broken') {
@@ -101,7 +104,9 @@ export function callUnary<Request extends object, Reply extends object>(
     const connection = connections.to(endpoint);
     const bytes = encodeRequest(called, request);
     const leftMs = Math.max(0, deadline - Date.now());
-    const timeoutMs = Math.min(attemptMs, leftMs);
+    // The node's time runs from the headers on, so it must include the upload.
+    const uploadMs = 1000 * Math.floor(bytes.byteLength / uploadBytesPerSecondMin);
+    const timeoutMs = Math.min(attemptMs + uploadMs, leftMs);
     let reply: Buffer | undefined;
     const headers = {
       ':path': called.path,

@@ -1,5 +1,5 @@
 /** The right that each call needs, and that each operation needs for its key. */
-import type { TxnRequest } from '../../proto/messages.js';
+import type { GetRequest, TxnRequest } from '../../proto/messages.js';
 import type { Access, Right } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { OperationBody } from '../wire/operations.js';
@@ -69,6 +69,16 @@ export function checkOperation(access: Access, { kind, request }: OperationBody)
   const { key } = request;
   if (kind !== 'get') access.needKey('write', key);
   if (kind === 'get' || kind === 'increment' || tells(request)) access.needKey('read', key);
+}
+
+/**
+ * Checks the call Get, and returns whether its reply may describe the key. A client needs the log time before its first
+ * write, so a user who may only write the key can ask for that time, and learns nothing else. Throws KvError.
+ */
+export function checkGet(access: Access, { key, header, withoutValue }: GetRequest): boolean {
+  if (access.covers('read', key)) return true;
+  access.needKey(header?.wantLogTime === true && withoutValue === true ? 'write' : 'read', key);
+  return false;
 }
 
 interface Telling {

@@ -7,6 +7,9 @@ import { tlsProblem } from './tls-problem.js';
 /** Limit of one message. */
 const messageBytesMax = 64 * 1024 * 1024;
 
+/** A longer message is written in pieces of this size, whose arrival counts as progress. */
+const pieceBytes = 128 * 1024;
+
 /** Above the last stream that a closing node announced, or no number was left for the stream. */
 const neverSent: ReadonlySet<unknown> = new Set([
   'ERR_HTTP2_GOAWAY_SESSION',
@@ -42,6 +45,9 @@ export class GrpcCall {
   /** Bytes of the incoming message, as far as known. */
   private needed = framePrefixBytes;
   private ended = false;
+  /** What waits while a long message is written; `undefined` stands for the end of the stream. */
+  private readonly unsent: (Uint8Array | undefined)[] = [];
+  private isUploading = false;
 
   /** Throws when the connection takes no more calls. `headers`: ":path" and what else the call has. */
   constructor(
@@ -80,19 +86,43 @@ export class GrpcCall {
   }
 
   send(message: Uint8Array): void {
-    this.stream.write(frameMessage(message));
+    this.write(frameMessage(message));
   }
 
   /** No more messages; the node may still answer. */
   finish(message?: Uint8Array): void {
-    if (message === undefined) this.stream.end();
-    else this.stream.end(frameMessage(message));
+    const frame = message && frameMessage(message);
+    if (!this.isUploading && (frame?.byteLength ?? 0) <= pieceBytes) {
+      this.stream.end(frame);
+      return;
+    }
+    if (frame !== undefined) this.write(frame);
+    this.write(undefined);
   }
 
   /** What comes now is dropped: no event follows. */
   cancel(): void {
     this.ended = true;
     this.stream.close(constants.NGHTTP2_CANCEL);
+  }
+
+  private write(bytes: Uint8Array | undefined): void {
+    if (this.isUploading) this.unsent.push(bytes);
+    else if (bytes === undefined) this.stream.end();
+    else if (bytes.byteLength <= pieceBytes) this.stream.write(bytes);
+    else this.upload(bytes);
+  }
+
+  /** Writes one piece at a time, because a ping overtakes all data that still waits in the session. */
+  private upload(bytes: Uint8Array): void {
+    this.isUploading = true;
+    this.stream.write(bytes.subarray(0, pieceBytes), () => {
+      // The call has ended meanwhile, and the stream's events report how.
+      if (!this.stream.writable) return;
+      this.connection.confirmUpload();
+      this.isUploading = false;
+      for (const next of [bytes.subarray(pieceBytes), ...this.unsent.splice(0)]) this.write(next);
+    });
   }
 
   private end(end: CallEnd): void {
@@ -114,7 +144,7 @@ export class GrpcCall {
   }
 
   private take(chunk: Buffer): void {
-    this.connection.received += chunk.length;
+    this.connection.progress += chunk.length;
     this.chunks.push(chunk);
     this.bytes += chunk.length;
     while (!this.ended && this.bytes >= this.needed) {

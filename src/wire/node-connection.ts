@@ -17,10 +17,12 @@ const windowBytes = 8 * 1024 * 1024;
 const lookEveryMs = 1000;
 /** After one look in vain the node is asked for a sign of life, after so many the connection is given up. */
 const looksMax = 4;
+/** A long request has a ping behind each piece. More than these are not sent until some are answered. */
+const pingsMax = 512;
 
 export class NodeConnection {
-  /** Bytes of replies so far. */
-  received = 0;
+  /** Rises with each byte of a reply, and with each piece of a long request that has reached the node. */
+  progress = 0;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
   private readonly after: After;
@@ -39,6 +41,7 @@ export class NodeConnection {
       // The errors of a pushed stream would have no listener.
       settings: { initialWindowSize: windowBytes, enablePush: false },
       maxSessionMemory: 1024,
+      maxOutstandingPings: pingsMax,
       createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
     });
     this.session.unref();
@@ -86,6 +89,17 @@ export class NodeConnection {
     return stream;
   }
 
+  /**
+   * Called after a piece of a request was written. The node answers the ping when that piece has arrived, which tells a
+   * slow link from a dead one. The socket cannot tell: buffers on the way take megabytes at once.
+   */
+  confirmUpload(): void {
+    if (this.session.destroyed) return;
+    this.session.ping((error) => {
+      if (error === null) this.progress += 1;
+    });
+  }
+
   /** No more calls; those under way end in their own time. */
   retire(): void {
     this.session.close();
@@ -99,11 +113,11 @@ export class NodeConnection {
     this.socket?.destroy();
   }
 
-  /** Calls `fire` once no byte of any reply has come for so long; returns what stops it. */
+  /** Calls `fire` once there was no `progress` for so long; returns what stops it. */
   onSilence(ms: number, fire: () => void): () => void {
-    const before = this.received;
+    const before = this.progress;
     let stop = this.after(ms, () => {
-      if (this.received === before) fire();
+      if (this.progress === before) fire();
       else stop = this.onSilence(ms, fire);
     });
     return () => {

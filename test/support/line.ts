@@ -8,6 +8,8 @@ export interface LineOptions {
   readonly delayMs?: number;
   /** Speed of all connections together, from the target. */
   readonly bytesPerSecond?: number;
+  /** Speed towards the target. */
+  readonly upBytesPerSecond?: number;
 }
 
 export class Line {
@@ -16,7 +18,7 @@ export class Line {
   private readonly sockets = new Set<Socket>();
   /** Both ends of connections on which nothing arrives any more, and no end either. */
   private readonly dead = new Set<Socket>();
-  private busyUntilMs = 0;
+  private readonly busyUntilMs = { up: 0, down: 0 };
 
   private constructor(options: LineOptions) {
     this.options = options;
@@ -46,11 +48,11 @@ export class Line {
   }
 
   private join(near: Socket): void {
-    const { target, bytesPerSecond = Infinity } = this.options;
+    const { target, bytesPerSecond = Infinity, upBytesPerSecond = Infinity } = this.options;
     const [host = '', port = ''] = target.split(':');
     const far = connect(Number(port), host);
-    this.carry(near, far, () => 0);
-    this.carry(far, near, (length) => this.occupy((length / bytesPerSecond) * 1000));
+    this.carry(near, far, (length) => this.occupy('up', (length / upBytesPerSecond) * 1000));
+    this.carry(far, near, (length) => this.occupy('down', (length / bytesPerSecond) * 1000));
   }
 
   /** `waitMs`: beyond the delay of the line. */
@@ -85,9 +87,9 @@ export class Line {
   }
 
   /** Milliseconds until the line has carried this, behind all that is on it. */
-  private occupy(ms: number): number {
+  private occupy(direction: 'up' | 'down', ms: number): number {
     const nowMs = performance.now();
-    this.busyUntilMs = Math.max(this.busyUntilMs, nowMs) + ms;
-    return this.busyUntilMs - nowMs;
+    this.busyUntilMs[direction] = Math.max(this.busyUntilMs[direction], nowMs) + ms;
+    return this.busyUntilMs[direction] - nowMs;
   }
 }

@@ -1,0 +1,101 @@
+/** The client library and the commands on top of it, against three real nodes. */
+import { expect } from 'chai';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { freePorts } from '../../src/cli/local/ports.js';
+import { attemptMsMax } from '../../src/client/attempts.js';
+import { Connections } from '../../src/client/connections.js';
+import { QuorateClient } from '../../src/client/index.js';
+import { PipelineSender, UnarySender, type Sender } from '../../src/client/senders.js';
+import { isInstalled, RealRedis } from '../resp/real-redis.js';
+import { Line } from '../support/line.js';
+import { bytes, text } from './fixture.js';
+import { QuorateCommand, type Ended } from './quorate-command.js';
+
+describe('a client of three nodes', function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: QuorateClient;
+
+  before(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-client-'));
+    const options = { nodes: 3, shards: 2, basePort: 0, redis: true };
+    cluster = await LocalCluster.start({ ...options, directory });
+    client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+  });
+
+  after(async () => {
+    client.close();
+    await cluster.stop();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('scans a prefix that is a string', async () => {
+    for (const key of ['üser:1', 'üser:2', 'other'])
+      await client.put({ key: bytes(key), value: bytes('') });
+    const keys: unknown[] = [];
+    for await (const { kvs = [] } of client.scan({ prefix: 'üser:' }))
+      keys.push(...kvs.map(({ key }) => text(key)));
+    expect(keys).to.have.members(['üser:1', 'üser:2']);
+  });
+
+  it('uploads for longer than an attempt may take, in a stream and in a single call', async () => {
+    const operations = [{ put: { key: bytes('slow'), value: Buffer.alloc(1_000_000, 'v') } }];
+    // The senders make one attempt each, and do not leave the slow line for the leader's own address.
+    const upload = async (Kind: new (connections: Connections) => Sender): Promise<unknown> => {
+      const target = cluster.node(1).clientAddress;
+      const line = await Line.open({ target, upBytesPerSecond: 180_000 });
+      const connections = new Connections(() => '', {});
+      const sender = new Kind(connections);
+      const request = { operations, timeoutMs: attemptMsMax };
+      const batch = { endpoint: line.endpoint, request, deadline: Date.now() + 30_000 };
+      const result = await new Promise((resolve) => {
+        sender.send(batch, (error, reply) => {
+          resolve(error ?? reply?.results?.[0]?.error ?? reply?.results?.[0]?.put?.applied);
+        });
+      });
+      sender.close();
+      connections.close();
+      await line.close();
+      return result;
+    };
+    expect(await Promise.all([PipelineSender, UnarySender].map(upload))).to.eql([true, true]);
+  });
+
+  it('is told by redis import what stays behind', async function () {
+    if (!isInstalled) this.skip();
+    const [port, nowhere] = await freePorts(2);
+    const redis = await RealRedis.start(['--port', String(port)]);
+    const send = async (...words: readonly string[]): Promise<void> => {
+      expect(String(await redis.send(words.map((word) => Buffer.from(word))))).not.to.match(/^-/);
+    };
+    const run = (database: number, ...flags: readonly string[]): Promise<Ended> =>
+      new QuorateCommand().run([
+        ...['redis', 'import', `redis://127.0.0.1:${port}/${database}`, '--match', 'db*'],
+        ...['--to', cluster.node(1).redisAddress ?? '', ...flags],
+      ]);
+    const expectEnd = ({ code, err }: Ended, wanted: number, message: RegExp): void => {
+      expect(err).to.match(message);
+      expect(code, err).to.equal(wanted);
+    };
+    try {
+      await send('SET', 'db0', 'x');
+      await send('SELECT', '1');
+      await send('SET', 'db1', 'x');
+      await send('FUNCTION', 'LOAD', "#!lua name=l\nredis.register_function('f', function() end)");
+      expectEnd(await run(99), 2, /refuses database 99: ERR DB index is out of range/);
+      expectEnd(await run(0), 3, /left behind on \S+ 1 key in database 1, 1 function/);
+      expectEnd(await run(1, '--replace', '--delete'), 2, /--delete would also delete/);
+      expectEnd(await run(1, '--partial'), 0, /^$/);
+      for (const key of ['db0', 'db1'])
+        expect((await client.get({ key: bytes(key) })).found, key).to.equal(true);
+      await send('REPLICAOF', '127.0.0.1', String(nowhere));
+      expectEnd(await run(1, '--partial'), 3, /replica whose link to its primary is or was down/);
+    } finally {
+      redis.close();
+    }
+  });
+});
