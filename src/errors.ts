@@ -31,6 +31,7 @@ export type ErrorCode =
   | 'KV_WRONG_CLUSTER' // the node belongs to another cluster than the caller
   | 'KV_UNAUTHENTICATED' // the caller is not known: names what it should send
   | 'KV_FORBIDDEN' // the user has no right to this: names the right
+  | 'KV_SLOW_CLIENT' // the client did not read the replies of a stream
   | 'KV_CANCELLED'
   | 'KV_UNIMPLEMENTED'
   | 'KV_INTERNAL';

@@ -262,6 +262,10 @@ const schema = z
     uncommittedMib: integer(1, 4096)
       .default(64)
       .describe('uncommitted log of a group above which its leader refuses writes, in MiB'),
+    // A supervisor kills an instance that takes 30 s to stop.
+    stopDelayMs: integer(0, 20_000)
+      .default(0)
+      .describe('time in ms that the node still serves after SIGTERM while its health checks fail'),
     http2: choice(['node', 'lean'])
       .default('lean')
       .describe('HTTP/2 implementation of the client port: lean, or node for node:http2'),

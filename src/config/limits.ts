@@ -11,6 +11,8 @@ export interface ApiLimits {
   readonly batchLengthMax: number;
   /** A call that brings steps of a migration, and what they are in the target's log. */
   readonly stepBytesMax: number;
+  /** Requests that have not arrived whole, over all connections of the client port. */
+  readonly unfinishedBytesMax: number;
   /** While a connection has as many bytes of replies to read, further reads on it wait. */
   readonly unreadBytesMax: number;
   /** A client that takes nothing for so long while it has as much to read loses its connection, ms. */
@@ -51,6 +53,7 @@ export const defaultLimits: ApiLimits = {
   requestBytesMax: 4 * MiB,
   batchLengthMax: 10_000,
   stepBytesMax: stepBytesMax(4 * MiB, 10_000),
+  unfinishedBytesMax: 256 * MiB,
   unreadBytesMax: 8 * MiB,
   unreadMsMax: 30_000,
   replyBytesMax: 4 * MiB,

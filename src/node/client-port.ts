@@ -11,6 +11,7 @@ import {
 import { watchersMax } from '../api/endpoints/health.js';
 import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
+import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { stepMigrationMethod } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import type { ClientServices } from './client-services.js';
@@ -29,8 +30,9 @@ export interface ClientPortOptions {
   readonly adminMethods: AdminMethods;
 }
 
-/** A client that ends its connection gets its answers this long, ms. */
-const drainMs = 1000;
+/** Calls in flight have so long to end when the node stops, ms. A Pipeline has less, so that its status still leaves. */
+const drainMs = 2000;
+const pipelineDrainMs = 1500;
 const healthEveryMs = 200;
 
 export class ClientPort {
@@ -40,11 +42,15 @@ export class ClientPort {
   private listener: OpenPort | undefined;
   private endpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
+  private readonly pipelines: StoppablePipelines;
+  private isLeaving = false;
   private stopHealth: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
     this.options = options;
     this.redis = new RedisPorts(options);
+    const { pipeline } = options.services.streamMethods;
+    this.pipelines = new StoppablePipelines(pipeline, options.parts.clock);
     this.loopDelay = new LoopDelayWindow(options.parts.clock);
   }
 
@@ -52,7 +58,8 @@ export class ClientPort {
   async open(): Promise<void> {
     const { parts, services, adminMethods, status } = this.options;
     const { config, clock, foundations, accessControl } = parts;
-    const { limits, deadlines, unaryMethods, streamMethods } = services;
+    const { limits, deadlines, unaryMethods } = services;
+    const streamMethods = { ...services.streamMethods, pipeline: this.pipelines.serve };
     this.grpc = createGrpcServer({
       limits,
       clock,
@@ -65,6 +72,8 @@ export class ClientPort {
         parts.log('info', { user, call, request }, 'a change of the cluster');
       },
     });
+    const grpcEndpoint = new GrpcEndpoint({ ...this.grpc, dataDirectory: config.dataDirectory });
+    grpcEndpoint.open();
     const { open } = config.http2 === 'lean' ? LeanListener : ClientListener;
     this.listener = await open({
       ...listeningAt(config, config.clientAddress),
@@ -77,7 +86,7 @@ export class ClientPort {
         [stepMigrationPath, stepMigrationMethod(adminMethods)],
       ]),
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
-      grpcEndpoint: new GrpcEndpoint(this.grpc.server),
+      grpcEndpoint,
       tls: foundations.tls.ports,
       budget: foundations.budget,
       onCall: (path) => foundations.meters.calling(methodName(path)),
@@ -85,7 +94,7 @@ export class ClientPort {
     this.endpoint = await HttpEndpoint.open({
       address: config.httpAddress,
       metrics: this.metrics(),
-      notReady: () => status.notReady(),
+      notReady: () => (this.isLeaving ? 'the node is shutting down' : status.notReady()),
       admit: (authorization) => {
         new Caller(accessControl, () => undefined).access(authorization);
       },
@@ -107,12 +116,15 @@ export class ClientPort {
 
   /** Reports this node as not serving, so that clients go elsewhere; it still answers. */
   leave(): void {
+    this.isLeaving = true;
     this.stopHealth();
     this.grpc?.health.leave();
   }
 
   /** Lets calls end for a moment. */
   async close(): Promise<void> {
+    this.pipelines.stop(pipelineDrainMs);
+    this.grpc?.health.close();
     await Promise.all([this.listener?.close(drainMs), this.redis.close()]);
     await this.endpoint?.close();
     this.loopDelay.close();
@@ -125,7 +137,13 @@ export class ClientPort {
     const watching = (): number => this.grpc?.health.watching ?? 0;
     const source = metricsSource(foundations, {
       loopDelay: this.loopDelay,
-      queues: () => [{ queue: 'health_watchers', length: watching(), limit: watchersMax }],
+      queues: () => {
+        const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
+        return [
+          { queue: 'health_watchers', length: watching(), limit: watchersMax },
+          { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
+        ];
+      },
       gauges: [
         ['client_connections', 'Open client connections', () => this.listener?.connections ?? 0],
         ['redis_connections', 'Open connections of Redis clients', () => this.redis.connections],

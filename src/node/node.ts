@@ -125,8 +125,12 @@ export class QuorateNode {
 
   /** Hands leadership over, lets calls end, and closes everything in order. */
   async close(): Promise<void> {
-    const { foundations, shards, disk } = this.parts;
+    const { foundations, shards, disk, config, clock } = this.parts;
     const { host, raftLog, engine, forwarder, tls } = foundations;
+    this.port.leave();
+    // The node serves as usual until load balancers have seen its health checks fail.
+    if (config.stopDelayMs > 0)
+      await new Promise<void>((resolve) => clock.after(config.stopDelayMs, resolve));
     this.feed.close();
     this.topologies.close();
     this.recovered.close();
@@ -135,7 +139,6 @@ export class QuorateNode {
     this.pins.close();
     this.backups.close();
     this.controller.close();
-    this.port.leave();
     // During the handover this node still answers: requests are forwarded to the next leader.
     await host.handOver(handOverMs);
     await this.port.close();

@@ -11,6 +11,7 @@ import { Deadlines } from '../../src/router/deadlines.js';
 import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
 import { createGrpcServer, type AdminMethods } from '../../src/api/endpoints/grpc-server.js';
 import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
+import type { RequestBudget } from '../../src/api/endpoints/request-budget.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { UnaryMethods } from '../../src/router/unary.js';
@@ -21,6 +22,7 @@ export const endpointKinds = ['http2', 'lean'] as const;
 export interface TestPort {
   readonly port: number;
   readonly grpcEndpoint: GrpcEndpoint;
+  readonly budget: RequestBudget;
   /** Status of each call that has ended, as the metrics get it. */
   readonly counted: readonly string[];
   close(): Promise<void>;
@@ -41,7 +43,7 @@ export async function openPort(options: {
   const limits = { ...defaultLimits, ...options.limits };
   const deadlines = new Deadlines(clock);
   const access = options.accessControl && { accessControl: options.accessControl };
-  const { server } = createGrpcServer({
+  const servers = createGrpcServer({
     limits,
     clock,
     deadlines,
@@ -56,7 +58,7 @@ export async function openPort(options: {
     ...access,
   });
   const { open } = kind === 'lean' ? LeanListener : ClientListener;
-  const grpcEndpoint = new GrpcEndpoint(server);
+  const grpcEndpoint = new GrpcEndpoint(servers);
   const counted: string[] = [];
   const listener = await open({
     host: '127.0.0.1',
@@ -70,6 +72,7 @@ export async function openPort(options: {
   return {
     port: listener.port,
     grpcEndpoint,
+    budget: listener.requestBudget,
     counted,
     async close() {
       // Its connections are closed by the tests.

@@ -139,7 +139,9 @@ for (const kind of endpointKinds) {
       await statusOf(put);
       const told = once(session, 'goaway');
       const closed = port.close();
-      expect((await told).slice(0, 2)).to.deep.equal([constants.NGHTTP2_NO_ERROR, 5]);
+      // Only the lean endpoint can name the last stream a round trip later.
+      const last = kind === 'lean' ? 2 ** 31 - 1 : 5;
+      expect((await told).slice(0, 2)).to.deep.equal([constants.NGHTTP2_NO_ERROR, last]);
       for (const call of calls) {
         call.end(empty);
         await call.closed;

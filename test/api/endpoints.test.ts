@@ -120,7 +120,7 @@ async function openEndpoint(kind: Kind): Promise<Endpoint> {
   const service = new FakeService();
   const deadlines = new Deadlines(systemClock);
   const methods = new Map([['/quorate.v1.KV/Get', service.get]]);
-  const { server } = createGrpcServer({
+  const servers = createGrpcServer({
     limits,
     clock: systemClock,
     deadlines,
@@ -135,7 +135,7 @@ async function openEndpoint(kind: Kind): Promise<Endpoint> {
     terms: { limits, clock: systemClock, deadlines },
     unaryMethods: kind === 'grpc' ? new Map<string, UnaryMethod>() : methods,
     pipeline: streams.pipeline,
-    grpcEndpoint: new GrpcEndpoint(server),
+    grpcEndpoint: new GrpcEndpoint(servers),
     onCall: () => () => undefined,
   });
   const client = new Client(`127.0.0.1:${listener.port}`, credentials.createInsecure(), {
@@ -452,7 +452,7 @@ for (const kind of ['http2', 'lean'] as const) {
               unaryMethods: new Map(),
               streamMethods: streams,
               adminMethods: {},
-            }).server,
+            }),
           ),
         }),
       );

@@ -8,7 +8,11 @@ const origin = { identity: '', isUser: false };
 
 describe('the internal connection to grpc-js', () => {
   it('opens a new session before its stream ids run out', async () => {
-    const endpoint = new GrpcEndpoint(new Server(), 4);
+    const endpoint = new GrpcEndpoint({
+      server: new Server(),
+      openServer: new Server(),
+      streamsMax: 4,
+    });
     const call = async (): Promise<unknown> => {
       const headers = { ':method': 'POST', ':path': '/x', 'content-type': 'application/grpc' };
       const stream = endpoint.request(headers, origin);

@@ -55,7 +55,7 @@ type Kind = 'http2' | 'lean';
 async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<void> }> {
   const deadlines = new Deadlines(systemClock);
   const terms = { limits: defaultLimits, clock: systemClock, deadlines };
-  const { server } = createGrpcServer({
+  const servers = createGrpcServer({
     ...terms,
     unaryMethods: new Map(),
     streamMethods: {
@@ -70,7 +70,7 @@ async function openPort(kind: Kind): Promise<{ port: number; close(): Promise<vo
     port: 0,
     terms,
     unaryMethods: new Map([['/echo', (request, _call, done) => done(undefined, request)]]),
-    grpcEndpoint: new GrpcEndpoint(server),
+    grpcEndpoint: new GrpcEndpoint(servers),
     onCall: () => () => undefined,
   });
   return {

@@ -144,7 +144,7 @@ for (const kind of endpointKinds) {
       clock.jump(unreadMsMax);
       await waitUntil('the service returns', () => hasReturned);
       call.stream.resume();
-      expect(await statusOf(call)).to.equal('13');
+      expect(await statusOf(call)).to.equal('10');
     });
 
     it('keeps a client that leaves a few large replies unread for long', async () => {

@@ -13,7 +13,6 @@ import type { AddressInfo, Server, ServerOpts, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { serviceDefinition } from '../../../proto/definitions.js';
 import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
-import type { Access } from '../../auth/access.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { toKvError } from '../../wire/status.js';
@@ -21,6 +20,7 @@ import { Entrance } from './entrance.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import { Allowance, tooManyResets } from '../http2/limits.js';
+import { RequestBudget } from './request-budget.js';
 import { endCalmly, single, UnaryEndpoint } from './unary-endpoint.js';
 import type { CallTerms, UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
@@ -59,6 +59,7 @@ export interface ClientListenerOptions {
 export interface OpenPort {
   readonly port: number;
   readonly connections: number;
+  readonly requestBudget: RequestBudget;
   /** Stops listening, lets calls in flight end for `graceMs`, then cuts the rest. */
   close(graceMs: number): Promise<void>;
 }
@@ -70,6 +71,7 @@ interface OpenSession {
 }
 
 export class ClientListener implements OpenPort {
+  readonly requestBudget: RequestBudget;
   private readonly server: Http2Server;
   /** Listens: `server`, or one in front of it. */
   private readonly front: Server;
@@ -79,6 +81,7 @@ export class ClientListener implements OpenPort {
 
   private constructor(options: ClientListenerOptions) {
     this.options = options;
+    this.requestBudget = new RequestBudget(options.terms);
     this.server = createServer({
       ...socketOptions,
       settings: {
@@ -125,7 +128,8 @@ export class ClientListener implements OpenPort {
 
   private accept(): void {
     const { terms, unaryMethods, grpcEndpoint, onCall } = this.options;
-    const unaryEndpoint = new UnaryEndpoint(terms);
+    const budget = this.requestBudget;
+    const unaryEndpoint = new UnaryEndpoint(terms, budget);
     this.server.on('connection', (socket: Socket) => {
       this.sockets.add(socket);
       socket.on('close', () => this.sockets.delete(socket));
@@ -166,22 +170,20 @@ export class ClientListener implements OpenPort {
         cluster: single(headers[clusterHeader]),
         authorization: headers.authorization,
       };
-      let access: Access | undefined;
       try {
-        access = entrance.enter(arrival);
+        const access = entrance.enter(arrival);
+        const method = unaryMethods.get(path);
+        const accessNow = access && (() => entrance.enter(arrival));
+        if (method !== undefined) {
+          unaryEndpoint.accept(stream, headers, method, { access, accessNow });
+          return;
+        }
+        const origin = { identity: entrance.identity, isUser: access !== undefined };
+        const isAnonymous = entrance.isAnonymous(arrival);
+        grpcEndpoint.accept(stream, headers, origin, { terms, budget, path, isAnonymous });
       } catch (error) {
-        unaryEndpoint.refuse(stream, toKvError(error));
-        return;
+        unaryEndpoint.refuse(stream, path, toKvError(error));
       }
-      const method = unaryMethods.get(path);
-      const accessNow = access && (() => entrance.enter(arrival));
-      if (method !== undefined)
-        unaryEndpoint.accept(stream, headers, method, { access, accessNow });
-      else
-        grpcEndpoint.accept(stream, headers, {
-          identity: entrance.identity,
-          isUser: access !== undefined,
-        });
     });
   }
 

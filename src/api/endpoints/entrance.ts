@@ -84,6 +84,20 @@ export class Entrance {
     this.socket.once('close', cancel);
   }
 
+  /** Tells whether a call that `enter` has let in comes without the login that the cluster requires. */
+  isAnonymous({ path, authorization }: Arrival): boolean {
+    const { caller, terms } = this;
+    if (caller === undefined || terms.accessControl?.isOn !== true || !isOpen(path)) return false;
+    if (authorization === undefined && caller.who() === undefined) return true;
+    try {
+      caller.access(authorization);
+      return false;
+    } catch {
+      // An open call is served with wrong credentials, too.
+      return true;
+    }
+  }
+
   /** For `identityHeader`. */
   get identity(): string {
     return textOf(this.caller?.who());

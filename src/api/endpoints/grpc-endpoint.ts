@@ -1,15 +1,22 @@
 /**
  * The library's endpoint: each call that a listener does not serve itself goes to a grpc-js server inside this
- * process, over one HTTP/2 session of the process with itself. So reflection, health,
+ * process, over an HTTP/2 session of the process with itself. So reflection, health,
  * most streams and admin calls keep their library, on the same port.
  */
-import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
+import { constants, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
+import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
-import { ServerCredentials } from '@grpc/grpc-js';
+import { copyOf, KiB, MiB } from '../../bytes.js';
+import { KvError, messageOf } from '../../errors.js';
+import { isOpen } from '../../router/call-rights.js';
 import { forwardedHeader } from '../../router/unary.js';
+import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { identityHeader } from './entrance.js';
-import { socketPair } from './socket-pair.js';
+import type { GrpcServer } from './grpc-server.js';
+import { InnerSession } from './inner-session.js';
+import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
+import { refusalFields } from './unary-call.js';
 import { answerAtOnce } from './unary-endpoint.js';
 
 const unavailableTrailers = {
@@ -36,23 +43,39 @@ export interface Origin {
   readonly isUser: boolean;
 }
 
-export class GrpcEndpoint {
-  private readonly server: Server;
-  private readonly streamsMax: number;
-  /** The one that takes new streams, and how many it has had. */
-  private session: ClientHttp2Session | undefined;
-  private streams = 0;
-  /** Also those that only finish their streams. */
-  private readonly sessions = new Set<ClientHttp2Session>();
+/** grpc-js keeps the milliseconds of a timeout in 32 bits, which hold 24 days. */
+const timeoutHoursMax = 24 * 24;
 
-  /** `server` has its services added already and listens nowhere. */
-  constructor(server: Server, streamsMax = sessionStreamsMax) {
-    this.server = server;
-    this.streamsMax = streamsMax;
+export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'openServer'> {
+  /** Takes the sockets of the sessions if the directory for temporary files does not. */
+  readonly dataDirectory?: string;
+  readonly streamsMax?: number;
+}
+
+export class GrpcEndpoint {
+  private readonly options: GrpcEndpointOptions;
+  /** For each server, the session that takes new streams. */
+  private readonly current = new Map<Server, InnerSession>();
+  /** Also those that only finish their streams. */
+  private readonly sessions = new Set<InnerSession>();
+
+  constructor(options: GrpcEndpointOptions) {
+    this.options = options;
   }
 
-  /** Passes a stream through to grpc-js, both ways, with its end, trailers and cancellation. */
-  accept(stream: ServerHttp2Stream, headers: IncomingHttpHeaders, origin: Origin): void {
+  /** Opens the sessions before the first call needs them. Throws KvError with the remedy. */
+  open(): void {
+    this.sessionWith(this.options.server);
+    this.sessionWith(this.options.openServer);
+  }
+
+  /** Passes a stream through to grpc-js, both ways, with its end, trailers and cancellation. Throws as `request` does. */
+  accept(
+    stream: ServerHttp2Stream,
+    headers: IncomingHttpHeaders,
+    origin: Origin,
+    limits: RelayedRequestOptions,
+  ): void {
     stream.on('error', () => {
       // 'close' follows.
     });
@@ -61,15 +84,25 @@ export class GrpcEndpoint {
       stream.close(constants.NGHTTP2_PROTOCOL_ERROR);
       return;
     }
+    const request = new RelayedRequest(limits, (error) => {
+      this.cancel(inner);
+      if (stream.closed || stream.destroyed) return;
+      if (stream.headersSent) stream.close(constants.NGHTTP2_ENHANCE_YOUR_CALM);
+      else answerAtOnce(stream, { ':status': 200, ...refusalFields(error) });
+    });
+    stream.on('close', () => {
+      request.close();
+      this.cancel(inner);
+    });
+    passRequest(stream, inner, request);
     passResponse(inner, stream);
     passEnd(inner, stream);
-    stream.pipe(inner);
   }
 
   /**
    * The stream's other half, towards grpc-js. Undefined for headers that Node takes from a client and
    * does not send: `http2-settings`, or a second `content-type`. A client that sends them must not end
-   * the process.
+   * the process. Throws KvError for a malformed timeout, and if no session can be opened.
    */
   request(
     headers: OutgoingHttpHeaders,
@@ -77,51 +110,74 @@ export class GrpcEndpoint {
   ): ClientHttp2Stream | undefined {
     headers[identityHeader] = identity;
     if (isUser) headers[forwardedHeader] = undefined;
-    const session = this.openSession();
-    this.streams += 1;
+    const timeoutMs = parseTimeoutMs(headers['grpc-timeout']?.toString()) ?? 0;
+    if (timeoutMs > timeoutHoursMax * 3_600_000) headers['grpc-timeout'] = `${timeoutHoursMax}H`;
+    const { server, openServer } = this.options;
+    const session = this.sessionWith(isOpen(String(headers[':path'])) ? openServer : server);
     try {
-      return session.request(headers, { endStream: false });
+      return session.request(headers);
     } catch {
       return undefined;
     }
   }
 
-  /** Streams in progress are cut; new ones are refused. */
-  close(): void {
-    for (const session of this.sessions) session.destroy();
-    this.server.forceShutdown();
+  /** Ends a stream that `request` has returned, unless it has ended. */
+  cancel(inner: ClientHttp2Stream): void {
+    inner.unpipe();
+    for (const session of this.sessions)
+      if (session.client === inner.session) session.cancel(inner);
   }
 
-  private openSession(): ClientHttp2Session {
-    if (this.streams >= this.streamsMax) this.session?.close();
-    if (this.session !== undefined && !this.session.destroyed && !this.session.closed) {
-      return this.session;
-    }
-    const injector = this.server.createConnectionInjector(ServerCredentials.createInsecure());
-    const outside = socketPair((inside) => {
-      injector.injectConnection(inside);
-    });
-    const session = connect('http://localhost', {
-      createConnection: () => outside,
-      settings: { initialWindowSize: 1024 * 1024 },
-      maxSessionMemory: 256,
-    });
-    session.on('error', () => {
-      // Its streams fail by themselves; the next call opens another session.
-      session.destroy();
-    });
-    session.on('close', () => this.sessions.delete(session));
-    this.sessions.add(session);
-    this.session = session;
-    this.streams = 0;
-    return session;
+  /** Streams in progress are cut; new ones are refused. */
+  close(): void {
+    for (const { client } of this.sessions) client.destroy();
+    this.options.server.forceShutdown();
+    this.options.openServer.forceShutdown();
   }
+
+  private sessionWith(server: Server): InnerSession {
+    const { openServer, dataDirectory, streamsMax = sessionStreamsMax } = this.options;
+    const current = this.current.get(server);
+    if (current !== undefined && current.streams >= streamsMax) current.client.close();
+    if (current?.takesCalls === true) return current;
+    try {
+      const session: InnerSession = new InnerSession({
+        server,
+        windowBytes: server === openServer ? 16 * KiB : MiB,
+        directories: dataDirectory === undefined ? [tmpdir()] : [tmpdir(), dataDirectory],
+        onClosed: () => this.sessions.delete(session),
+      });
+      this.sessions.add(session);
+      this.current.set(server, session);
+      return session;
+    } catch (cause) {
+      throw new KvError(messageOf(cause), { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+    }
+  }
+}
+
+function passRequest(
+  stream: ServerHttp2Stream,
+  inner: ClientHttp2Stream,
+  request: RelayedRequest,
+): void {
+  stream.on('data', (piece: Buffer) => {
+    if (!request.admit(piece) || !inner.writable) return;
+    // A piece is a view of all that the socket has read with it, which a caller without a login must not keep.
+    if (request.isOpen) inner.write(copyOf(piece));
+    else if (!inner.write(piece)) stream.pause();
+  });
+  inner.on('drain', () => stream.resume());
+  inner.on('close', () => stream.resume());
+  stream.on('end', () => {
+    if (request.end() && !stream.aborted) inner.end();
+  });
 }
 
 function passResponse(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void {
   let trailers: IncomingHttpHeaders | undefined;
   inner.on('response', (headers, flags) => {
-    if (stream.destroyed || stream.closed) return;
+    if (stream.destroyed || stream.closed || stream.headersSent) return;
     if ((flags & constants.NGHTTP2_FLAG_END_STREAM) !== 0) {
       answerAtOnce(stream, onward(headers));
       return;
@@ -137,14 +193,10 @@ function passResponse(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void
   });
 }
 
-/** One side's end becomes the other's; a stream that ended well is not also aborted. */
+/** The end of the inner stream becomes that of the client's; a stream that ended well is not also aborted. */
 function passEnd(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void {
-  stream.on('close', () => {
-    if (inner.closed || inner.destroyed) return;
-    inner.close(stream.rstCode === 0 ? constants.NGHTTP2_CANCEL : stream.rstCode);
-  });
   inner.on('error', () => {
-    if (!stream.headersSent && !stream.destroyed)
+    if (!stream.headersSent && !stream.destroyed && !stream.closed)
       stream.respond(unavailableTrailers, { endStream: true });
   });
   inner.on('close', () => {

@@ -30,6 +30,7 @@ import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { identityHeader, identityIn } from './entrance.js';
 import { Health } from './health.js';
 import { addReflection } from './reflection.js';
+import { openMessageBytesMax } from './relayed-request.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { statusTrailers, toKvError } from '../../wire/status.js';
 import { deadlineError, deadlineOf } from './unary-call.js';
@@ -41,6 +42,7 @@ import {
 } from '../../router/unary.js';
 import {
   messageBytesMaxOf,
+  scanUnreadMsMax,
   unreadError,
   unreadMsMax,
   type ReplySink,
@@ -66,10 +68,12 @@ export interface GrpcServerOptions {
 
 export interface GrpcServer {
   readonly server: Server;
+  /** Has health and reflection, which need no login. It takes only small messages, also after decompression. */
+  readonly openServer: Server;
   readonly health: Health;
 }
 
-/** A server with all services added; it listens nowhere. */
+/** Creates the servers with all their services. They listen nowhere. */
 export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   const server = new Server({
     'grpc.max_receive_message_length': messageBytesMaxOf(options.limits),
@@ -86,9 +90,10 @@ export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   });
   const health = new Health();
   health.update(false, []);
-  health.addTo(server);
-  addReflection(server, finish);
-  return { server, health };
+  const openServer = new Server({ 'grpc.max_receive_message_length': openMessageBytesMax });
+  health.addTo(openServer);
+  addReflection(openServer, finish);
+  return { server, openServer, health };
 }
 
 /** The listener has told who calls. */
@@ -150,7 +155,7 @@ function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementat
   const { streamMethods } = options;
   const implementation: UntypedServiceImplementation = {
     Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
-      const sink = new StreamSink<ScanReply>(call, options);
+      const sink = new StreamSink<ScanReply>(call, options, scanUnreadMsMax);
       void finish(call, streamMethods.scan(call.request, sink));
     },
     Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
@@ -287,8 +292,12 @@ class StreamSink<T extends object> implements ReplySink<T> {
   private readonly stream: ReplyStream<T>;
   private readonly deadlines: Deadlines;
   private readonly clock: Clock;
+  private readonly patienceMs: number;
+  /** How many replies have left. */
+  private taken = 0;
 
-  constructor(stream: ReplyStream<T>, options: GrpcServerOptions) {
+  constructor(stream: ReplyStream<T>, options: GrpcServerOptions, patienceMs = unreadMsMax) {
+    this.patienceMs = patienceMs;
     this.stream = stream;
     this.deadlines = options.deadlines;
     this.clock = options.clock;
@@ -302,15 +311,20 @@ class StreamSink<T extends object> implements ReplySink<T> {
   }
 
   send(reply: T): Promise<void> {
-    if (this.ended || this.stream.write(reply)) return Promise.resolve();
+    if (this.ended || this.stream.write(reply, this.onTaken)) return Promise.resolve();
     return this.untilRead((settle) => this.stream.once('drain', settle));
   }
+
+  private readonly onTaken = (): void => {
+    this.taken += 1;
+  };
 
   flush(reply: T): Promise<void> {
     if (this.ended) return Promise.resolve();
     return this.untilRead((settle) => this.stream.write(reply, settle));
   }
 
+  /** Rejects after a whole period in which no reply has left; a slow client may take its time. */
   private untilRead(begin: (settle: () => void) => void): Promise<void> {
     return new Promise((resolve, reject) => {
       const settle = (): void => {
@@ -319,11 +333,18 @@ class StreamSink<T extends object> implements ReplySink<T> {
         this.stream.removeListener('cancelled', settle);
         resolve();
       };
+      let { taken } = this;
       const patience = {
-        deadlineMs: this.clock.monotonicMs() + unreadMsMax,
+        deadlineMs: this.clock.monotonicMs() + this.patienceMs,
         expire: () => {
+          if (this.taken > taken) {
+            taken = this.taken;
+            patience.deadlineMs = this.clock.monotonicMs() + this.patienceMs;
+            this.deadlines.enter(patience);
+            return;
+          }
           this.ended = true;
-          reject(unreadError());
+          reject(unreadError(this.patienceMs));
         },
       };
       this.deadlines.enter(patience);

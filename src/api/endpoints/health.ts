@@ -89,6 +89,12 @@ export class Health {
     for (const name of this.statuses.keys()) this.set(name, ServingStatus.notServing);
   }
 
+  /** Ends the watches, which would keep their connections open until the node cuts them. */
+  close(): void {
+    for (const call of this.watchers)
+      call.emit('error', { code: status.UNAVAILABLE, details: 'the node is shutting down' });
+  }
+
   /** Undefined: the replica has left this node. Costs nothing when it changes nothing. */
   private setShard(id: number, serves: boolean | undefined): void {
     if (this.shards.get(id) === serves) return;

@@ -3,7 +3,7 @@
  * what `client-listener.ts` does on `node:http2`, with a fraction of its streams, events and garbage.
  */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
-import type { OutgoingHttpHeaders } from 'node:http2';
+import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
 import type { Access } from '../../auth/access.js';
@@ -24,10 +24,13 @@ import type { RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
+import { RequestBudget } from './request-budget.js';
+import { streamsRequests } from './stream-methods.js';
 import { RequestParts } from './request-parts.js';
 import { grpcStatusOf, toKvError } from '../../wire/status.js';
 import { Entrance } from './entrance.js';
 import type { Origin } from './grpc-endpoint.js';
+import type { RelayedRequestOptions } from './relayed-request.js';
 import { StreamRelay } from './stream-relay.js';
 import {
   foreignStatus,
@@ -59,7 +62,13 @@ interface ConnectionParts {
   readonly entrance: Entrance;
 }
 
+interface RelayOptions extends Pick<UnaryStreamOptions, 'parts' | 'ended'> {
+  readonly origin: Origin;
+  readonly limits: RelayedRequestOptions;
+}
+
 export class LeanListener implements OpenPort {
+  readonly requestBudget: RequestBudget;
   /** Listens. */
   private readonly front: Server;
   private readonly open = new Set<ServerConnection>();
@@ -69,6 +78,7 @@ export class LeanListener implements OpenPort {
 
   private constructor(options: ClientListenerOptions) {
     this.options = options;
+    this.requestBudget = new RequestBudget(options.terms);
     const { streamsMax } = options.terms.limits;
     this.limits = { ...defaultHttp2Limits, streamsMax };
     const sockets = { ...socketOptions, highWaterMark: socketBufferBytes };
@@ -103,7 +113,7 @@ export class LeanListener implements OpenPort {
         cancel();
         resolve();
       });
-      for (const connection of this.open) connection.leave();
+      for (const connection of this.open) connection.announceLeave();
     });
     this.options.grpcEndpoint.close();
   }
@@ -136,16 +146,14 @@ export class LeanListener implements OpenPort {
     { parts, flow, entrance }: ConnectionParts,
   ): StreamConsumer {
     const { unaryMethods, pipeline, terms, onCall } = this.options;
+    const budget = this.requestBudget;
     const ended = onCall(head.path);
     const arrival = callFieldsOf(head);
     let access: Access | undefined;
     try {
       access = entrance.enter(arrival);
     } catch (error) {
-      const refusal = toKvError(error);
-      ended(statusCodes[grpcStatusOf(refusal.code)] ?? 'UNKNOWN');
-      stream.end(refusalBlock(refusal));
-      return ignoring(stream);
+      return this.refuse(stream, head, toKvError(error), ended);
     }
     const method = unaryMethods.get(head.path);
     if (method === undefined) {
@@ -153,6 +161,7 @@ export class LeanListener implements OpenPort {
         const call = new PipelineStream({
           stream,
           terms,
+          budget,
           ended,
           access: () => entrance.enter(arrival),
         });
@@ -160,7 +169,8 @@ export class LeanListener implements OpenPort {
         return call;
       }
       const origin = { identity: entrance.identity, isUser: access !== undefined };
-      return this.relay(stream, head, { parts, ended, origin });
+      const limits = { terms, budget, path: head.path, isAnonymous: entrance.isAnonymous(arrival) };
+      return this.relay(stream, head, { parts, ended, origin, limits });
     }
     const foreign = foreignStatus(head.method, arrival.contentType);
     if (foreign !== undefined) {
@@ -169,7 +179,7 @@ export class LeanListener implements OpenPort {
       stream.end(encodeBlock([[':status', String(foreign)]]));
       return ignoring(stream);
     }
-    const unary = new UnaryStream({ stream, flow, method, parts, ended });
+    const unary = new UnaryStream({ stream, flow, budget, method, parts, ended });
     unary.call.begin({
       path: head.path,
       timeout: arrival.timeout,
@@ -181,16 +191,33 @@ export class LeanListener implements OpenPort {
     return unary;
   }
 
+  private refuse(
+    stream: ServerStream,
+    { path }: RequestHead,
+    error: KvError,
+    ended: (code: string) => void,
+  ): StreamConsumer {
+    ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    const send = (): void => {
+      stream.end(refusalBlock(error));
+    };
+    if (!streamsRequests(path)) return ignoring(stream, this.requestBudget.deferRefusal(send));
+    send();
+    return ignoring(stream);
+  }
+
   private relay(
     stream: ServerStream,
     head: RequestHead,
-    {
-      parts,
-      ended,
-      origin,
-    }: Pick<UnaryStreamOptions, 'parts' | 'ended'> & { readonly origin: Origin },
+    { parts, ended, origin, limits }: RelayOptions,
   ): StreamConsumer {
-    const inner = this.options.grpcEndpoint.request(onward(head), origin);
+    const endpoint = this.options.grpcEndpoint;
+    let inner: ClientHttp2Stream | undefined;
+    try {
+      inner = endpoint.request(onward(head), origin);
+    } catch (error) {
+      return this.refuse(stream, head, toKvError(error), ended);
+    }
     if (inner === undefined) {
       ended('CANCELLED');
       stream.reset(ErrorCode.PROTOCOL_ERROR);
@@ -199,6 +226,8 @@ export class LeanListener implements OpenPort {
     return new StreamRelay({
       stream,
       inner,
+      endpoint,
+      limits,
       parts,
       onStatus: (status) => {
         ended(status === undefined ? 'CANCELLED' : (statusCodes[Number(status)] ?? 'UNKNOWN'));
@@ -214,20 +243,21 @@ function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boo
   return path === rpc.pipeline.path && isPlain && foreignStatus(method, contentType) === undefined;
 }
 
-/** Takes what still comes of a request that was answered at once. */
-function ignoring(stream: ServerStream): StreamConsumer {
+/** Discards what still comes of a refused request. `onEnd` is called when no more will come. */
+function ignoring(stream: ServerStream, onEnd = (): void => undefined): StreamConsumer {
   return {
     onData: (bytes) => {
       stream.consumed(bytes.length);
     },
-    onEnd: () => undefined,
-    onGone: () => undefined,
+    onEnd,
+    onGone: onEnd,
   };
 }
 
 interface UnaryStreamOptions {
   readonly stream: ServerStream;
   readonly flow: ReplyFlow;
+  readonly budget: RequestBudget;
   readonly method: UnaryMethod;
   readonly parts: RequestParts;
   readonly ended: (code: string) => void;
@@ -241,29 +271,36 @@ class UnaryStream implements StreamConsumer, Answers {
   private readonly ended: (code: string) => void;
   /** Bytes of this call in `parts`. */
   private bytes = 0;
+  private readonly budget: RequestBudget;
+  /** Sends the refusal that waits for the end of the request. */
+  private sendRefusal: (() => void) | undefined;
 
-  constructor({ stream, flow, method, parts, ended }: UnaryStreamOptions) {
+  constructor({ stream, flow, budget, method, parts, ended }: UnaryStreamOptions) {
     this.stream = stream;
     this.parts = parts;
     this.ended = ended;
-    this.call = new UnaryCall(flow, method, this);
+    this.budget = budget;
+    this.call = new UnaryCall(flow, budget, method, this);
   }
 
   onData(bytes: Buffer): void {
     this.stream.consumed(bytes.length);
     if (this.call.ended) return;
     this.bytes += this.parts.keep(bytes.length);
+    const isLast = this.stream.remoteEnded;
     if (this.parts.isOver) this.call.fail(overloaded(this.parts));
-    else this.call.onData(this.stream.remoteEnded ? bytes : copyOf(bytes));
+    else this.call.onData(isLast ? bytes : copyOf(bytes), isLast);
   }
 
   onEnd(): void {
     this.release();
+    this.sendRefusal?.();
     this.call.onEnd();
   }
 
   onGone(): void {
     if (!this.call.ended) this.ended('CANCELLED');
+    this.sendRefusal?.();
     this.release();
     this.call.close();
   }
@@ -283,6 +320,13 @@ class UnaryStream implements StreamConsumer, Answers {
     this.ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
     this.release();
     this.stream.end(refusalBlock(error));
+  }
+
+  refuseAfterRequest(error: KvError): void {
+    this.release();
+    this.sendRefusal = this.budget.deferRefusal(() => {
+      this.refuse(error);
+    });
   }
 
   private release(): void {

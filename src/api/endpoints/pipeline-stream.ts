@@ -13,6 +13,7 @@ import { encodeBlock } from '../http2/hpack-encoder.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { acceptedEncodings } from './compression.js';
 import { MessageQueue } from './message-queue.js';
+import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
 import {
   messageBytesMaxOf,
   unreadError,
@@ -37,12 +38,13 @@ const batchesPerTurn = 256;
 export interface PipelineStreamOptions {
   readonly stream: ServerStream;
   readonly terms: CallTerms;
+  readonly budget: RequestBudget;
   readonly access: () => Access | undefined;
   /** Called once, with the name of the gRPC status. */
   readonly ended: (code: string) => void;
 }
 
-export class PipelineStream implements StreamConsumer, PipelineSink {
+export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   ended = false;
   readonly access: PipelineSink['access'];
   private readonly options: PipelineStreamOptions;
@@ -76,6 +78,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
     if (this.ended) return;
     this.queue.push(bytes);
     this.heldBytes += bytes.length;
+    this.options.budget.hold(this, this.queue.bytes);
     this.wake?.();
   }
 
@@ -86,6 +89,10 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
 
   onGone(): void {
     this.leave(statusCodes.CANCELLED);
+  }
+
+  evict(error: KvError): void {
+    this.finish(statusFields(asPipelineError(error)));
   }
 
   send(reply: BatchReply): Promise<void> {
@@ -111,6 +118,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
         return;
       }
       const message = queue.take();
+      if (message !== undefined) this.options.budget.hold(this, queue.bytes);
       // The message that the service waits for may be larger than the window.
       this.holdOnly(message === undefined ? 0 : queue.bytes);
       if (message !== undefined) yield batchIn(message);
@@ -149,7 +157,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
       deadlineMs: terms.clock.monotonicMs() + unreadMsMax,
       expire: () => {
         if (this.replyBytes - stream.bodyBytes > taken) this.watch(fail);
-        else fail(unreadError());
+        else fail(unreadError(unreadMsMax));
       },
     };
     terms.deadlines.enter(this.patience);
@@ -167,6 +175,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink {
     this.ended = true;
     this.options.ended(statusCodes[code] ?? 'UNKNOWN');
     this.queue.clear();
+    this.options.budget.release(this);
     this.options.stream.onRoom?.();
     this.wake?.();
     return true;

@@ -22,7 +22,8 @@ export function addReflection(
   const serve = async (call: ServerDuplexStream<Buffer, Buffer>): Promise<void> => {
     const answer = await (loaded ??= loadAnswer());
     for await (const request of call.iterator({ destroyOnReturn: false }))
-      call.write(answer(request as Buffer));
+      // A reply is a thousand times as large as its request, so the next one waits until it has left.
+      await new Promise((resolve) => call.write(answer(request as Buffer), resolve));
   };
   for (const version of versions) {
     const path = `/grpc.reflection.${version}.ServerReflection/ServerReflectionInfo`;
@@ -52,6 +53,16 @@ async function loadAnswer(): Promise<Answer> {
   const { ReflectionV1Implementation } =
     await import('@grpc/reflection/build/src/implementations/reflection-v1.js');
   const files = loadSync(describedFiles(), { includeDirs: [protoFolder], keepCase: true });
+  const { FileDescriptorProto } = (await import('protobufjs/ext/descriptor.js')).default;
+  // The definitions of all types share one list of files.
+  for (const encoded of new Set(Object.values(files).map((each) => each.fileDescriptorProtos))) {
+    if (!Array.isArray(encoded)) continue;
+    encoded.forEach((bytes: Uint8Array, index) => {
+      const file = FileDescriptorProto.decode(bytes);
+      (file['messageType'] as MessageDescriptor[]).forEach(renameMapEntries);
+      encoded[index] = Buffer.from(FileDescriptorProto.encode(file).finish());
+    });
+  }
   const reflection = new ReflectionV1Implementation(files);
   let method: MethodDefinition<object, object> | undefined;
   reflection.addToServer({
@@ -63,6 +74,24 @@ async function loadAnswer(): Promise<Answer> {
   const { requestDeserialize, responseSerialize } = method;
   return (request) =>
     responseSerialize(reflection.handleServerReflectionRequest(requestDeserialize(request)));
+}
+
+interface MessageDescriptor {
+  name: string;
+  readonly field: readonly { typeName: string }[];
+  readonly nestedType: readonly MessageDescriptor[];
+  readonly options: { readonly mapEntry: boolean } | null;
+}
+
+/** protobufjs names the entry type of a map `statuses` "Statuses". Go's protobuf, and so grpcurl, takes only "StatusesEntry". */
+function renameMapEntries(message: MessageDescriptor): void {
+  for (const nested of message.nestedType) {
+    renameMapEntries(nested);
+    if (nested.options?.mapEntry !== true || nested.name.endsWith('Entry')) continue;
+    for (const field of message.field)
+      if (field.typeName === nested.name) field.typeName += 'Entry';
+    nested.name += 'Entry';
+  }
 }
 
 /** All services of the port, with the names that stand in their files. */

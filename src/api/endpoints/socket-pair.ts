@@ -5,31 +5,59 @@
  * ends the whole process under load: "Check failed: byte_length <= kMaxByteLength" in
  * Http2Session::OnStreamRead, seen with Node 20.20.2 and 32 batches of 128 puts in flight.
  */
-import { mkdtempSync, rmSync } from 'node:fs';
+import { closeSync, mkdtempSync, openSync, rmSync } from 'node:fs';
 import { connect, createServer, type Socket } from 'node:net';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { join, resolve } from 'node:path';
+import { messageOf } from '../../errors.js';
+
+/** The longest path of a Unix socket that all systems take. Node.js cuts a longer one short without an error. */
+const pathBytesMax = 103;
 
 /**
  * Returns one end, about to be connected; the other is handed to `onInside` a little later. The
  * socket lies for that moment in a directory that only this user can enter, and is gone afterwards.
- * Throws when the system's directory for temporary files cannot be written.
+ * That directory is made in the first of `parents` that allows it. Throws if none does.
  */
-export function socketPair(onInside: (socket: Socket) => void): Socket {
-  const directory = mkdtempSync(join(tmpdir(), 'quorate-'));
-  const path = join(directory, 's');
+export function socketPair(parents: readonly string[], onInside: (socket: Socket) => void): Socket {
+  const problems: string[] = [];
+  for (const parent of parents) {
+    try {
+      return socketPairIn(parent, onInside);
+    } catch (error) {
+      problems.push(`${parent} (${messageOf(error)})`);
+    }
+  }
+  throw new Error(
+    `cannot create a Unix socket in ${problems.join(' or ')}: set TMPDIR to a writable directory`,
+  );
+}
+
+function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socket {
+  const directory = mkdtempSync(join(resolve(parent), 'quorate-'));
+  let descriptor: number | undefined;
   const server = createServer((inside) => {
     server.close();
     onInside(inside);
   });
-  server.on('close', () => {
+  server.once('close', () => {
+    if (descriptor !== undefined) closeSync(descriptor);
     rmSync(directory, { recursive: true, force: true });
   });
-  // Bound before `listen` returns: the connection waits in the kernel until it is accepted.
-  server.listen(path);
-  const outside = connect(path);
-  outside.on('error', () => {
-    server.close();
+  server.on('error', () => {
+    // A failure to listen is thrown below, and a failure to accept closes the other end.
   });
-  return outside;
+  try {
+    let path = join(directory, 's');
+    if (Buffer.byteLength(path) > pathBytesMax) {
+      // Linux has a short name for every open directory.
+      descriptor = openSync(directory, 'r');
+      path = `/proc/self/fd/${descriptor}/s`;
+    }
+    // Bound before `listen` returns: the connection waits in the kernel until it is accepted.
+    if (!server.listen(path).listening) throw new Error(`cannot listen at ${path}`);
+    return connect(path).on('close', () => server.close());
+  } catch (error) {
+    server.close();
+    throw error;
+  }
 }

@@ -8,6 +8,8 @@ import type {
 } from '../../../proto/messages.js';
 import type { Access } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
+import { KvError } from '../../errors.js';
+import { rpc } from '../../wire/rpc.js';
 
 /** Where a stream's replies go. */
 export interface ReplySink<T> {
@@ -38,10 +40,22 @@ export interface StreamMethods {
 /** How long a stream's client may leave replies unread before its stream is cancelled, ms. */
 export const unreadMsMax = 30_000;
 
-export function unreadError(): Error {
-  return new Error(
-    `the client did not read replies for ${unreadMsMax} ms: continue after the last one`,
+/**
+ * The same for a scan. A gRPC library buffers megabytes and reports that it has room only after it has used up much of
+ * them, so a client that works on each record looks idle for minutes.
+ */
+export const scanUnreadMsMax = 300_000;
+
+export function unreadError(ms: number): KvError {
+  return new KvError(
+    `the client did not read replies for ${ms} ms: read faster, or continue after the last reply`,
+    { code: 'KV_SLOW_CLIENT', outcome: 'unknown' },
   );
+}
+
+/** Tells whether the client of a call may wait for a reply before it ends its request. */
+export function streamsRequests(path: string): boolean {
+  return path === rpc.pipeline.path || path.startsWith('/grpc.reflection.');
 }
 
 /** Limit of one message of a client. */

@@ -8,6 +8,10 @@ import { ErrorCode } from '../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { type RequestParts } from './request-parts.js';
 import { copyOf } from '../../bytes.js';
+import type { KvError } from '../../errors.js';
+import type { GrpcEndpoint } from './grpc-endpoint.js';
+import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
+import { refusalFields } from './unary-call.js';
 
 /** Limit of the waiting response; beyond it this relay asks grpc-js for no more. */
 const waitingBytesMax = 64 * 1024;
@@ -24,6 +28,8 @@ const unavailable = {
 export class StreamRelay implements StreamConsumer {
   private readonly stream: ServerStream;
   private readonly inner: ClientHttp2Stream;
+  private readonly endpoint: GrpcEndpoint;
+  private readonly request: RelayedRequest;
   private readonly parts: RequestParts;
   private readonly onStatus: (status: string | undefined) => void;
   /** What it holds of `parts`. */
@@ -38,18 +44,24 @@ export class StreamRelay implements StreamConsumer {
   constructor(options: {
     readonly stream: ServerStream;
     readonly inner: ClientHttp2Stream;
+    readonly endpoint: GrpcEndpoint;
+    readonly limits: RelayedRequestOptions;
     readonly parts: RequestParts;
     readonly onStatus: (status: string | undefined) => void;
   }) {
     this.stream = options.stream;
     this.inner = options.inner;
+    this.endpoint = options.endpoint;
+    this.request = new RelayedRequest(options.limits, (error) => {
+      this.refuse(error);
+    });
     this.parts = options.parts;
     this.onStatus = options.onStatus;
     this.listen();
   }
 
   onData(bytes: Buffer): void {
-    if (this.inner.destroyed || this.inner.writableEnded) {
+    if (!this.request.admit(bytes) || this.inner.destroyed || this.inner.writableEnded) {
       this.stream.consumed(bytes.length);
       return;
     }
@@ -64,15 +76,16 @@ export class StreamRelay implements StreamConsumer {
     // grpc-js does not take them as fast as they come, and they are small.
     if (!this.parts.isOver) return;
     this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    this.onGone(ErrorCode.CANCEL);
+    this.onGone();
   }
 
   onEnd(): void {
-    this.inner.end();
+    if (this.request.end()) this.inner.end();
   }
 
-  onGone(code: number): void {
-    this.inner.close(code === ErrorCode.NO_ERROR ? constants.NGHTTP2_CANCEL : code);
+  onGone(): void {
+    this.request.close();
+    this.endpoint.cancel(this.inner);
     // The inner stream may take some turns to close: other calls are not refused for that.
     this.giveBack(this.kept);
     this.settle(undefined);
@@ -80,7 +93,15 @@ export class StreamRelay implements StreamConsumer {
 
   /** Closes the inner stream if the response has ended before the request, whose end never comes now. */
   onSent(): void {
-    if (!this.inner.writableFinished) this.onGone(ErrorCode.CANCEL);
+    this.request.close();
+    if (!this.inner.writableFinished) this.onGone();
+  }
+
+  /** A status would wait behind replies that the client may never read, so these calls are reset. */
+  private refuse(error: KvError): void {
+    if (this.headSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    else this.finish({ ':status': '200', ...refusalFields(error) });
+    this.onGone();
   }
 
   private giveBack(cost: number): void {
@@ -110,6 +131,7 @@ export class StreamRelay implements StreamConsumer {
   }
 
   private onResponse(headers: IncomingHttpHeaders, isAll: boolean): void {
+    if (this.isSettled) return;
     this.headSent = true;
     if (isAll) {
       this.finish(headers);
@@ -136,7 +158,7 @@ export class StreamRelay implements StreamConsumer {
     if (!this.headSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM) this.finish(unavailable);
     else {
       this.stream.reset(rstCode === 0 ? ErrorCode.INTERNAL_ERROR : rstCode);
-      this.settle(undefined);
+      this.onGone();
     }
   }
 

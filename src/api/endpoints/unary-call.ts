@@ -15,6 +15,7 @@ import {
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { FlowingCall, ReplyFlow } from './reply-flow.js';
+import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
 import { statusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
 
@@ -67,6 +68,8 @@ export function statusFields(error: KvError): Readonly<Record<string, string>> {
 export interface Answers {
   reply(message: Uint8Array): void;
   refuse(error: KvError): void;
+  /** Refuses once the rest of the request has been discarded: `RequestBudget.deferRefusal`. */
+  refuseAfterRequest(error: KvError): void;
 }
 
 /**
@@ -102,7 +105,7 @@ const pathsWithValues: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
-export class UnaryCall implements CallContext, Expiring, FlowingCall {
+export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable {
   deadlineMs = 0;
   watchedAt = 0;
   forwarded = false;
@@ -121,12 +124,14 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
   private bytesMax = 0;
   private encoding: string | undefined;
   private readonly flow: ReplyFlow;
+  private readonly budget: RequestBudget;
   private readonly method: UnaryMethod;
   private readonly answers: Answers;
 
   /** `flow`: of its connection. */
-  constructor(flow: ReplyFlow, method: UnaryMethod, answers: Answers) {
+  constructor(flow: ReplyFlow, budget: RequestBudget, method: UnaryMethod, answers: Answers) {
     this.flow = flow;
+    this.budget = budget;
     this.method = method;
     this.answers = answers;
   }
@@ -143,22 +148,24 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
     try {
       this.deadlineMs = deadlineOf(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
     } catch (error) {
-      this.fail(toKvError(error));
+      this.refuseEarly(toKvError(error));
       return;
     }
     deadlines.enter(this);
   }
 
-  /** A piece of the body, which is kept until the call ends. */
-  onData(chunk: Buffer): void {
+  /** A piece of the body, which is kept until the body is whole. `isLast`: `onEnd` follows at once. */
+  onData(chunk: Buffer, isLast = false): void {
     if (this.ended) return;
     this.bytes += chunk.length;
-    if (this.bytes > this.bytesMax + framePrefixBytes) {
-      this.fail(tooLarge('request', this.bytes - framePrefixBytes, this.bytesMax));
-      return;
-    }
     if (this.first === undefined) this.first = chunk;
     else (this.rest ??= []).push(chunk);
+    if (this.bytes > this.bytesMax + framePrefixBytes) {
+      // The rest has not arrived, but the prefix tells its size.
+      const prefix = Buffer.concat([this.first, ...(this.rest ?? [])], framePrefixBytes);
+      const size = Math.max(prefix.readUInt32BE(1), this.bytes - framePrefixBytes);
+      this.refuseEarly(tooLarge('request', size, this.bytesMax));
+    } else if (!isLast && this.bytes > uncountedBytesMax) this.budget.hold(this, this.bytes);
   }
 
   /** The body is whole. */
@@ -166,8 +173,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
     if (this.ended) return;
     const first = this.first ?? Buffer.alloc(0);
     const body = this.rest === undefined ? first : Buffer.concat([first, ...this.rest]);
-    this.first = undefined;
-    this.rest = undefined;
+    this.dropPieces();
     try {
       const { bytes, isCompressed } = messageIn(body);
       if (!isCompressed) this.start(bytes);
@@ -216,6 +222,21 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
     if (this.leave()) this.answers.refuse(error);
   }
 
+  evict(error: KvError): void {
+    this.fail(error);
+  }
+
+  private refuseEarly(error: KvError): void {
+    if (this.leave()) this.answers.refuseAfterRequest(error);
+  }
+
+  private dropPieces(): void {
+    if (this.bytes > uncountedBytesMax) this.budget.release(this);
+    this.bytes = 0;
+    this.first = undefined;
+    this.rest = undefined;
+  }
+
   /** Called when its stream is closed: the reply has left, or the client is gone. */
   close(): void {
     this.leave();
@@ -227,6 +248,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall {
   private leave(replyBytes?: number): boolean {
     if (this.ended) return false;
     this.ended = true;
+    this.dropPieces();
     this.flow.terms.deadlines.leave(this);
     this.unreadBytes = replyBytes ?? 0;
     if (this.request !== undefined) this.flow.end(this, replyBytes);

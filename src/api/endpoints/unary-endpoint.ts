@@ -11,6 +11,7 @@ import {
 } from 'node:http2';
 import type { KvError } from '../../errors.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
+import type { RequestBudget } from './request-budget.js';
 import { ReplyFlow } from './reply-flow.js';
 import {
   foreignStatus,
@@ -20,6 +21,7 @@ import {
   type Answers,
   type CallHead,
 } from './unary-call.js';
+import { streamsRequests } from './stream-methods.js';
 import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../router/unary.js';
 
 const okHeaders = { ':status': 200, 'content-type': replyContentType } as const;
@@ -28,10 +30,12 @@ const respondWithTrailers = { waitForTrailers: true } as const;
 
 export class UnaryEndpoint {
   private readonly terms: CallTerms;
+  private readonly budget: RequestBudget;
   private readonly flows = new WeakMap<Http2Session, ReplyFlow>();
 
-  constructor(terms: CallTerms) {
+  constructor(terms: CallTerms, budget: RequestBudget) {
     this.terms = terms;
+    this.budget = budget;
   }
 
   /** Takes over a stream; `method` is the implementation of its path, `rights` says what the caller may do. */
@@ -52,7 +56,8 @@ export class UnaryEndpoint {
     const { session } = stream;
     // The connection is gone already.
     if (session === undefined) return;
-    const call = new UnaryCall(this.flowOf(session), method, new StreamAnswers(stream));
+    const answers = new StreamAnswers(stream, this.budget);
+    const call = new UnaryCall(this.flowOf(session), this.budget, method, answers);
     stream.on('close', () => {
       call.close();
     });
@@ -72,12 +77,14 @@ export class UnaryEndpoint {
     });
   }
 
-  /** Answers a stream of any kind with an error, whatever it still sends. */
-  refuse(stream: ServerHttp2Stream, error: KvError): void {
+  /** Answers a stream of any kind with an error. */
+  refuse(stream: ServerHttp2Stream, path: string, error: KvError): void {
     stream.on('error', () => {
       // The peer reset the stream: it has its answer.
     });
-    new StreamAnswers(stream).refuse(error);
+    const answers = new StreamAnswers(stream, this.budget);
+    if (streamsRequests(path)) answers.refuse(error);
+    else answers.refuseAfterRequest(error);
   }
 
   private flowOf(session: Http2Session): ReplyFlow {
@@ -97,9 +104,11 @@ export class UnaryEndpoint {
 
 class StreamAnswers implements Answers {
   private readonly stream: ServerHttp2Stream;
+  private readonly budget: RequestBudget;
 
-  constructor(stream: ServerHttp2Stream) {
+  constructor(stream: ServerHttp2Stream, budget: RequestBudget) {
     this.stream = stream;
+    this.budget = budget;
   }
 
   reply(message: Uint8Array): void {
@@ -116,6 +125,13 @@ class StreamAnswers implements Answers {
     const { stream } = this;
     if (stream.destroyed || stream.closed) return;
     answerAtOnce(stream, { ':status': 200, ...refusalFields(error) });
+  }
+
+  refuseAfterRequest(error: KvError): void {
+    const send = this.budget.deferRefusal(() => {
+      this.refuse(error);
+    });
+    this.stream.on('end', send).on('close', send).resume();
   }
 }
 

@@ -111,6 +111,10 @@ export const settingsAck = frame(
   new Uint8Array(),
 );
 
+export function pingFrame(): Buffer {
+  return frame({ type: FrameType.PING, flags: 0, streamId: 0 }, new Uint8Array(8));
+}
+
 export function pingAck(opaque: Uint8Array): Buffer {
   return frame({ type: FrameType.PING, flags: Flag.ACK, streamId: 0 }, opaque);
 }

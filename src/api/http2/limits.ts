@@ -20,6 +20,8 @@ export interface Http2Limits {
   readonly idleFrames: Rate;
   /** Until a new connection has sent its preface, ms. */
   readonly prefaceMsMax: number;
+  /** The longest wait between the two GOAWAYs of a planned stop, ms. */
+  readonly roundTripMsMax: number;
   /** Between a GOAWAY with an error and the end of the connection, ms: time to read it. */
   readonly lingerMs: number;
 }
@@ -42,6 +44,7 @@ export const defaultHttp2Limits: Http2Limits = {
   resets: { burst: 1024, perSecond: 33 },
   idleFrames: { burst: 1000, perSecond: 100 },
   prefaceMsMax: 10_000,
+  roundTripMsMax: 500,
   lingerMs: 250,
 };
 

@@ -13,10 +13,12 @@ import {
   FrameType,
   goawayFrame,
   pingAck,
+  pingFrame,
   resetFrame,
   Setting,
   settingsAck,
   settingsFrame,
+  streamIdMax,
   windowDefault,
   windowMax,
   windowUpdateFrame,
@@ -67,6 +69,8 @@ export class ServerConnection implements StreamPort {
   private readonly flush: () => void;
   private readonly cancelPrefaceWatch: Cancel;
   private cancelLinger: Cancel = () => undefined;
+  /** Set while a first GOAWAY waits for its round trip. */
+  private cancelRoundTrip: Cancel | undefined;
   private flushing = false;
   private sawSettings = false;
   private block: OpenBlock | undefined;
@@ -124,6 +128,19 @@ export class ServerConnection implements StreamPort {
     return this.streams.size;
   }
 
+  /**
+   * Tells the peer to open no more streams, and leaves one round trip later. Streams that are on their way meanwhile
+   * are served, because proxies do not repeat a refused one (6.8).
+   */
+  announceLeave(): void {
+    if (this.leaving || this.ended || this.cancelRoundTrip !== undefined) return;
+    this.cancelRoundTrip = this.options.clock.after(this.options.limits.roundTripMsMax, () => {
+      this.leave();
+    });
+    this.sender.sendControl(goawayFrame(streamIdMax, ErrorCode.NO_ERROR));
+    this.sender.sendControl(pingFrame());
+  }
+
   /** Takes no new streams; the connection ends when those in progress have. */
   leave(): void {
     if (this.leaving || this.ended) return;
@@ -179,6 +196,7 @@ export class ServerConnection implements StreamPort {
       this.ended = true;
       this.cancelPrefaceWatch();
       this.cancelLinger();
+      this.cancelRoundTrip?.();
       this.cutAll(ErrorCode.CANCEL);
       onClosed();
     });
@@ -458,6 +476,8 @@ export class ServerConnection implements StreamPort {
     if (streamId !== 0) throw protocolError('PING on a stream');
     if (payload.length !== 8) throw sizeError('a PING that is not 8 bytes');
     if ((flags & Flag.ACK) === 0) this.sender.sendControl(pingAck(payload));
+    // This side sends no other PING than the one behind its first GOAWAY.
+    else if (this.cancelRoundTrip !== undefined) this.leave();
   }
 
   private onGoaway(streamId: number, payload: Buffer): void {

@@ -489,6 +489,20 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     own.close();
   });
 
+  it('6.8: serves streams that cross its first GOAWAY, and names the last one a round trip later', async () => {
+    const own = await echoServer();
+    const peer = await RawPeer.connect(own.port, hello, headers(1));
+    await peer.until('answered', () => peer.isAnswered(1));
+    for (const connection of own.connections) connection.announceLeave();
+    // They are on their way before the peer has heard of the stop.
+    peer.send(headers(3), frame(PING, ACK, 0, Buffer.alloc(8)));
+    await peer.until('closed', () => peer.closed);
+    own.close();
+    expect([peer.isAnswered(3), peer.of(PING).length]).to.deep.equal([true, 1]);
+    const named = peer.of(GOAWAY).map(({ payload }) => payload.readUInt32BE(0));
+    expect(named).to.deep.equal([2 ** 31 - 1, 3]);
+  });
+
   it('6.8: names no higher stream in a second GOAWAY', async () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, hanging(1));

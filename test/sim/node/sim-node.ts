@@ -355,6 +355,7 @@ export class SimNode {
       requestBytesMax: 4 * MiB,
       batchLengthMax: 1000,
       uncommittedMib: 1,
+      stopDelayMs: 0,
       http2: 'lean',
       unaryDoor: 'http2',
       logLevel: 'info',

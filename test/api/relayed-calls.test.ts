@@ -1,0 +1,152 @@
+/** Calls that both endpoints pass on to grpc-js, over one session inside the process. */
+import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { once } from 'node:events';
+import { constants, type ClientHttp2Session } from 'node:http2';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { socketPair } from '../../src/api/endpoints/socket-pair.js';
+import { scanUnreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
+import { KiB } from '../../src/bytes.js';
+import { errorOfStatus } from '../../src/wire/status.js';
+import { ManualClock } from '../support/manual-clock.js';
+import {
+  connectTo,
+  endpointKinds,
+  framed,
+  openPort,
+  RawCall,
+  waitUntil,
+  type TestPort,
+} from './client-port.js';
+
+const scanPath = '/quorate.v1.KV/Scan';
+const empty = framed(Buffer.alloc(0));
+const page = {
+  kvs: [{ key: Buffer.of(1), value: Buffer.alloc(256 * KiB), revision: 1, expiresAtMs: 0 }],
+  cursor: Buffer.alloc(0),
+  done: false,
+};
+
+for (const kind of endpointKinds)
+  describe(`a call that the ${kind} endpoint passes on`, () => {
+    let port: TestPort;
+    let clock: ManualClock;
+    let session: ClientHttp2Session;
+    let scan: StreamMethods['scan'];
+    let sinks: { readonly ended: boolean }[];
+
+    beforeEach(async () => {
+      [clock, sinks] = [new ManualClock(), []];
+      scan = async (_, sink) => {
+        for (let n = 0; n < 60 && !sink.ended; n++) await sink.send(page);
+      };
+      const streamMethods: Partial<StreamMethods> = {
+        scan: (request, sink) => {
+          sinks.push(sink);
+          return scan(request, sink);
+        },
+      };
+      port = await openPort({ kind, clock, unaryMethods: new Map(), streamMethods });
+      session = connectTo(port.port);
+      await once(session, 'remoteSettings');
+    });
+    afterEach(async () => {
+      session.destroy();
+      await port.close();
+    });
+
+    async function statusOf(call: RawCall): Promise<string | undefined> {
+      call.stream.resume();
+      await call.closed;
+      return call.status;
+    }
+
+    async function roundTrips(): Promise<void> {
+      for (let n = 0; n < 50; n++) await new Promise((resolve) => session.ping(resolve));
+    }
+
+    it('survives any number of calls that other clients cancel', async () => {
+      let finish = (): void => undefined;
+      scan = () => new Promise((resolve) => (finish = resolve));
+      const bystander = new RawCall(session, scanPath, empty);
+      await waitUntil('the scan runs', () => sinks.length === 1);
+      scan = () => new Promise(() => undefined);
+      const leaving = [connectTo(port.port), connectTo(port.port)];
+      const calls = leaving.flatMap((each) =>
+        Array.from({ length: 650 }, () => new RawCall(each, scanPath, empty)),
+      );
+      await waitUntil('all scans run', () => sinks.length === 1 + calls.length);
+      for (const each of leaving) each.destroy();
+      await waitUntil('all are told', () => sinks.slice(1).every(({ ended }) => ended));
+      finish();
+      expect(await statusOf(bystander)).to.equal('0');
+    });
+
+    it('is cancelled, also before it has reached grpc-js', async () => {
+      const headers = { ':method': 'POST', ':path': scanPath, 'content-type': 'application/grpc' };
+      // The first call finds the session still connecting.
+      for (let n = 0; n < 2; n++) {
+        const inner = port.grpcEndpoint.request(headers, { identity: '', isUser: false });
+        if (inner === undefined) throw new Error('no stream');
+        port.grpcEndpoint.cancel(inner);
+        await once(inner, 'close');
+        expect(inner.rstCode).to.equal(constants.NGHTTP2_CANCEL);
+      }
+    });
+
+    it('may have a deadline of 30 days', async () => {
+      scan = roundTrips;
+      const call = new RawCall(session, scanPath, empty, { 'grpc-timeout': '720H' });
+      expect(await statusOf(call)).to.equal('0');
+    });
+
+    it('goes on for as long as the client of a scan reads', async () => {
+      const call = new RawCall(session, scanPath, empty);
+      for (let n = 0; n < 4; n++) {
+        const wanted = call.bytes + 1536 * KiB;
+        call.stream.resume();
+        await waitUntil('it has read some pages', () => call.bytes >= wanted);
+        call.stream.pause();
+        await roundTrips();
+        clock.jump(0.6 * scanUnreadMsMax);
+      }
+      expect(await statusOf(call)).to.equal('0');
+    });
+
+    it('ends with KV_SLOW_CLIENT when the client of a scan reads nothing', async () => {
+      const call = new RawCall(session, scanPath, empty);
+      call.stream.pause();
+      await waitUntil('the scan runs', () => sinks.length === 1);
+      await waitUntil('the scan is given up', () => {
+        clock.jump(scanUnreadMsMax);
+        return sinks[0]?.ended === true;
+      });
+      await statusOf(call);
+      expect(errorOfStatus(call.headers, 'node').code).to.equal('KV_SLOW_CLIENT');
+    });
+  });
+
+describe('the socket of the session with grpc-js', () => {
+  let directory: string;
+  beforeEach(() => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+  });
+  afterEach(() => {
+    rmSync(directory, { recursive: true });
+  });
+
+  for (const name of process.platform === 'linux' ? ['data', 'long'.repeat(40)] : ['data'])
+    it(`falls back to a directory with a name of ${name.length} bytes, and leaves nothing there`, async () => {
+      const data = join(directory, name);
+      mkdirSync(data);
+      const outside = socketPair([join(directory, 'missing'), data], (inside) => inside.end('hi'));
+      expect(String(await once(outside, 'data'))).to.equal('hi');
+      await waitUntil('the directory is empty', () => readdirSync(data).length === 0);
+      expect(readdirSync(directory)).to.deep.equal([name]);
+    });
+
+  it('names the remedy when no directory takes it', () => {
+    expect(() => socketPair([join(directory, 'missing')], () => undefined)).to.throw('set TMPDIR');
+  });
+});
