@@ -12,22 +12,31 @@ const fillers = new Map<protobuf.Type, Filler>();
 /** Fills in the defaults of a decoded message and of all messages in it, and returns the same object. */
 export function fillDefaults<T extends object>(message: T): T {
   const { $type: type }: { readonly $type?: unknown } = message;
-  if (type instanceof protobuf.Type) (fillers.get(type) ?? compileFiller(type))(message);
+  if (type instanceof protobuf.Type) findFiller(type)(message);
   return message;
 }
 
-/** Generates code, as protobufjs does for its decoders: a loop over field names is too slow for every get and put. */
-function compileFiller(type: protobuf.Type): Filler {
-  const code = protobuf.util.codegen(['m'], `fill${type.name}`);
-  for (const { name, resolvedType, repeated, map, partOf } of type.fieldsArray) {
-    const field = `m${protobuf.util.safeProp(name)}`;
-    if (!(resolvedType instanceof protobuf.Type)) {
-      if (partOf === null) code('%s=%s', field, field);
-    } else if (map) code('Object.values(%s).forEach(fill)', field);
-    else if (repeated) code('%s.forEach(fill)', field);
-    else code('if(%s)fill(%s)', field, field);
-  }
-  const filler = code({ fill: fillDefaults }) as Filler;
+function findFiller(type: protobuf.Type): Filler {
+  const filler = fillers.get(type) ?? compileFiller(type);
   fillers.set(type, filler);
   return filler;
+}
+
+/**
+ * Generates code, as protobufjs does for its decoders: a loop over field names is too slow for every get and put.
+ * No message of the protocol contains its own type, so the recursion ends.
+ */
+function compileFiller(type: protobuf.Type): Filler {
+  const code = protobuf.util.codegen(['m'], `fill${type.name}`);
+  const inner: Record<string, Filler> = {};
+  for (const { id, name, resolvedType, repeated, map, partOf } of type.fieldsArray) {
+    const field = `m${protobuf.util.safeProp(name)}`;
+    if (resolvedType instanceof protobuf.Type) {
+      inner[`fill${id}`] = findFiller(resolvedType);
+      if (map) code('Object.values(%s).forEach(fill%i)', field, id);
+      else if (repeated) code('for(const each of %s)fill%i(each)', field, id);
+      else code('if(%s)fill%i(%s)', field, id, field);
+    } else if (partOf === null) code('%s=%s', field, field);
+  }
+  return code(inner) as Filler;
 }

@@ -14,6 +14,13 @@ describe('a reply with filled defaults', () => {
     expect({ ...counted?.increment }).to.deep.equal({ value: 0, revision: 1 });
   });
 
+  it('can be the reply of any call', () => {
+    for (const [name, { reply }] of Object.entries(rpc)) {
+      const empty: object = reply.decode(Buffer.alloc(0));
+      expect(fillDefaults(empty), name).to.equal(empty);
+    }
+  });
+
   it('has the same oneof members, and encodes to the same bytes', () => {
     const reply = fillDefaults(rpc.batch.reply.decode(bytes));
     expect(reply.results?.map(({ result }) => result)).to.deep.equal(['get', 'increment']);
