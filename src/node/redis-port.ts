@@ -9,7 +9,8 @@ import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology.js';
 import { ClusterTopology } from '../resp/cluster-topology.js';
 import type { Section } from '../resp/command.js';
-import { commandStatistics } from '../resp/node-facts.js';
+import { KeyCount } from '../resp/key-count.js';
+import { commandStatistics, commandTotals } from '../resp/node-facts.js';
 import { Parameters } from '../resp/parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/resp-listener.js';
 import { ScanCursors } from '../resp/commands/scan-cursors.js';
@@ -50,6 +51,7 @@ export class RedisPorts {
   private readonly context: RespListenerOptions['context'];
   private plain: RespListener | undefined;
   private cluster: RespListener | undefined;
+  private readonly startedMs: number;
   private isOpen = false;
   private stopChecks: Cancel = () => undefined;
   /** The attempt to open the port for Redis Cluster: there is one. */
@@ -61,6 +63,7 @@ export class RedisPorts {
     const { dispatch, limits, deadlines } = services;
     const { config, clock } = parts;
     const { meters, host } = parts.foundations;
+    this.startedMs = clock.monotonicMs();
     this.context = {
       store: new Store({
         dispatch,
@@ -125,21 +128,27 @@ export class RedisPorts {
 
   private facts(): Readonly<Record<string, Section>> {
     const { user, system } = process.cpuUsage();
+    const { clock, foundations } = this.options.parts;
+    const figures = [...foundations.meters.commandCounts.figures()];
+    const uptimeSeconds = Math.floor((clock.monotonicMs() - this.startedMs) / 1000);
+    const rss = process.memoryUsage.rss();
     return {
       Server: {
         quorate_version: packageVersion,
-        quorate_node: this.options.parts.foundations.node,
+        quorate_node: foundations.node,
         process_id: process.pid,
+        uptime_in_seconds: uptimeSeconds,
+        uptime_in_days: Math.floor(uptimeSeconds / 86_400),
       },
       Memory: {
-        used_memory: process.memoryUsage.rss(),
+        used_memory: rss,
+        used_memory_rss: rss,
         maxmemory: 0,
         maxmemory_policy: 'noeviction',
       },
       CPU: { used_cpu_sys: system / 1e6, used_cpu_user: user / 1e6 },
-      Commandstats: commandStatistics(
-        this.options.parts.foundations.meters.commandCounts.figures(),
-      ),
+      Stats: commandTotals(figures),
+      Commandstats: commandStatistics(figures),
     };
   }
 
@@ -218,6 +227,10 @@ export class RedisPorts {
     context: Partial<RespListenerOptions['context']> = {},
   ): Promise<RespListener> {
     const { limits } = this.options.services;
+    const keyCount = new KeyCount(
+      this.options.parts.clock,
+      context.countKeys ?? this.context.countKeys,
+    );
     return RespListener.open({
       address,
       tls: this.options.parts.foundations.tls.ports,
@@ -230,7 +243,7 @@ export class RedisPorts {
         unfinished: { bytes: 0, bytesMax: unfinishedBytesMax, exemptBytes },
       },
       allUnreadBytesMax,
-      context: { ...this.context, ...context },
+      context: { ...this.context, ...context, keyCount },
       connectionsMax,
       budget: this.options.parts.foundations.budget,
     });

@@ -3,6 +3,7 @@ import type { AccessControl } from '../auth/access.js';
 import type { Keyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster-topology.js';
 import type { Reply, RespVersion } from './reply.js';
+import type { KeyCount } from './key-count.js';
 import type { Listening } from './messages/listening.js';
 import type { Messages } from './messages/messages.js';
 import type { Login } from './login.js';
@@ -51,6 +52,8 @@ export interface CommandContext {
   readonly cluster?: ClusterTopology | undefined;
   /** What this node tells of itself, in sections of INFO. */
   readonly info: () => Readonly<Record<string, Section>>;
+  /** The keys that INFO reports: the same that DBSIZE counts. */
+  readonly keyCount?: KeyCount;
   readonly wallMs: () => number;
   /** Ends the wait of another client of this port with a reply. Returns whether it was waiting. */
   readonly unblock?: (client: number, reply: Reply) => boolean;

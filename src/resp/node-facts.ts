@@ -10,15 +10,33 @@ const everything = ['all', 'everything'];
 /** Told only when it is asked for. */
 const longSection = 'commandstats';
 
-export function info(words: readonly Buffer[], context: CommandContext): Reply {
+export function info(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
   const wanted = words.map((word) => word.toString('latin1').toLowerCase());
   const isAll = everything.some((each) => wanted.includes(each));
   const isDefault = wanted.length === 0 || wanted.includes('default');
-  const sections = Object.entries(sectionsOf(context)).filter(([name]) => {
-    const section = name.toLowerCase();
-    return isAll || wanted.includes(section) || (isDefault && section !== longSection);
-  });
-  return bulk(sections.map(([name, section]) => textOf(name, section)).join('\r\n'));
+  const isWanted = (section: string): boolean =>
+    isAll || wanted.includes(section) || (isDefault && section !== longSection);
+  const reply = (keys?: number): Reply => {
+    // Like Redis, INFO has no line for an empty database. No shard counts its keys that expire.
+    const Keyspace: Section = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
+    const sections = Object.entries({ ...sectionsOf(context), Keyspace });
+    const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
+    return bulk(shown.map(([name, section]) => textOf(name, section)).join('\r\n'));
+  };
+  return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
+}
+
+/** The totals of the section Stats. */
+export function commandTotals(
+  counted: Iterable<readonly [command: string, figures: CommandFigures]>,
+): Section {
+  let [processed, errors] = [0, 0];
+  for (const [, { calls, rejected, failed }] of counted) {
+    processed += calls;
+    errors += rejected + failed;
+  }
+  // Nothing is ever evicted.
+  return { total_commands_processed: processed, total_error_replies: errors, evicted_keys: 0 };
 }
 
 /** The time of a command is that from its arrival to its reply. */
@@ -46,7 +64,7 @@ function sectionsOf({ info: facts, cluster }: CommandContext): Record<string, Se
       ...Server,
     },
     ...others,
-    Persistence: { loading: 0 },
+    Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },
     Replication: { role: 'master', connected_slaves: 0, master_repl_offset: 0 },
     Cluster: { cluster_enabled: Number(isCluster) },
   };

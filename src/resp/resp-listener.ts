@@ -53,13 +53,17 @@ export class RespListener {
         return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
       },
     };
-    const info = (): ReturnType<CommandContext['info']> => ({
-      ...context.info(),
-      Clients: {
-        connected_clients: this.open.size,
-        blocked_clients: [...this.open.values()].filter(({ isWaiting }) => isWaiting).length,
-      },
-    });
+    const info = (): ReturnType<CommandContext['info']> => {
+      const facts = context.info();
+      return {
+        ...facts,
+        Stats: { total_connections_received: id, ...facts['Stats'] },
+        Clients: {
+          connected_clients: this.open.size,
+          blocked_clients: [...this.open.values()].filter(({ isWaiting }) => isWaiting).length,
+        },
+      };
+    };
     const unblock: CommandContext['unblock'] = (client, reply) =>
       [...this.open.values()].find((each) => each.id === client)?.unblock(reply) ?? false;
     const options = { context: { ...context, info, unblock }, limits: shared };

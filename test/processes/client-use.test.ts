@@ -11,8 +11,12 @@ import { QuorateClient } from '../../src/client/index.js';
 import { PipelineSender, UnarySender, type Sender } from '../../src/client/senders.js';
 import { isInstalled, RealRedis } from '../resp/real-redis.js';
 import { Line } from '../support/line.js';
+import { RedisClient } from '../support/redis-client.js';
 import { bytes, text } from './fixture.js';
 import { QuorateCommand, type Ended } from './quorate-command.js';
+
+const connectRedis = (address = ''): RedisClient =>
+  new RedisClient(Number(address.split(':').at(-1)));
 
 describe('a client of three nodes', function () {
   this.timeout(120_000);
@@ -63,6 +67,39 @@ describe('a client of three nodes', function () {
       return result;
     };
     expect(await Promise.all([PipelineSender, UnarySender].map(upload))).to.eql([true, true]);
+  });
+
+  it('finds the keys, commands, connections and uptime in INFO', async () => {
+    for (const key of ['a', 'b', 'c']) await client.put({ key: bytes(key), value: bytes('') });
+    const readField = async (redis: RedisClient, name: string): Promise<number> =>
+      Number(new RegExp(`^${name}(\\d+)`, 'm').exec(String(await redis.ask('INFO')))?.[1] ?? NaN);
+    const plain = connectRedis(cluster.node(1).redisPlainAddress);
+    const masters = cluster.nodes.map(({ redisAddress }) => connectRedis(redisAddress));
+    try {
+      const keys = await plain.ask('DBSIZE');
+      expect(keys).to.be.at.least(3);
+      await cluster.waitFor('the count of both kinds of port', 20_000, async () => {
+        const counts = await Promise.all(masters.map((each) => readField(each, 'db0:keys=')));
+        const sum = counts.reduce((total, count) => total + (count || 0), 0);
+        return sum === keys && (await readField(plain, 'db0:keys=')) === keys;
+      });
+      const before = await readField(plain, 'total_commands_processed:');
+      await plain.askAll(['PING', 'GET a']);
+      expect(await readField(plain, 'total_commands_processed:')).to.equal(before + 3);
+      expect(await readField(plain, 'total_connections_received:')).to.equal(1);
+      expect(await readField(plain, 'uptime_in_seconds:')).to.be.within(0, process.uptime());
+      const [, , all] = await plain.askAll(['MULTI', 'INFO keyspace', 'EXEC']);
+      expect(String(all)).to.match(/^# Keyspace\r\ndb0:keys=\d+,expires=0,avg_ttl=0\r\n$/);
+    } finally {
+      for (const each of [plain, ...masters]) each.close();
+    }
+  });
+
+  it('is sent to redis import by RESTORE of what Redis has dumped', async () => {
+    // This is the reply of Redis 7.0 to DUMP of the string "v", with zeros as its checksum.
+    const payload = Buffer.from([0, 1, 0x76, 10, 0, ...Buffer.alloc(8)]);
+    const reply = await client.command(bytes('r'), ['RESTORE', 'r', '0', payload]);
+    expect(text(reply)).to.match(/^-ERR DUMP payload version .* quorate redis import/);
   });
 
   it('is told by redis import what stays behind', async function () {

@@ -13,6 +13,7 @@ describe('INFO', () => {
   const ask = (...sections: string[]): string => {
     const words = sections.map((each) => Buffer.from(each));
     const reply = info(words, context);
+    if (reply instanceof Promise) throw new Error('there are no keys to count');
     return reply.kind === 'bulk' ? Buffer.from(reply.value).toString() : reply.kind;
   };
 

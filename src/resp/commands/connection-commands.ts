@@ -150,7 +150,7 @@ export const connectionCommands: readonly NodeCommand[] = [
   local('echo', 2, (_, [text]) => bulk(text ?? '')),
   local('hello', -1, hello),
   local('client', -2, client),
-  local('info', -1, (context, words) => info(words, context)),
+  { name: 'info', arity: -1, flags: ['fast'], keys: noKeys, run: info },
   local('time', 1, time),
   local('select', 2, (_, [database]) =>
     database?.toString('latin1') === '0'

@@ -15,6 +15,7 @@ import { none, reads, writes } from './slot-command.js';
 const sumBytes = 4;
 const blank = 0x20;
 const damaged = 'ERR DUMP payload version or checksum are wrong';
+const foreign = `${damaged}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
 async function encode(value: Value): Promise<Buffer> {
   const content = Buffer.isBuffer(value) ? value : (await inMemory(value)).encode();
@@ -22,6 +23,12 @@ async function encode(value: Value): Promise<Buffer> {
   const sum = Buffer.alloc(sumBytes);
   sum.writeUInt32BE(crc32(body));
   return Buffer.concat([body, sum]);
+}
+
+/** A payload of Redis ends with its RDB version in two bytes, which is small, and a checksum of eight. */
+function isFromRedis(payload: Buffer): boolean {
+  const version = payload.byteLength > 10 ? payload.readUInt16LE(payload.byteLength - 10) : 0;
+  return version > 0 && version < 0x100;
 }
 
 /** Rejects with CommandError. */
@@ -32,7 +39,7 @@ async function decode(payload: Buffer): Promise<Value> {
   const end = body.indexOf(blank);
   const type = body.toString('latin1', 0, Math.max(0, end));
   const content = body.subarray(end + 1);
-  if (!isWhole) throw new CommandError(damaged);
+  if (!isWhole) throw new CommandError(isFromRedis(payload) ? foreign : damaged);
   if (type === 'string') return Buffer.from(content);
   if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset')
     throw new CommandError(damaged);
