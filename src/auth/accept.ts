@@ -41,6 +41,8 @@ export const tlsOnly = 'this port takes only connections with TLS';
 const handshakesPerTurn = 8;
 /** Also for the first byte, where only TLS is taken: Redis clients without it may wait with their first command. */
 const handshakeMsMax = 10_000;
+/** Anybody can connect to the peer port, and must not fill the disk with its log. */
+const refusalLinesPerSecond = 10;
 const expiryCheckEveryMs = 1000;
 /** A resumed session skips the verification of the client's certificate, and renews its own ticket without end (D78). */
 const noResumption = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
@@ -53,6 +55,7 @@ export class TlsPorts {
   readonly options: TlsPortsOptions;
   private readonly waiting = new Map<Socket, () => void>();
   private isScheduled = false;
+  private refusals = { second: 0, count: 0 };
 
   constructor(options: TlsPortsOptions) {
     this.options = options;
@@ -61,6 +64,13 @@ export class TlsPorts {
   /** Returns the server that is to listen; `server` gets its connections. */
   inFrontOf(server: Server, terms: PortTerms): Server {
     return new Front(this, server, terms);
+  }
+
+  /** Logs why a connection to the peer port was refused, unless there are too many. */
+  logRefusal(fields: Parameters<Log>[1], message: string): void {
+    const second = Math.floor(this.options.clock.monotonicMs() / 1000);
+    if (second !== this.refusals.second) this.refusals = { second, count: 0 };
+    if (++this.refusals.count <= refusalLinesPerSecond) this.options.log('warn', fields, message);
   }
 
   get handshakesWaiting(): number {
@@ -178,12 +188,15 @@ class Front extends Server {
       this.pass(socket);
       return;
     }
-    const { nodeName, log } = this.ports.options;
+    const { nodeName } = this.ports.options;
     const identity = identityOf(socket, nodeName);
     if (identity?.kind !== 'node') {
       const { remoteAddress: address, authorizationError } = socket;
       const reason = authorizationError ?? `its certificate is not for ${nodeName}`;
-      log('warn', { address, reason }, 'refused a peer without the certificate of a node');
+      this.ports.logRefusal(
+        { address, reason },
+        'refused a peer without the certificate of a node',
+      );
       socket.destroy();
       return;
     }
@@ -204,10 +217,10 @@ class Front extends Server {
   }
 
   private onPlain(socket: Socket): void {
-    const { mode, log } = this.ports.options;
+    const { mode } = this.ports.options;
     if (mode === 'require') {
       if (this.terms.callers === 'nodes')
-        log('warn', { address: socket.remoteAddress }, 'refused a peer without TLS');
+        this.ports.logRefusal({ address: socket.remoteAddress }, 'refused a peer without TLS');
       socket.resume().end(this.terms.refusal ?? '');
       socket.setTimeout(handshakeMsMax, () => socket.destroy());
       return;

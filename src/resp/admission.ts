@@ -11,7 +11,7 @@ const commandsMax = 256;
 
 export class Admission {
   /** The client has logged in once, and has its place. Nothing is checked from then on. */
-  isAdmitted = false;
+  isAdmitted: boolean;
   private commands = 0;
   private readonly login: Login;
   private readonly takePlace: () => boolean;
@@ -20,6 +20,8 @@ export class Admission {
   constructor(login: Login, takePlace: () => boolean) {
     this.login = login;
     this.takePlace = takePlace;
+    // A certificate is a login, so its holder keeps its connection also before its first command.
+    this.isAdmitted = login.isNeeded && login.isKnown && takePlace();
   }
 
   /** Called before a command begins. Returns the error that ends the connection, if any. */

@@ -26,7 +26,7 @@ export interface ClosableConnection {
   destroy(): void;
 }
 
-/** After the certificate of a connection has expired, its calls in flight have so long to end. */
+/** After the certificate of a connection was refused, its calls in flight have so long to end. */
 const expiredGraceMs = 5000;
 
 export class Entrance {
@@ -44,6 +44,8 @@ export class Entrance {
     this.connection = connection;
     this.caller =
       accessControl && new Caller(accessControl, () => accessControl.identityOf(socket));
+    // A certificate is a login, so its holder keeps its connection also before its first call.
+    if (accessControl?.isOn === true && this.caller?.isKnown(undefined) === true) this.admit();
   }
 
   /** Undefined: the caller may do everything. Throws KvError for a call that is refused. */
@@ -60,17 +62,20 @@ export class Entrance {
   private logIn(caller: Caller, authorization: string | undefined): Access | undefined {
     try {
       const access = caller.access(authorization);
-      // Beyond the clients' share of the budget the call is served, but its connection can be evicted.
-      if (!this.isAdmitted) {
-        const holder = caller.who()?.kind === 'node' ? 'node' : 'client';
-        const budget = this.terms.accessControl?.options.budget;
-        this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
-      }
+      if (!this.isAdmitted) this.admit();
       return access;
     } catch (error) {
-      if (error instanceof CertificateExpired) this.leave();
+      const isRejected = authorization === undefined && caller.who()?.kind === 'rejected';
+      if (isRejected || error instanceof CertificateExpired) this.leave();
       throw error;
     }
+  }
+
+  /** Beyond the clients' share of the budget calls are served, but the connection can be evicted. */
+  private admit(): void {
+    const holder = this.caller?.who()?.kind === 'node' ? 'node' : 'client';
+    const budget = this.terms.accessControl?.options.budget;
+    this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
   }
 
   /** Only a new connection can show a renewed certificate. A client that keeps a stream open is made to open one, too. */

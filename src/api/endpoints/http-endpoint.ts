@@ -23,6 +23,23 @@ export interface HttpEndpointOptions {
 
 const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsOnly}: use https\n`;
 
+/** One read can bring thousands of pipelined requests, and each holds some KiB until its client takes the answer. */
+const pipelinedMax = 16;
+
+/** Closes a connection that has too many requests without an answer. */
+function limitPipelining(server: Server): void {
+  const unanswered = new WeakMap<Socket, number>();
+  const count = (socket: Socket, change: number): number => {
+    const requests = (unanswered.get(socket) ?? 0) + change;
+    unanswered.set(socket, requests);
+    return requests;
+  };
+  server.on('request', ({ socket }, response) => {
+    response.once('close', () => count(socket, -1));
+    if (count(socket, 1) > pipelinedMax) socket.destroy();
+  });
+}
+
 export class HttpEndpoint {
   /** Listens. */
   private readonly front: NetServer;
@@ -32,6 +49,7 @@ export class HttpEndpoint {
     this.front =
       tls?.inFrontOf(server, { sockets: { noDelay: true }, callers: 'browsers', refusal }) ??
       server;
+    limitPipelining(server);
     server.on('connection', (socket: Socket) => {
       this.sockets.add(socket);
       socket.once('close', () => this.sockets.delete(socket));

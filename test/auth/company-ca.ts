@@ -1,0 +1,60 @@
+/** Certificates as the CA of a company issues them: a root, intermediate CAs, and leaves with chosen usages and expiry. */
+import 'reflect-metadata';
+import * as x509 from '@peculiar/x509';
+import { KeyObject, webcrypto } from 'node:crypto';
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
+export const dayMs = 86_400_000;
+
+export interface Signed {
+  readonly certificate: x509.X509Certificate;
+  readonly keys: webcrypto.CryptoKeyPair;
+}
+
+interface Terms {
+  /** Absent: the certificate signs itself. */
+  readonly by?: Signed;
+  readonly days: number;
+  /** Absent: the certificate is that of a CA. */
+  readonly usages?: readonly ('serverAuth' | 'clientAuth')[];
+}
+
+/** `name` is the subject, and the DNS name of a leaf. */
+export async function sign(name: string, { by, days, usages }: Terms): Promise<Signed> {
+  const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
+  const certificate = await x509.X509CertificateGenerator.create({
+    subject: `CN=${name}`,
+    issuer: by?.certificate.subject ?? `CN=${name}`,
+    publicKey: keys.publicKey,
+    signingKey: (by?.keys ?? keys).privateKey,
+    signingAlgorithm: algorithm,
+    notBefore: new Date(Date.now() - 10 * dayMs),
+    notAfter: new Date(Date.now() + days * dayMs),
+    extensions:
+      usages === undefined
+        ? [new x509.BasicConstraintsExtension(true, undefined, true)]
+        : [
+            new x509.SubjectAlternativeNameExtension([{ type: 'dns', value: name }]),
+            new x509.ExtendedKeyUsageExtension(usages.map((each) => x509.ExtendedKeyUsage[each])),
+          ],
+  });
+  return { certificate, keys };
+}
+
+/** Writes a directory for `--tls` and returns it. As after `cat` of files without a last newline, certificates share a line. */
+export function writeCredentials(
+  directory: string,
+  chain: readonly [Signed, ...Signed[]],
+  trusted: readonly Signed[],
+): string {
+  const concatenate = (all: readonly Signed[]): string =>
+    all.map(({ certificate }) => certificate.toString('pem')).join('');
+  const key = KeyObject.from(chain[0].keys.privateKey).export({ type: 'pkcs8', format: 'pem' });
+  mkdirSync(directory, { recursive: true });
+  writeFileSync(join(directory, 'tls.key'), key);
+  writeFileSync(join(directory, 'tls.crt'), concatenate(chain));
+  writeFileSync(join(directory, 'ca.crt'), concatenate(trusted));
+  return directory;
+}
