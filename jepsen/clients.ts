@@ -7,6 +7,7 @@ import { actorOf, type Actor, type Workload } from './workloads/workload.js';
 
 export interface ClientsOptions {
   readonly endpoints: readonly string[];
+  readonly redisEndpoints: readonly string[];
   readonly clients: number;
   /** Operations a second of all clients together, at most. */
   readonly rate: number;
@@ -27,7 +28,7 @@ export class Clients {
   private readonly connections: readonly QuorateClient[];
 
   constructor(options: ClientsOptions) {
-    const { endpoints, clients, timeoutMs, leases, random, recorder } = options;
+    const { endpoints, redisEndpoints, clients, timeoutMs, leases, random, recorder } = options;
     this.options = options;
     const count = Math.ceil(clients / actorsPerConnection);
     // Calls of their own and batches take different ways through the client and the node.
@@ -39,7 +40,8 @@ export class Clients {
       const kv = this.connections[client % count];
       if (kv === undefined) throw new RangeError('a client without a connection');
       const level = leases && client % 2 === 0 ? ReadLevel.LEASE : ReadLevel.LINEARIZABLE;
-      return actorOf({ client, kv, random: random.split(`client ${client}`), level, recorder });
+      const own = random.split(`client ${client}`);
+      return actorOf({ client, kv, redisEndpoints, random: own, level, recorder });
     });
   }
 

@@ -219,6 +219,7 @@ export class Cluster {
       'http-address': http,
       // By default it could be a port that another node has.
       'redis-address': 'off',
+      'redis-plain-address': this.network.addressesOf(node).redisPlain,
       ...this.options.flags,
     };
     return Object.entries(flags).flatMap(([name, value]) => [`--${name}`, value]);

@@ -8,7 +8,16 @@
  */
 import { createReadStream, writeFileSync } from 'node:fs';
 
-const operationNames = ['read', 'write', 'cas', 'append', 'add', 'transfer', 'scan'] as const;
+const operationNames = [
+  'read',
+  'write',
+  'cas',
+  'append',
+  'pop',
+  'add',
+  'transfer',
+  'scan',
+] as const;
 const statuses = ['ok', 'fail', 'info'] as const;
 
 export type OperationName = (typeof operationNames)[number];
@@ -21,6 +30,7 @@ export type OperationStatus = (typeof statuses)[number];
  * | write    | the new value; null: delete |                                                     |
  * | cas      | the new value, `expected` the old one | true: swapped; false: another one was there |
  * | append   | an element, unique   |                                                            |
+ * | pop      |                      | the element that it took; null: none                       |
  * | add      | a number to add (counter), an element (set) | the sum after it, if the workload asks |
  * | transfer | {from, to, amount}   | true: done; false: refused                                 |
  * | scan     |                      | [key, value] pairs, or {account: balance}                  |

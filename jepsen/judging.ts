@@ -4,6 +4,7 @@ import { checkCounter } from './checkers/counter.js';
 import { checkAppend, checkSet } from './checkers/elements.js';
 import { checkLinearizability } from './checkers/linearizability.js';
 import { appendList, counter, register } from './checkers/models.js';
+import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from './history.js';
 import { bankAccounts, bankTotal } from './workloads/bank.js';
 
@@ -13,6 +14,7 @@ const checks: Readonly<Record<string, readonly Check[]>> = {
   append: [checkAppend, (all) => checkLinearizability(all, appendList)],
   'redis-list': [checkAppend, (all) => checkLinearizability(all, appendList)],
   'redis-counter': [checkCounter, (all) => checkLinearizability(all, counter)],
+  'redis-queue': [checkQueue],
   set: [checkSet],
   register: [(all) => checkLinearizability(all, register)],
   counter: [checkCounter, (all) => checkLinearizability(all, counter)],

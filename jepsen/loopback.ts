@@ -36,12 +36,24 @@ export class LoopbackNetwork implements Network {
   static async open(nodes: readonly number[]): Promise<LoopbackNetwork> {
     const network = new LoopbackNetwork();
     for (const node of nodes) {
-      const [client, peer, http] = await freeAddresses(3);
-      if (client === undefined || peer === undefined || http === undefined)
+      const [client, peer, http, redisPlain] = await freeAddresses(4);
+      if (
+        client === undefined ||
+        peer === undefined ||
+        http === undefined ||
+        redisPlain === undefined
+      )
         throw new Error('no free ports');
       const advertisedClient = await network.proxy(node, client);
       const advertisedPeer = await network.proxy(node, peer);
-      network.addresses.set(node, { client, peer, http, advertisedClient, advertisedPeer });
+      network.addresses.set(node, {
+        client,
+        peer,
+        http,
+        redisPlain,
+        advertisedClient,
+        advertisedPeer,
+      });
     }
     return network;
   }

@@ -56,7 +56,8 @@ export class NamespaceNetwork implements Network {
     const [client, peer, http] = [7400, 7401, 7402].map((port) => `${subnet}.${node}:${port}`);
     if (client === undefined || peer === undefined || http === undefined)
       throw new RangeError('three ports');
-    return { client, peer, http, advertisedClient: client, advertisedPeer: peer };
+    const redisPlain = `${subnet}.${node}:7403`;
+    return { client, peer, http, redisPlain, advertisedClient: client, advertisedPeer: peer };
   }
 
   commandOn(node: number, command: readonly string[]): readonly string[] {

@@ -5,6 +5,7 @@ export interface NodeAddresses {
   readonly client: string;
   readonly peer: string;
   readonly http: string;
+  readonly redisPlain: string;
   /** host:port where the others find it. */
   readonly advertisedClient: string;
   readonly advertisedPeer: string;

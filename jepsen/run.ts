@@ -200,6 +200,7 @@ async function play(options: {
   const clients = new Clients({
     ...plan,
     endpoints: cluster.endpoints,
+    redisEndpoints: cluster.ids.map((node) => cluster.network.addressesOf(node).redisPlain),
     random,
     recorder,
     workload,

@@ -3,6 +3,7 @@ import type { Random } from '../random.js';
 import { AppendWorkload } from './append.js';
 import { BankWorkload } from './bank.js';
 import { CounterWorkload } from './counter.js';
+import { QueueWorkload } from './queue.js';
 import { redisCounters, redisLists } from './redis.js';
 import { RegisterWorkload } from './register.js';
 import { ScanWorkload } from './scan.js';
@@ -21,4 +22,5 @@ export const workloads: ReadonlyMap<string, Make> = new Map<string, Make>([
   ['scan', (random, width) => new ScanWorkload(random, width)],
   ['redis-list', (random, width) => new AppendWorkload(random, width, redisLists)],
   ['redis-counter', (random, width) => new CounterWorkload(random, width, redisCounters)],
+  ['redis-queue', () => new QueueWorkload()],
 ]);

@@ -7,6 +7,8 @@ import type { Invocation, Recorder } from '../recorder.js';
 export interface Actor {
   readonly client: number;
   readonly kv: QuorateClient;
+  /** The plain Redis ports of all nodes, as host:port. */
+  readonly redisEndpoints: readonly string[];
   readonly random: Random;
   /** Kind of read, as in ReadLevel. */
   readonly level: number;
@@ -26,6 +28,7 @@ export function actorOf(options: {
   readonly client: number;
   readonly kv: QuorateClient;
   readonly random: Random;
+  readonly redisEndpoints: readonly string[];
   readonly level: number;
   readonly recorder: Recorder;
 }): Actor {

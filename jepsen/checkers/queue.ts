@@ -1,0 +1,29 @@
+/** Lists that get one job and one pop each, and are read at the end. */
+import type { Operation, Verdict } from '../history.js';
+import { byKey, describeOperation, verdict } from './findings.js';
+import { elementsOf } from './models.js';
+
+/** An acknowledged job was popped or is still there, unless the pop's outcome is unknown. No job is found twice. */
+export function checkQueue(operations: readonly Operation[]): Verdict {
+  return verdict('queue', operations, (findings) => {
+    for (const [key, ofKey] of byKey(operations)) {
+      const push = ofKey.find(({ op }) => op === 'append');
+      const pop = ofKey.find(({ op }) => op === 'pop');
+      const read = ofKey.findLast(({ op, status }) => op === 'read' && status === 'ok');
+      if (read === undefined) {
+        findings.undecided(`${key} was not read at the end`);
+        continue;
+      }
+      const popped = pop?.status === 'ok' && pop.output !== null ? [pop.output] : [];
+      const jobs = [...popped, ...elementsOf(read)];
+      const report = (what: string): void => {
+        findings.found([`${key}: ${what}`, ...ofKey.map((one) => `  ${describeOperation(one)}`)]);
+      };
+      if (jobs.length > 1) report('the job occurs twice');
+      else if (jobs.some((job) => job !== push?.value || push?.status === 'fail'))
+        report('no client pushed this job');
+      else if (jobs.length === 0 && push?.status === 'ok' && pop?.status !== 'info')
+        report('the job is lost');
+    }
+  });
+}

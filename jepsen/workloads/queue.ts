@@ -1,0 +1,82 @@
+/**
+ * Workers wait with BLPOP at the plain port of any node, which mostly does not lead, and stop waiting: they disconnect, or
+ * CLIENT UNBLOCK ends the wait. Each list gets one job at about that time, which must reach the worker or stay in the list.
+ */
+import { sleep } from '../shell.js';
+import { RedisConnection, unknown } from './redis-connection.js';
+import { redisLists } from './redis.js';
+import type { Actor, Workload } from './workload.js';
+
+/** A node gives a connection to the leader up after 4 s, and with it the news that a worker has gone. */
+const undisturbedMsMax = 2000;
+
+interface Round {
+  readonly actor: Actor;
+  readonly key: string;
+  readonly job: number;
+  readonly worker: RedisConnection;
+  /** Another client of the worker's node. */
+  readonly other: RedisConnection;
+}
+
+export class QueueWorkload implements Workload {
+  readonly keys: string[] = [];
+
+  async step(actor: Actor): Promise<void> {
+    const job = this.keys.length;
+    const key = `redis-queue-${job}`;
+    this.keys.push(key);
+    const address = actor.random.pick(actor.redisEndpoints);
+    const [worker, other] = [new RedisConnection(address), new RedisConnection(address)];
+    const play = actor.random.pick([pushAfterDisconnect, pushDuringUnblock]);
+    try {
+      await play({ actor, key, job, worker, other });
+    } finally {
+      worker.socket.destroy();
+      other.socket.destroy();
+    }
+  }
+
+  async readBack(actor: Actor, key: string): Promise<boolean> {
+    const read = await actor.record({ op: 'read', key }, () => redisLists.read(actor, key));
+    return read !== undefined;
+  }
+}
+
+/** The job goes through the worker's node after that node has seen the worker go, so the worker takes nothing. */
+async function pushAfterDisconnect({ actor, key, job, worker, other }: Round): Promise<void> {
+  await actor.record({ op: 'pop', key }, async () => {
+    await worker.expect('PING');
+    worker.socket.write(`BLPOP ${key} 0\r\n`);
+    await sleep(actor.random.integer(0, 30));
+    worker.socket.destroy();
+    const goneAtMs = performance.now();
+    // The node reads the command in one turn of its event loop, and the end of the connection in the next at the latest.
+    await other.expect('PING');
+    await other.expect('PING');
+    await actor.record({ op: 'append', key, value: job }, async () => {
+      await other.expect(`RPUSH ${key} ${job}`);
+    });
+    if (performance.now() - goneAtMs > undisturbedMsMax)
+      throw unknown('the leader may not have heard that the worker has gone');
+    return null;
+  });
+}
+
+async function pushDuringUnblock({ actor, key, job, worker, other }: Round): Promise<void> {
+  const pushAtMs = actor.random.integer(10, 30);
+  const unblockAtMs = pushAtMs + actor.random.integer(-3, 9);
+  const push = async (): Promise<void> => {
+    await sleep(pushAtMs);
+    await actor.record({ op: 'append', key, value: job }, () => redisLists.append(actor, key, job));
+  };
+  const pop = async (): Promise<number | null> => {
+    const id = (await worker.expect('CLIENT ID')).slice(1);
+    const [reply] = await Promise.all([
+      worker.expect(`BLPOP ${key} 1`),
+      sleep(unblockAtMs).then(() => other.expect(`CLIENT UNBLOCK ${id}`)),
+    ]);
+    return reply === '*-1' ? null : Number(reply);
+  };
+  await Promise.all([push(), actor.record({ op: 'pop', key }, pop)]);
+}

@@ -1,0 +1,57 @@
+/** A connection to a node's plain Redis port, with one command at a time and replies that are numbers or short words. */
+import { connect, type Socket } from 'node:net';
+import { KvError } from '../../src/client/index.js';
+
+/** Longer than a forwarded blocking command waits at the leader. */
+const silentMsMax = 8000;
+const wholeReply = /^(\*2\r\n\$\d+\r\n.*\r\n\$\d+\r\n(?<element>.*)|(?<line>[-+:].*|\*-1))\r\n$/;
+
+export class RedisConnection {
+  readonly socket: Socket;
+  private text = '';
+  private problem: Error | undefined;
+  private onChange: () => void = () => undefined;
+
+  /** `address` is host:port. */
+  constructor(address: string) {
+    const [host, port] = address.split(':');
+    this.socket = connect({ host, port: Number(port), noDelay: true, timeout: silentMsMax });
+    this.socket.on('timeout', () => this.socket.destroy(new Error('the node is silent')));
+    this.socket.on('error', (error) => (this.problem = error));
+    this.socket.on('data', (piece) => {
+      this.text += piece.toString();
+      this.onChange();
+    });
+    this.socket.on('close', () => {
+      this.onChange();
+    });
+  }
+
+  /**
+   * Resolves to the reply's line, to the element that a pop has taken, or to undefined if the node closed the connection
+   * without a reply. Rejects with KvError for an error reply or a broken connection.
+   */
+  async ask(command: string): Promise<string | undefined> {
+    this.text = '';
+    if (this.socket.writable) this.socket.write(`${command}\r\n`);
+    while (!wholeReply.test(this.text) && !this.socket.closed)
+      await new Promise<void>((resolve) => (this.onChange = resolve));
+    const { element, line } = wholeReply.exec(this.text)?.groups ?? {};
+    const reply = element ?? line;
+    if (reply === undefined && this.problem !== undefined) throw unknown(this.problem.message);
+    if (reply?.startsWith('-') !== true) return reply;
+    if (!/^-(CLUSTERDOWN|TRYAGAIN|OOM)/.test(reply)) throw unknown(reply);
+    throw new KvError(reply, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
+  }
+
+  /** As `ask`, and rejects if there is no reply. */
+  async expect(command: string): Promise<string> {
+    const reply = await this.ask(command);
+    if (reply === undefined) throw unknown('the node has closed the connection');
+    return reply;
+  }
+}
+
+export function unknown(why: string): KvError {
+  return new KvError(why, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
+}
