@@ -90,11 +90,9 @@ export class ClusterTopology {
     return nodes.map((each) => ({ ...each, slots: joinSpans(spans.get(each.node) ?? []) }));
   }
 
-  /** The first hash slot from this one on that clients find at this node; undefined: there is none. */
-  ownSlotFrom(slot: Slot): Slot | undefined {
-    const { slots = [] } = this.masters().find(({ node }) => node === this.own) ?? {};
-    const span = slots.find(({ last }) => last >= slot);
-    return span && (Math.max(span.first, slot) as Slot);
+  /** The hash slots that clients find at this node. */
+  ownSlots(): readonly SlotSpan[] {
+    return this.masters().find(({ node }) => node === this.own)?.slots ?? [];
   }
 
   /** Every shard has a leader. */

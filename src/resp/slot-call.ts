@@ -162,10 +162,10 @@ export async function all<T>(parts: readonly Promise<T>[]): Promise<T[]> {
   if (first === undefined) return Promise.all(parts);
   const isNone =
     failed.length === ended.length && errors.every((each) => each.outcome === 'notApplied');
-  if (isNone) throw first;
-  throw new KvError(first.message, {
-    code: 'KV_UNKNOWN_OUTCOME',
-    outcome: 'unknown',
-    cause: first,
-  });
+  throw isNone ? first : partlyApplied(first);
+}
+
+/** The error of a command of which one part has failed, while others may have taken effect. */
+export function partlyApplied(cause: KvError): KvError {
+  return new KvError(cause.message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }

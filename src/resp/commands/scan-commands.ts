@@ -2,9 +2,9 @@
 import { decodeCursor, encodeCursor } from '../../shard/scan-cursor.js';
 import { behindKey } from '../../slots/pins.js';
 import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
-import { keyPage, keyPages } from './key-pages.js';
+import { allSlots, keyPage, keyPages, slotsToWalk } from './key-pages.js';
 import { array, bulk, type Reply } from '../reply.js';
-import { isBehind, slotOfCursor } from './scan-cursors.js';
+import { cursorNumbers, slotOfCursor, type ScanPlace } from './scan-cursors.js';
 import { globOf, scanOptions } from './scan-options.js';
 
 const countMax = 10_000;
@@ -18,11 +18,11 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
   const { glob, count, type } = scanOptions(options, true);
   const { cursors } = context;
-  const cursor = number === 0 ? undefined : await placeOf(number, context);
+  const { cursor, slots } = await placeOf(number, context);
   const lengthMax = Math.min(count, countMax);
-  const page = await keyPage(context, { prefix: glob.prefix, cursor, lengthMax });
+  const page = await keyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
   const place = page.done ? undefined : decodeCursor(page.cursor);
-  const next = place === undefined ? 0 : cursors.give(place);
+  const next = place === undefined ? 0 : cursors.give(place, slots);
   const found = page.kvs.filter(
     (kv) => glob.matches(kv.key) && (type === undefined || type === (kv.type || 'string')),
   );
@@ -30,19 +30,26 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
 }
 
 /** The scan's own cursor behind a number that this node or another one gave out. */
-async function placeOf(number: number, { store, cursors }: CommandContext): Promise<Uint8Array> {
+async function placeOf(number: number, context: CommandContext): Promise<ScanPlace> {
+  if (number === 0) return { cursor: undefined, slots: slotsToWalk(context) };
+  const { store, cursors } = context;
   const slot = number < 0 ? undefined : slotOfCursor(number);
   if (slot === undefined) throw new CommandError('ERR invalid cursor');
   const known = cursors.find(number);
   if (known !== undefined) return known;
   const beginning = encodeCursor({ slot, from: nothing });
+  const slots = slotsToWalk(context);
+  const numberOf = cursorNumbers(slots);
+  if (numberOf({ slot, from: nothing }) === number) return { cursor: beginning, slots };
   for (let cursor: Uint8Array | undefined = beginning; cursor !== undefined;) {
     const page = await store.scan({ prefix: nothing, slot, cursor, lengthMax: countMax });
-    const found = page.kvs.find(({ key }) => isBehind(number, key));
-    if (found !== undefined) return encodeCursor({ slot, from: behindKey(found.key) });
+    const found = page.kvs
+      .map(({ key }) => ({ slot, from: behindKey(key) }))
+      .find((position) => numberOf(position) === number);
+    if (found !== undefined) return { cursor: encodeCursor(found), slots };
     cursor = page.done ? undefined : page.cursor;
   }
-  return beginning;
+  return { cursor: beginning, slots: allSlots };
 }
 
 async function keys([pattern]: readonly Buffer[], context: CommandContext): Promise<Reply> {

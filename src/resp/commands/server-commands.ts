@@ -2,12 +2,13 @@
 import { randomInt } from 'node:crypto';
 import { encodeCursor } from '../../shard/scan-cursor.js';
 import { slot, slotCount } from '../../slots/slot.js';
+import { toKvError } from '../../wire/status.js';
 import { syntaxError, upper, wrongNumber } from '../arguments.js';
 import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
 import { Glob } from './glob.js';
 import { keyPages } from './key-pages.js';
 import { bulk, error, integer, nil, ok, type Reply } from '../reply.js';
-import { all, promised } from '../slot-call.js';
+import { all, partlyApplied, promised } from '../slot-call.js';
 
 /** Keys that are deleted at the same time. */
 const flushedAtOnce = 1000;
@@ -62,14 +63,21 @@ async function flush(words: readonly Buffer[], context: CommandContext): Promise
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
     );
   const condition = { kind: 'none' } as const;
-  for await (const keys of keyPages(context, { lengthMax: flushedAtOnce }))
-    await all(
-      keys.map((key) =>
-        promised((done) => {
-          store.write({ kind: 'delete', key, condition, returnPrevious: false }, done);
-        }),
-      ),
-    );
+  let hasDeleted = false;
+  try {
+    for await (const keys of keyPages(context, { lengthMax: flushedAtOnce })) {
+      await all(
+        keys.map((key) =>
+          promised((done) => {
+            store.write({ kind: 'delete', key, condition, returnPrevious: false }, done);
+          }),
+        ),
+      );
+      hasDeleted ||= keys.length > 0;
+    }
+  } catch (problem) {
+    throw hasDeleted ? partlyApplied(toKvError(problem)) : problem;
+  }
   return ok;
 }
 
