@@ -207,6 +207,8 @@ export interface CommandRequest {
   expected?: Uint8Array[];
   waitMs?: number;
   waitedMs?: number;
+  waitId?: Uint8Array;
+  endWaitId?: Uint8Array;
 }
 
 export interface CommandReply {

@@ -12,9 +12,10 @@ import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { checkCommand } from './command-rights.js';
 import { commands } from './commands.js';
+import { ForwardedWaits } from './forwarded-waits.js';
 import { encodeReply } from './reply.js';
 import type { Message, Messages } from './messages/messages.js';
-import { slotWorkOf, workRequest, type Words } from './slot-work.js';
+import { slotWorkOf, waitIdBytes, workRequest, type Words } from './slot-work.js';
 
 export interface CommandMethodOptions {
   readonly dispatch: Dispatch;
@@ -23,10 +24,18 @@ export interface CommandMethodOptions {
 }
 
 export function commandMethod({ dispatch, limits, messages }: CommandMethodOptions): UnaryMethod {
+  const waits = new ForwardedWaits();
   return (bytes, call, done) => {
     try {
       const request = rpc.command.request.decode(bytes);
-      const slotWork = slotWorkOf(request);
+      const { waitId, endWaitId } = request;
+      if (endWaitId?.length === waitIdBytes) {
+        waits.end(endWaitId);
+        done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
+        return;
+      }
+      const ending = waitId?.length === waitIdBytes ? new AbortController() : undefined;
+      const slotWork = slotWorkOf(request, ending?.signal);
       if (call.access !== undefined) checkCommands(call.access, slotWork.commands);
       const told = slotWork.commands.map(messageOf);
       if (told.length > 0 && told.every((message) => message !== undefined)) {
@@ -41,7 +50,9 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.destinationOf(key);
       const terms = { call, redirect: false, mapVersion, wantPositions: false, destination };
+      const forget = waitId && ending && waits.add(waitId, ending);
       dispatch.perform({ ...asked, ...terms }, (error, replies) => {
+        forget?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
         if (replies === undefined) done(error && dispatch.explain(error, destination), undefined);
         else {

@@ -9,7 +9,7 @@ import type { Messages } from './messages/messages.js';
 import type { Login } from './login.js';
 import type { Parameters } from './parameters.js';
 import type { ScanCursors } from './commands/scan-cursors.js';
-import type { Client, Store } from './store.js';
+import type { Store } from './store.js';
 
 /** Part of INFO: values by their names. */
 export type Section = Readonly<Record<string, string | number>>;
@@ -24,7 +24,8 @@ export interface TransactionState {
 }
 
 /** What a command may know and change of its connection. */
-export interface Caller extends Client {
+export interface Caller {
+  readonly isGone: boolean;
   readonly id: number;
   version: RespVersion;
   name: string;
@@ -35,7 +36,9 @@ export interface Caller extends Client {
   isLeaving: boolean;
   readonly transaction: TransactionState;
   readonly login: Login;
-  /** Reply of a wait for a value that another client has ended, or this one by leaving. */
+  /** Aborted when the running blocking command has to end: by CLIENT UNBLOCK, or because the client has gone. */
+  readonly unblocked: AbortSignal | undefined;
+  /** The reply of the blocking command then, unless it has already taken an element. */
   readonly farewell: Reply;
 }
 
@@ -55,8 +58,8 @@ export interface CommandContext {
   /** The keys that INFO reports: the same that DBSIZE counts. */
   readonly keyCount?: KeyCount;
   readonly wallMs: () => number;
-  /** Ends the wait of another client of this port with a reply. Returns whether it was waiting. */
-  readonly unblock?: (client: number, reply: Reply) => boolean;
+  /** Ends the wait of another client of this port with a reply. Resolves to whether the client got that reply. */
+  readonly unblock?: (client: number, reply: Reply) => Promise<boolean> | boolean;
   /** A command begins; the function is called with the code of its error, or with none. */
   readonly onCommand?: (name: string) => (error: string) => void;
   /** A command has a wrong number of words. */
@@ -81,6 +84,8 @@ interface CommandShape {
   readonly flags: readonly ('readonly' | 'write' | 'fast')[];
   /** Places of the first and last key, and the step between them; [0, 0, 0]: it has none. A last of -1: up to the end. */
   readonly keys: readonly [first: number, last: number, step: number];
+  /** It sends a message, so it takes effect after all earlier commands of its connection (rule D69). */
+  readonly publishes?: boolean;
   /** For keys whose places depend on other words; `words` with the name. */
   readonly keysIn?: (words: readonly Buffer[]) => readonly Buffer[];
 }

@@ -3,7 +3,7 @@
  * only where they have a slot in common, so a pipeline over many keys is as fast as many clients.
  */
 import type { Socket } from 'node:net';
-import type { Slot } from '../slots/slot.js';
+import { slotOf, type Slot } from '../slots/slot.js';
 import { Admission } from './admission.js';
 import { beginCommand, carryOut } from './carry-out.js';
 import type { Caller, Command, CommandContext } from './command.js';
@@ -16,7 +16,7 @@ import { Listening } from './messages/listening.js';
 import { encodeReply, error, errorCodeOf, silence, type Reply } from './reply.js';
 import { Login } from './login.js';
 import { Transaction, type Runnable } from './transaction.js';
-import { SlotOrder } from './slot-order.js';
+import { messageSlot, SlotOrder } from './slot-order.js';
 
 export interface ConnectionLimits extends ReaderLimits {
   /** Keys of the commands that run at the same time: each may bring a value. */
@@ -50,6 +50,14 @@ interface Place {
   reply: Buffer | undefined;
 }
 
+interface BlockingCommand {
+  readonly command: Command;
+  readonly words: readonly Buffer[];
+  readonly ending: AbortController;
+  /** Set by CLIENT UNBLOCK, which waits for the reply. */
+  onReply?: (reply: Reply) => void;
+}
+
 export class RespConnection implements Caller {
   readonly id: number;
   version: Caller['version'] = 2;
@@ -61,7 +69,7 @@ export class RespConnection implements Caller {
   /** Bytes that the client may have sent while a command waits. */
   private readMax = 0;
   /** A command waits for a value, and all later ones for that. */
-  private waiting: { readonly command: Command; readonly words: readonly Buffer[] } | undefined;
+  private waiting: BlockingCommand | undefined;
   readonly transaction: Transaction;
   readonly login: Login;
   readonly listening: Listening;
@@ -74,8 +82,6 @@ export class RespConnection implements Caller {
   private readonly queue: ReadCommand[] = [];
   private readonly places: Place[] = [];
   private running = 0;
-  /** What is to be done when the client goes. */
-  private readonly partings = new Set<() => void>();
   private hasEnded = false;
   private isSending = false;
   /** Replies that wait for an earlier one. */
@@ -134,15 +140,15 @@ export class RespConnection implements Caller {
     });
   }
 
-  whenGone(run: () => void): () => void {
-    this.partings.add(run);
-    return () => this.partings.delete(run);
+  get unblocked(): AbortSignal | undefined {
+    return this.waiting?.ending.signal;
   }
 
   /** Ends commands that wait for a value: the client goes, or this node does. */
   part(): void {
     this.isGone = true;
-    this.unblock(silence);
+    this.farewell = silence;
+    this.waiting?.ending.abort();
   }
 
   /** The client has replies to take, a command to finish, or its half of the connection to close. */
@@ -162,11 +168,17 @@ export class RespConnection implements Caller {
     return this.waiting !== undefined;
   }
 
-  /** Ends the wait for a value with a reply. Returns whether there was one. */
-  unblock(reply: Reply): boolean {
+  /** Ends a blocking command with a reply. Resolves to false if there was none, or if an element came first. */
+  unblock(reply: Reply): Promise<boolean> {
+    const { waiting } = this;
+    if (waiting === undefined || waiting.ending.signal.aborted) return Promise.resolve(false);
     this.farewell = reply;
-    for (const run of this.partings) run();
-    return this.isWaiting;
+    return new Promise((resolve) => {
+      waiting.onReply = (given) => {
+        resolve(given === reply);
+      };
+      waiting.ending.abort();
+    });
   }
 
   /** Sends bytes that are no reply, behind the replies that are due. A client that does not read them is cut off. */
@@ -302,19 +314,17 @@ export class RespConnection implements Caller {
   private run({ command, keys }: Runnable, words: readonly Buffer[]): void {
     const place: Place = { reply: undefined };
     this.places.push(place);
-    const { store } = this.context;
-    const all = keys.map((key) => store.slotOf(key));
+    const all = keys.map((key) => slotOf(key));
+    const publishes = command.publishes === true;
+    if (publishes) all.push(messageSlot);
     const slots = all.length > 1 ? [...new Set(all)] : all;
     // What reads or deletes all keys waits for all earlier writes, and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // Behind a command that waits for a value nothing begins, either.
     const isWaiting = 'waits' in command && command.waits !== undefined;
     const isAlone = isScan || isWaiting;
-    if (isWaiting) {
-      this.readMax = this.socket.bytesRead + aheadBytesMax;
-      this.waiting = { command, words };
-    }
-    const earlier = this.order.earlier(isAlone ? undefined : slots);
+    if (isWaiting) this.beginWaiting(command, words);
+    const earlier = this.order.earlier(isAlone || publishes ? undefined : slots);
     const weight = isAlone ? this.limits.runningMax : Math.max(1, keys.length);
     this.running += weight;
     const unanswered = this.order.begin(slots);
@@ -324,7 +334,7 @@ export class RespConnection implements Caller {
       place.reply = encodeReply(answer, version);
       this.heldBytes += place.reply.length;
       this.running -= weight;
-      if (isWaiting) this.waiting = undefined;
+      if (isWaiting) this.endWaiting(answer);
       this.order.end(unanswered, this.endGathering);
       // At once: what waits for this reply takes along what begins by then.
       if (this.queue.length > 0) this.pump();
@@ -335,6 +345,19 @@ export class RespConnection implements Caller {
     else void this.replyAfter(earlier, slots, command, words).then(done);
     // HELLO has set it by now for its own reply.
     const { version } = this;
+  }
+
+  private beginWaiting(command: Command, words: readonly Buffer[]): void {
+    this.readMax = this.socket.bytesRead + aheadBytesMax;
+    this.waiting = { command, words, ending: new AbortController() };
+    if (this.isGone) this.waiting.ending.abort();
+  }
+
+  private endWaiting(reply: Reply): void {
+    this.waiting?.onReply?.(reply);
+    this.waiting = undefined;
+    // As in Redis, the rest of the pipeline is dropped when its client went away while it was blocked.
+    if (reply === silence) this.isLeaving = true;
   }
 
   /** Returns the reply of a command behind others. Those on one slot go to its leader together. Never rejects. */

@@ -5,7 +5,7 @@
 import { KiB } from '../bytes.js';
 import { toKvError } from '../wire/status.js';
 import { carryOut } from './carry-out.js';
-import type { CommandContext, SlotCommand } from './command.js';
+import { keysOf, type CommandContext, type SlotCommand } from './command.js';
 import { connectionClosed, errorReply } from './errors.js';
 import { redirect } from './redirects.js';
 import { error, type Reply } from './reply.js';
@@ -61,6 +61,9 @@ async function carryOutTogether(steps: readonly Step[], context: CommandContext)
   // Where one of them changes something, all go to the leader.
   const leading = steps.find(({ command }) => command.flags.includes('write')) ?? steps[0];
   if (leading === undefined || steps.length === 1) return false;
+  // Keys of a pin are served apart from the rest of their hash slot.
+  const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
+  if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
   const elsewhere = await redirect(leading.command, leading.words, context);
   if (elsewhere !== undefined) {
     for (const { resolve } of steps) resolve(elsewhere);

@@ -1,5 +1,11 @@
-/** Keeps the commands of one connection in their order where they have a slot in common. */
+/**
+ * Keeps the commands of one connection in their order where they have a hash slot in common. Pins do not count, because
+ * they come and go while commands wait (rule D69).
+ */
 import type { Slot } from '../slots/slot.js';
+
+/** No key has this slot. Commands that publish take it, so that later ones can wait for them. */
+export const messageSlot = -1 as Slot;
 
 /** A command that is not answered yet. It has a promise only if another one waits for it, as few do. */
 export interface Unanswered {

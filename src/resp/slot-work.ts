@@ -1,4 +1,5 @@
 /** Commands on the values of one slot as one piece of work, for the leader of the slot. */
+import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../proto/messages.js';
 import { MiB } from '../bytes.js';
 import type { ApiLimits } from '../config/limits.js';
@@ -34,7 +35,12 @@ export interface Wait {
   readonly ms: number;
   /** How long the client has waited before. */
   readonly waitedMs: number;
+  /** Ends the wait early. */
+  readonly signal?: AbortSignal | undefined;
 }
+
+export const waitIdBytes = 16;
+const noId = new Uint8Array();
 
 /** Throws KvError for a command that this node does not know. */
 export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
@@ -125,15 +131,21 @@ function onward(
   { commands, expected = [], version, wait }: SlotWork,
   { mapVersion, onMapVersion }: OnwardTerms,
 ): Onward<readonly Reply[]> {
+  const signal = wait?.signal;
+  const waitId = signal === undefined ? noId : randomBytes(waitIdBytes);
   return {
     path: rpc.command.path,
+    blocking: signal && {
+      signal,
+      endRequest: () => rpc.command.request.encode({ endWaitId: waitId }),
+    },
     request: () =>
       rpc.command.request.encode({
         header: { mapVersion },
         commands: commands.map((words) => ({ words: [...words] })),
         protocol: version,
         expected: [...expected],
-        ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs }),
+        ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     result: (bytes) => {
       const { header, replies = [] } = rpc.command.reply.decode(bytes);
@@ -143,12 +155,12 @@ function onward(
   };
 }
 
-/** What another node has passed on. */
-export function slotWorkOf(request: CommandRequest): SlotWork {
+/** What another node has passed on. `signal` ends its wait. */
+export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotWork {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
   return {
     expected,
-    wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs },
+    wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
     commands: commands.map(({ words = [] }) => words.map((word) => Buffer.from(word))),
     version: protocol === 3 ? 3 : 2,
   };

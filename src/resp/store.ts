@@ -27,12 +27,6 @@ export interface StoreOptions {
   readonly endOfTurn: (run: () => void) => void;
 }
 
-export interface Client {
-  readonly isGone: boolean;
-  /** Calls `run` when the client goes, unless the returned function is called before. */
-  whenGone(run: () => void): () => void;
-}
-
 export interface KeyPageRequest {
   readonly prefix: Uint8Array;
   readonly slot: Slot | undefined;
@@ -151,10 +145,9 @@ export class Store {
 
   /**
    * Carries out commands on keys of one slot, all or none, and returns their replies. Those without keys, such as some
-   * scripts, are carried out here. Rejects with KvError when none was carried out, or when that is unknown. `client`: of
-   * work that waits for a value. It ends when the client goes, without replies.
+   * scripts, are carried out here. Rejects with KvError when none was carried out, or when that is unknown.
    */
-  perform(asked: WorkParts, client?: Client): Promise<readonly Reply[]> {
+  perform(asked: WorkParts): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
     const { keys, act, patience } = asked.work;
     const [first] = keys;
@@ -162,14 +155,7 @@ export class Store {
       return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.destinationOf(first);
-    let stay: (() => void) | undefined;
-    const replies = this.wait<readonly Reply[]>((call, done, fail) => {
-      stay = client?.whenGone(() => {
-        // A value that is on its way must not get lost.
-        if (call.mayHaveApplied && call.cancel === undefined) return;
-        call.cancel?.();
-        done([]);
-      });
+    return this.wait<readonly Reply[]>((call, done, fail) => {
       // Who waits for a value has time for a longer election, too.
       const asks = terms(call, dispatch, patience?.ms);
       dispatch.perform(Object.assign(asks, asked, { destination }), (error, result) => {
@@ -177,7 +163,6 @@ export class Store {
         else done(result);
       });
     }, patience?.ms);
-    return replies.finally(() => stay?.());
   }
 
   private wait<T>(
@@ -224,7 +209,6 @@ class Wait implements CallContext, Expiring {
   mayHaveApplied = false;
   ended = false;
   room?: ValueRoom;
-  cancel: (() => void) | undefined;
   readonly deadlineMs: number;
   private readonly reject: (error: KvError) => void;
 

@@ -172,7 +172,8 @@ export class Transaction implements TransactionState {
       ...watches.flatMap(({ words }) => words.slice(1)),
       ...steps.flatMap(({ command, words }) => keysOf(command, words)),
     ];
-    return { command: { ...atOnce('exec', run), keysIn: () => keys }, keys };
+    const publishes = steps.some(({ command }) => command.publishes === true);
+    return { command: { ...atOnce('exec', run), keysIn: () => keys, publishes }, keys };
   }
 }
 

@@ -27,21 +27,25 @@ export async function waitForReply(
 ): Promise<Reply> {
   const beganMs = store.monotonicMs();
   const ms = patienceMs(words.at(waits.timeoutAt));
-  for (let hasFailed = false; ;) {
+  const signal = caller.unblocked;
+  const isUnblocked = (): boolean => signal?.aborted === true;
+  for (let hasFailed = false; !isUnblocked();) {
     const waitedMs = Math.floor(store.monotonicMs() - beganMs);
-    const isOver = caller.isGone || waitedMs >= ms;
-    const wait = isOver ? undefined : { ms: Math.min(pieceMs, ms - waitedMs), waitedMs };
+    const isOver = waitedMs >= ms;
+    const wait = isOver ? undefined : { ms: Math.min(pieceMs, ms - waitedMs), waitedMs, signal };
     try {
       const work = { commands: [words], version: caller.version, wait };
-      const [reply] = await store.perform(workRequest(work, store.limits), caller);
-      if (reply === undefined) return caller.farewell;
+      const [reply = nilArray] = await store.perform(workRequest(work, store.limits));
       if (!isNil(reply)) return reply;
       if (isOver) return nilArray;
       hasFailed = false;
     } catch (problem) {
+      const failure = toKvError(problem);
+      if (isUnblocked() && failure.outcome === 'notApplied') break;
       // The leader has let it go: the next one is asked.
-      if (hasFailed || !isPassing(toKvError(problem))) throw problem;
+      if (hasFailed || !isPassing(failure)) throw problem;
       hasFailed = true;
     }
   }
+  return caller.farewell;
 }

@@ -8,6 +8,7 @@ import { KvError, type ErrorCode, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
+import { waitEnded } from '../shard/waiting-jobs.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Work, Written } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, slotNamed, slotOf, type Slot } from '../slots/slot.js';
@@ -366,7 +367,8 @@ export class Dispatch {
     const { work, isRead, grows, call } = request;
     const onward = (): Onward<T> => request.onward(this.terms(request));
     this.persevere(request, done, (route, answer) => {
-      if (route.kind === 'remote' || (!isRead && !route.shard.isLeader))
+      if (work.patience?.signal?.aborted === true) answer(waitEnded(), undefined);
+      else if (route.kind === 'remote' || (!isRead && !route.shard.isLeader))
         this.passOnBy(route, request, onward, answer);
       else if (grows && this.options.diskFull(route.shard.id)) answer(diskFull(), undefined);
       else {
@@ -460,8 +462,9 @@ export class Dispatch {
     const call = changesData(asked)
       ? asked.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
-    const { path, request, result } = onward();
-    this.options.forwarder.forward({ address, path, request: request(), call }, (error, reply) => {
+    const { path, request, result, blocking } = onward();
+    const sent = { address, path, request: request(), call, blocking };
+    this.options.forwarder.forward(sent, (error, reply) => {
       if (error !== undefined) this.learn(destination.home, error.fields);
       let read: T | undefined;
       try {

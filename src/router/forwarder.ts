@@ -1,6 +1,6 @@
 /**
  * Passes a unary call on to the node that leads: the request's bytes as they came, one hop (rule
- * D41), with the time that is left. One HTTP/2 connection to each node.
+ * D41), with the time that is left. One HTTP/2 connection to each node, and others for blocking commands.
  *
  * It never sends twice: when the connection breaks after the bytes may have left, a write's outcome
  * is unknown (rule D04).
@@ -24,7 +24,25 @@ export interface ForwardRequest {
   readonly call: CallContext;
   /** This node asks for itself: the asked node may forward the request once. */
   readonly asOrigin?: boolean;
+  readonly blocking?: Blocking | undefined;
 }
+
+/** Marks a request that the leader may keep for seconds, such as BLPOP. */
+export interface Blocking {
+  /** Aborted when the client stops waiting. The call still ends with the leader's answer. */
+  readonly signal: AbortSignal;
+  /** Encodes the request, for the same path, that asks the leader to answer now. */
+  readonly endRequest: () => Uint8Array;
+}
+
+/** Connections that carry only blocking requests, and the number of those. */
+interface Lane {
+  readonly connections: NodeConnections;
+  calls: number;
+}
+
+/** A node serves 1,024 calls on a connection, and `node:http2` queues the rest behind them. */
+const laneCallsMax = 1000;
 
 /** Calls from this node to the client ports of others. */
 export interface NodeCalls {
@@ -39,6 +57,8 @@ export interface NodeCalls {
 
 export class Forwarder implements NodeCalls {
   private readonly connections: NodeConnections;
+  private readonly lanes: Lane[] = [];
+  private readonly newConnections: () => NodeConnections;
   private readonly clock: Clock;
   private closed = false;
   forwarded = 0;
@@ -46,10 +66,47 @@ export class Forwarder implements NodeCalls {
 
   constructor(clock: Clock, dial?: Dial) {
     this.clock = clock;
-    this.connections = new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
+    this.newConnections = () => new NodeConnections((ms, fire) => clock.after(ms, fire), dial);
+    this.connections = this.newConnections();
   }
 
-  forward(
+  forward(request: ForwardRequest, done: UnaryDone): void {
+    if (request.blocking === undefined) this.send(this.connections, request, done);
+    else this.sendBlocking(request, request.blocking, done);
+  }
+
+  private sendBlocking(
+    request: ForwardRequest,
+    { signal, endRequest }: Blocking,
+    done: UnaryDone,
+  ): void {
+    const lane = this.findLane();
+    const end = (): void => {
+      const { deadlineMs } = request.call;
+      const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
+      // If this fails, as it does at a leader of release 0.2.0, the wait runs out and its own call reports the outcome.
+      this.send(this.connections, { ...request, request: endRequest(), call }, () => undefined);
+    };
+    lane.calls++;
+    signal.addEventListener('abort', end);
+    this.send(lane.connections, request, (error, reply) => {
+      lane.calls--;
+      signal.removeEventListener('abort', end);
+      done(error, reply);
+    });
+  }
+
+  /** The limit on Redis clients bounds the number of lanes: each client has one blocking command at most. */
+  private findLane(): Lane {
+    const free = this.lanes.find(({ calls }) => calls < laneCallsMax);
+    if (free !== undefined) return free;
+    const lane = { connections: this.newConnections(), calls: 0 };
+    this.lanes.push(lane);
+    return lane;
+  }
+
+  private send(
+    connections: NodeConnections,
     { address, path, request, call, asOrigin = false }: ForwardRequest,
     done: UnaryDone,
   ): void {
@@ -64,7 +121,7 @@ export class Forwarder implements NodeCalls {
     let sent: GrpcCall;
     try {
       if (this.closed) throw new Error('this node is stopping');
-      sent = new GrpcCall(this.connections.to(address), headers, {
+      sent = new GrpcCall(connections.to(address), headers, {
         onMessage: (message) => {
           reply = message;
         },
@@ -78,10 +135,6 @@ export class Forwarder implements NodeCalls {
       done(unreachable(address, cause), undefined);
       return;
     }
-    if ('cancel' in call)
-      call.cancel = () => {
-        sent.cancel();
-      };
     if (!asOrigin) this.forwarded++;
     // Also when the connection is only being made: it may come up any moment, and a deadline that
     // passes then must not promise that nothing happened.
@@ -93,6 +146,7 @@ export class Forwarder implements NodeCalls {
   close(): void {
     this.closed = true;
     this.connections.close();
+    for (const { connections } of this.lanes) connections.close();
   }
 }
 

@@ -15,6 +15,7 @@ import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 import { noKey, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
+import type { Blocking } from './forwarder.js';
 import type { OperationOutcome, WriteOutcome, WriteResults } from './outcomes.js';
 import type { Level } from './read-level.js';
 import { positionsOf, tokenOf, within, type Positions } from './session-token.js';
@@ -25,6 +26,7 @@ export interface Onward<T> {
   readonly request: () => Uint8Array;
   /** Throws for bytes that are no such reply. */
   readonly result: (reply: Uint8Array) => T;
+  readonly blocking?: Blocking | undefined;
 }
 
 /** What goes with every request that is passed on. */

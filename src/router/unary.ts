@@ -37,8 +37,6 @@ export interface CallContext {
   mayHaveApplied: boolean;
   /** For all values that it brings; undefined: there is one. */
   room?: ValueRoom;
-  /** Set while another node answers it: tells that node that the caller has gone. */
-  cancel?: (() => void) | undefined;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;

@@ -18,7 +18,7 @@ import { acrossSlots, notServed, writeError } from './shard-errors.js';
 import type { RunOutcome } from './turn-runs.js';
 import type { Keyspace } from './values/keyspace.js';
 import { typeOf } from './values/value.js';
-import { WaitingJobs, type Patience } from './waiting-jobs.js';
+import { waitEnded, WaitingJobs, type Patience } from './waiting-jobs.js';
 
 export interface Work<T> {
   /** All keys that it may read or change, in one slot. */
@@ -54,7 +54,7 @@ interface Round {
   readonly missed: Set<Job>;
   /** Has waited before the plan, and gets this if its time ends without a value. */
   readonly woken: Map<Job, unknown>;
-  /** Was told to begin anew. */
+  /** These were rejected without an effect, and are not planned again. */
   readonly refused: Set<Job>;
   /** The plan has become large without them. */
   later: readonly Job[];
@@ -369,6 +369,11 @@ export class Planner {
   ): Promise<boolean> {
     // Its time cannot end while it may get a value.
     const waited = this.waiting.take(job);
+    if (job.patience?.signal?.aborted === true) {
+      refused.add(job);
+      job.reject(waitEnded());
+      return true;
+    }
     if (waited !== undefined && !asleep.has(job)) woken.set(job, waited.result);
     try {
       keyspace.begin();

@@ -1,4 +1,5 @@
 /** Work that waits until a key has a value, for example BLPOP. Who came first is served first. */
+import { KvError } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { nameOf } from './values/packed.js';
 import type { CollectionType } from './values/value.js';
@@ -11,6 +12,8 @@ export interface Patience<T> {
   readonly ms: number;
   /** How long the client has waited before. */
   readonly waitedMs: number;
+  /** Aborted when the client stops waiting: from then on the work takes no value (rule D66). */
+  readonly signal?: AbortSignal | undefined;
   /** Tells that there was no value. */
   isEmpty(result: T): boolean;
 }
@@ -59,8 +62,18 @@ export class WaitingJobs<J extends Waiting> {
         job.resolve(entry.result);
       };
       const leftMs = job.beganMs + (job.patience?.ms ?? 0) - this.clock.monotonicMs();
-      if (leftMs <= 0) end();
-      else this.entries.set(job, { ...entry, cancel: this.clock.after(leftMs, end) });
+      const signal = job.patience?.signal;
+      if (leftMs <= 0 || signal?.aborted === true) {
+        end();
+        continue;
+      }
+      const stopTimer = this.clock.after(leftMs, end);
+      signal?.addEventListener('abort', end);
+      const cancel = (): void => {
+        stopTimer();
+        signal?.removeEventListener('abort', end);
+      };
+      this.entries.set(job, { ...entry, cancel });
     }
   }
 
@@ -113,6 +126,14 @@ export class WaitingJobs<J extends Waiting> {
       job.reject(error);
     }
   }
+}
+
+/** The error of work whose client stopped waiting before the work ran. */
+export function waitEnded(): KvError {
+  return new KvError('the client has stopped waiting', {
+    code: 'KV_CANCELLED',
+    outcome: 'notApplied',
+  });
 }
 
 function sinceMs({ beganMs, patience }: Waiting): number {

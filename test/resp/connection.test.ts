@@ -8,7 +8,7 @@ import { RespListener, type RespListenerOptions } from '../../src/resp/resp-list
 import type { Store, WorkParts } from '../../src/resp/store.js';
 import type { WriteOperation } from '../../src/shard/apply/command.js';
 import { Keyspace } from '../../src/shard/values/keyspace.js';
-import { slotOf } from '../../src/slots/slot.js';
+import { anySlot, slotOf } from '../../src/slots/slot.js';
 import { RedisClient } from '../support/redis-client.js';
 import { waitUntil } from '../api/client-port.js';
 
@@ -31,7 +31,7 @@ class HeldStore {
   hold: (key: string) => Promise<void> = () => new Promise(setImmediate);
   fails: KvError | undefined;
 
-  readonly slotOf = slotOf;
+  slotOf = slotOf;
   readonly monotonicMs = (): number => 0;
   readonly limits = defaultLimits;
   readonly scan = (): never => {
@@ -182,6 +182,42 @@ describe('the connection of a Redis client', () => {
   it('sees its own writes: a command waits for earlier ones of its slot', async () => {
     const replies = await client.askAll(['SET a 1', 'GET a', 'SET a 2', 'GET a', 'MGET b a']);
     expect(replies).to.deep.equal(['OK', '1', 'OK', '2', [null, '2']]);
+  });
+
+  /** Keeps the first read or write back until the returned function is called. */
+  function holdFirst(): () => void {
+    let release: () => void = () => undefined;
+    const held = new Promise<void>((resolve) => (release = resolve));
+    store.hold = () => (store.begun === 1 ? held : Promise.resolve());
+    return release;
+  }
+
+  it('D69: keeps the order of its writes to a key that is pinned meanwhile', async () => {
+    const release = holdFirst();
+    const first = client.ask('SET a 1');
+    await waitUntil('the first write', () => store.begun === 1);
+    store.slotOf = () => anySlot(16_384);
+    const later = client.askAll(['SET a 2', 'SET b 1']);
+    await waitUntil('the last write', () => store.values.has('b'));
+    release();
+    await Promise.all([first, later]);
+    expect(store.values.get('a')).to.equal('2');
+  });
+
+  it('D69: publishes in order and after its earlier writes, and holds up no later write', async () => {
+    const subscriber = new RedisClient(listener.port);
+    await subscriber.ask('SUBSCRIBE c');
+    const heard = Promise.all([1, 2, 3].map(() => subscriber.reply()));
+    const release = holdFirst();
+    const replies = client.askAll([
+      ...['SET a 1', 'PUBLISH c 1', 'MULTI', 'PUBLISH c 2', 'EXEC', 'PUBLISH c 3', 'SET b 1'],
+    ]);
+    await waitUntil('the last write', () => store.values.has('b'));
+    expect(counted).to.not.include('publish').and.not.include('exec');
+    release();
+    await replies;
+    expect((await heard).map(String)).to.deep.equal([1, 2, 3].map((n) => `message,c,${n}`));
+    subscriber.close();
   });
 
   it('has the commands of a pipeline on one slot carried out together, in their order', async () => {

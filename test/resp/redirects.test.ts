@@ -89,7 +89,7 @@ class Stage {
       messages,
       caller: {
         ...{ id: 1, version: 2, name: '', readsReplicas: false, isLeaving: false },
-        ...{ transaction: new Transaction(1000), farewell: ok, whenGone: unused },
+        ...{ transaction: new Transaction(1000), farewell: ok, unblocked: undefined },
         login: new Login(undefined, new Socket()),
         listening: new Listening(messages, { version: 2, tell: unused }),
         get isGone(): boolean {

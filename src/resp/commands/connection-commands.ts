@@ -79,17 +79,20 @@ function acl({ caller }: CommandContext, [action]: readonly Buffer[]): Reply {
 }
 
 /** Ends the wait of a client for a value, as if its time was over, or with an error. */
-function unblock({ unblock: end }: CommandContext, [id, word]: readonly Buffer[]): Reply {
+async function unblock(
+  { unblock: end }: CommandContext,
+  [id, word]: readonly Buffer[],
+): Promise<Reply> {
   const client = integerIn(id);
   const reason = word === undefined ? 'TIMEOUT' : upper(word);
   if (reason !== 'TIMEOUT' && reason !== 'ERROR')
     throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
   const reply =
     reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
-  return integer(end?.(client, reply) === true ? 1 : 0);
+  return integer((await end?.(client, reply)) === true ? 1 : 0);
 }
 
-function client(context: CommandContext, words: readonly Buffer[]): Reply {
+function client(context: CommandContext, words: readonly Buffer[]): Reply | Promise<Reply> {
   const { caller } = context;
   const [action = '', value = Buffer.alloc(0)] = words;
   switch (action.toString('latin1').toUpperCase()) {
@@ -131,7 +134,7 @@ function time({ wallMs }: CommandContext): Reply {
 const local = (
   name: string,
   arity: number,
-  run: (context: CommandContext, words: readonly Buffer[]) => Reply,
+  run: (context: CommandContext, words: readonly Buffer[]) => Reply | Promise<Reply>,
 ): NodeCommand => ({
   name,
   arity,

@@ -23,7 +23,7 @@ const subscribe = (name: string, audience: Audience): readonly NodeCommand[] => 
 ];
 
 const publish = (name: string, isSharded: boolean): NodeCommand => ({
-  ...{ name, arity: 3, flags: ['fast'], keys: noKeys },
+  ...{ name, arity: 3, flags: ['fast'], keys: noKeys, publishes: true },
   run: ([channel = none, payload = none], { messages }) =>
     integer(messages.publish({ channel, payload, isSharded })),
 });

@@ -1,0 +1,73 @@
+/** Bugs of blocking commands, WATCH, SCAN and the order within a Redis connection. */
+import { tests, type Mutant } from './mutant.js';
+
+const unblocking = tests('resp/unblocking');
+const keyPages = tests('resp/key-pages');
+const order = tests('resp/connection', 'D69');
+
+export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'blocks-after-leader-change',
+    breaks: 'A command blocks although the leader or the slots changed while it ran',
+    file: 'src/shard/planner.ts',
+    find: 'else if (job.era === this.era) {',
+    replace: 'else if (job.era <= this.era) {',
+    checks: [unblocking],
+  },
+  {
+    name: 'ended-wait-is-planned-again',
+    breaks: 'A blocking command takes an element after its client has gone (D66)',
+    file: 'src/shard/planner.ts',
+    find: 'if (job.patience?.signal?.aborted === true) {',
+    replace: 'if (job.patience?.ms === -1) {',
+    checks: [unblocking],
+  },
+  {
+    name: 'pipeline-of-gone-client-runs',
+    breaks: 'The commands behind a blocking one run after their client has gone (D66)',
+    file: 'src/resp/connection.ts',
+    find: 'if (reply === silence) this.isLeaving = true;',
+    replace: '',
+    checks: [unblocking],
+  },
+  {
+    name: 'leader-not-told-of-gone-client',
+    breaks: 'A forwarded blocking command takes an element after its client has gone (D66)',
+    file: 'src/router/forwarder.ts',
+    find: "signal.addEventListener('abort', end);",
+    replace: '',
+    checks: [tests('processes/redis-followers', 'have disconnected')],
+  },
+  {
+    name: 'scan-follows-leadership',
+    breaks: 'SCAN leaves out the slots that the node has stopped leading (D68)',
+    file: 'src/resp/commands/scan-commands.ts',
+    find: '{ slots, prefix: glob.prefix, cursor, lengthMax }',
+    replace: '{ slots: slotsToWalk(context), prefix: glob.prefix, cursor, lengthMax }',
+    checks: [keyPages],
+  },
+  {
+    name: 'partial-flush-not-applied',
+    breaks: 'FLUSHALL says that nothing was applied after it has deleted keys (D04)',
+    file: 'src/resp/commands/server-commands.ts',
+    find: 'hasDeleted ||= keys.length > 0;',
+    replace: 'hasDeleted = keys.length < 0;',
+    checks: [keyPages],
+  },
+  {
+    name: 'ordered-by-pin',
+    breaks: 'Writes of one connection to a key overtake each other when it is pinned (D69)',
+    file: 'src/resp/connection.ts',
+    find: 'keys.map((key) => slotOf(key));',
+    replace: 'keys.map((key) => this.context.store.slotOf(key));',
+    checks: [order],
+  },
+  {
+    name: 'publish-overtakes-write',
+    breaks: 'PUBLISH overtakes the write before it (D69)',
+    file: 'src/resp/connection.ts',
+    find: 'isAlone || publishes ? undefined : slots',
+    replace: 'isAlone ? undefined : slots',
+    checks: [order],
+  },
+];
