@@ -1,0 +1,29 @@
+import { expect } from 'chai';
+import { RecordCache } from '../../../storage/record-cache.js';
+import { bytes } from './engine-contract.js';
+
+describe('the ring of the record cache', () => {
+  it('forgets a record as soon as a newer one overwrites its bytes', () => {
+    const cache = new RecordCache(8192);
+    const [first, second, third] = [1, 2, 3].map((fill) => Buffer.alloc(3000, fill));
+    cache.add(bytes('a'), first);
+    cache.add(bytes('b'), second);
+    // It does not fit behind the two, so it takes the place of the first.
+    cache.add(bytes('c'), third);
+    expect(cache.get(bytes('a'))).to.equal(null);
+    expect(cache.get(bytes('c'))).to.deep.equal(third);
+  });
+
+  it('never answers with bytes of a newer value that look like the overwritten record', () => {
+    const cache = new RecordCache(8192);
+    cache.add(bytes('p'), Buffer.alloc(100));
+    cache.add(bytes('k'), bytes('true'));
+    cache.add(bytes('q'), Buffer.alloc(4000));
+    cache.add(bytes('r'), Buffer.alloc(3000));
+    // Record "k" lies at byte 108 of the ring, and this value will begin at byte 7.
+    const forged = Buffer.alloc(2000);
+    Buffer.concat([Buffer.of(0, 1, 0, 4, 0, 4), bytes('klies')]).copy(forged, 108 - 7);
+    cache.add(bytes('s'), forged);
+    expect(cache.get(bytes('k'))).to.equal(null);
+  });
+});
