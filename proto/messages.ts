@@ -528,6 +528,7 @@ export interface ReplicaHashReply {
   hash: string;
   keys: number;
   pending: boolean;
+  hashedBytes?: number;
 }
 
 export interface WatchRequest {

@@ -90,6 +90,11 @@ export interface Engine {
    * seconds: between steps of some ms it waits for `pause`.
    */
   reclaim(pause: () => Promise<void>): Promise<void>;
+  /**
+   * How far flushes and compactions lag behind the writes: 0 when they keep up, and from 1 on `write` blocks the
+   * calling thread. Never throws.
+   */
+  backlog(): number;
   /** Figures for metrics; names as the engine gives them. */
   statistics(): Readonly<Record<string, number>>;
   /** Waits for operations in flight, then closes; later calls reject with `EngineClosed`. */

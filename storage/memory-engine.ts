@@ -198,6 +198,10 @@ export class MemoryEngine implements Engine {
     return Promise.resolve();
   }
 
+  backlog(): number {
+    return 0;
+  }
+
   statistics(): Readonly<Record<string, number>> {
     return { keys: this.live.values.size, unsynced: this.unsynced.length };
   }

@@ -39,6 +39,15 @@ const nobodysKey = Buffer.of(0xff);
 const fillerLength = 2000;
 /** RocksDB's own number of them, unless told otherwise. */
 const levels = 7;
+/**
+ * RocksDB sleeps inside a write once one of these properties reaches its limit: `level0_slowdown_writes_trigger`,
+ * `soft_pending_compaction_bytes_limit`, and one less than the binding's `max_write_buffer_number`.
+ */
+const stallLimits = [
+  ['rocksdb.num-files-at-level0', 20],
+  ['rocksdb.estimate-pending-compaction-bytes', 64 * 2 ** 30],
+  ['rocksdb.num-immutable-mem-table', 5],
+] as const;
 
 /** A batch of the binding keeps its memory, so a larger one is not used again. */
 const reusedBytesMax = 1024 * 1024;
@@ -281,6 +290,13 @@ export class RocksEngine implements Engine {
       for (let n = 0; n < fillerLength; n++) filler.delete(nobodysKey);
       await this.write(filler, { sync: false });
     }
+  }
+
+  backlog(): number {
+    if (this.closed) return 0;
+    return Math.max(
+      ...stallLimits.map(([name, limit]) => Number(this.level.getProperty(name)) / limit),
+    );
   }
 
   statistics(): Readonly<Record<string, number>> {

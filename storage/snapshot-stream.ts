@@ -161,18 +161,18 @@ export async function importSnapshot(
 
 /**
  * SHA-256 (hexadecimal) over keys without their prefix and values, in key order, and their number, from
- * a view taken now (synchronously). `betweenPages`, some 256 KiB apart: to let others have their turn;
- * if it rejects, so does this.
+ * a view taken now (synchronously). `betweenPages`, some 256 KiB apart: gets the bytes hashed
+ * so far, and lets others have their turn; if it rejects, so does this.
  */
 export async function hashReplica(
   engine: Engine,
   range: KeyRange,
-  betweenPages: () => Promise<void> = () => Promise.resolve(),
+  betweenPages: (hashedBytes: number) => Promise<void> = () => Promise.resolve(),
 ): Promise<{ readonly hash: string; readonly pairs: number }> {
   const view = engine.iterate({ ...range, pageBytesMax });
   const hash = createHash('sha256');
   const lengths = Buffer.allocUnsafe(8);
-  let pairs = 0;
+  let [pairs, bytes] = [0, 0];
   try {
     for (let page = await view.next(); page.length > 0; page = await view.next()) {
       pairs += page.length;
@@ -180,8 +180,9 @@ export async function hashReplica(
         lengths.writeUInt32BE(key.length - prefixBytes, 0);
         lengths.writeUInt32BE(value.length, 4);
         hash.update(lengths).update(key.subarray(prefixBytes)).update(value);
+        bytes += key.length + value.length;
       }
-      await betweenPages();
+      await betweenPages(bytes);
     }
   } finally {
     await view.close();

@@ -1,6 +1,7 @@
 import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
+import { largeDataMutants } from './large-data-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
 import { serviceMutants } from './service-mutants.js';
@@ -22,4 +23,5 @@ export const allMutants: readonly Mutant[] = [
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
+  ...largeDataMutants,
 ];

@@ -18,8 +18,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'writes-not-held-for-a-backup',
     breaks: 'A shard writes while others open their views for a backup (D50)',
     file: 'src/group/driver.ts',
-    find: '} else if (this.held !== undefined) {',
-    replace: '} else if (this.held?.isOn === false) {',
+    find: 'this.throttle.hold ?? this.held;',
+    replace: 'this.throttle.hold;',
     checks: [moments],
   },
   {
@@ -553,9 +553,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'scan-hides-by-the-clock',
     breaks: "A scan hides keys by the leader's clock instead of log time (D22)",
     file: 'src/shard/shard-scans.ts',
-    find: 'const { logTimeMs, loads } = this.machine;',
-    replace:
-      'const { loads } = this.machine;\n    const logTimeMs = Math.max(this.machine.logTimeMs, this.sources.nowMs());',
+    find: 'const { logTimeMs } = this.machine;',
+    replace: 'const logTimeMs = Math.max(this.machine.logTimeMs, this.sources.nowMs());',
     checks: [tests('shard/scan-expiry')],
   },
   {

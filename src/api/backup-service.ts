@@ -11,6 +11,7 @@ import type {
 import { MiB } from '../bytes.js';
 import { invalid, KvError, messageOf } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
+import { timeSlice } from '../observe/time-slice.js';
 import type { Moment } from '../shard/moment.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/moving/slot-state.js';
 import type { Shard } from '../shard/shard.js';
@@ -69,7 +70,7 @@ export class BackupService {
     return {
       Open: (request) => this.open(request as OpenViewRequest),
       Release: (request) => this.release(request as ViewRequest),
-      Read: async (request) => Promise.resolve(this.read(request as ReadViewRequest)),
+      Read: (request) => this.read(request as ReadViewRequest),
       Close: async (request) => {
         const view = this.views.get((request as ViewRequest).viewId);
         if (view !== undefined) this.end(view);
@@ -104,8 +105,9 @@ export class BackupService {
     return { kept, logTimeMs, slots: Array.from(states, slotInView), untouched, heldMs };
   }
 
-  private read({ viewId, slots, after }: ReadViewRequest): ReadViewReply {
+  private async read({ viewId, slots, after }: ReadViewRequest): Promise<ReadViewReply> {
     const { moment } = this.use(viewId);
+    const pause = timeSlice(this.options.clock);
     const parts: ReadViewReply['parts'] = [];
     let bytes = 0;
     for (const slot of slots) {
@@ -113,6 +115,9 @@ export class BackupService {
       parts.push({ slot, ...part });
       bytes += part.records.byteLength;
       if (!part.end || bytes >= replyBytes) break;
+      await pause();
+      // This throws if the view has ended during the pause.
+      this.use(viewId);
     }
     return { parts };
   }

@@ -14,12 +14,15 @@ import {
   type Overview,
 } from './cluster-overview.js';
 import type { ClientFlags } from './options.js';
-import { ExitCode, formatCount, printJson } from './output.js';
+import { ExitCode, formatBytes, formatCount, printJson } from './output.js';
 import { paint } from './terminal.js';
 
 /** Groups that are hashed at one time: each costs every replica a pass over its data. */
 const atOnceMax = 4;
 const pollMs = 50;
+const progressEveryMs = 500;
+const noProgress =
+  'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
 /** A replica that comes past the index by a snapshot has no hash of it: then there is another one. */
 const roundsMax = 3;
 
@@ -41,7 +44,7 @@ interface GroupVerdict {
 }
 
 export interface CheckFlags extends ClientFlags {
-  /** Seconds. */
+  /** Seconds for which a replica may make no progress. */
   readonly within: string;
 }
 
@@ -51,8 +54,7 @@ export async function clusterCheck(
   withinMs: number,
 ): Promise<void> {
   const overview = await readOverview(client);
-  const check = new Check(client, overview, Date.now() + withinMs);
-  const verdicts = await check.all();
+  const verdicts = await withProgress(new Check(client, overview, withinMs));
   const problems = [...verdicts.flatMap(problemsOf), ...unfinished(overview)];
   const warnings = withoutRedis(overview);
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
@@ -66,6 +68,19 @@ export async function clusterCheck(
   for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
   for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
   console.log(lastLine(overview, verdicts, problems.length === 0));
+}
+
+/** Runs the check, and shows on a terminal how far it is. In a pipe or a log that would be noise. */
+async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
+  if (!process.stderr.isTTY) return check.all();
+  const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
+  const timer = setInterval(() => show(check.progress), progressEveryMs);
+  try {
+    return await check.all();
+  } finally {
+    clearInterval(timer);
+    show('');
+  }
 }
 
 /** Until its operation has ended, the replica that is replaced counts as one of its node. */
@@ -87,20 +102,28 @@ function withoutRedis({ nodes }: Overview): readonly string[] {
   );
 }
 
-class Check {
-  private readonly client: QuorateClient;
-  private readonly overview: Overview;
-  private readonly deadline: number;
+export class Check {
+  private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
+  private readonly overview: Pick<Overview, 'groups' | 'nodes'>;
+  private readonly withinMs: number;
+  private readonly verdicts: GroupVerdict[] = [];
+  private hashedBytes = 0;
 
-  constructor(client: QuorateClient, overview: Overview, deadline: number) {
+  /** `withinMs` limits only the time in which a replica neither applies nor hashes anything. */
+  constructor(client: Check['client'], overview: Check['overview'], withinMs: number) {
     this.client = client;
     this.overview = overview;
-    this.deadline = deadline;
+    this.withinMs = withinMs;
+  }
+
+  get progress(): string {
+    const groups = `${this.verdicts.length} of ${counted(this.overview.groups.length, 'group')}`;
+    return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
   }
 
   async all(): Promise<readonly GroupVerdict[]> {
     const waiting = [...this.overview.groups];
-    const verdicts: GroupVerdict[] = [];
+    const { verdicts } = this;
     const work = async (): Promise<void> => {
       for (let group = waiting.shift(); group !== undefined; group = waiting.shift())
         verdicts.push(await this.group(group));
@@ -125,7 +148,7 @@ class Check {
       const isWorthAnother = verdict.replicas.some(
         ({ node, error }) => error !== '' && this.nodeOf(node)?.reply !== undefined,
       );
-      if (!isWorthAnother || Date.now() > this.deadline) break;
+      if (!isWorthAnother || verdict.replicas.some(({ error }) => error === noProgress)) break;
     }
     return verdict;
   }
@@ -139,16 +162,18 @@ class Check {
     const found = this.nodeOf(node);
     if (found?.reply === undefined)
       return { ...none, error: found?.error ?? 'was removed from the cluster' };
+    let seen = { appliedIndex: 0, hashedBytes: 0, atMs: performance.now() };
     try {
       for (;;) {
         const address = found.node.clientAddress;
         const reply = await this.client.replicaHash(address, { groupId, atIndex });
         if (!reply.pending) return { node, hash: reply.hash, keys: reply.keys, error: '' };
-        if (Date.now() > this.deadline)
-          return {
-            ...none,
-            error: 'did not reach the index in time: raise --within, or check its lag',
-          };
+        const { appliedIndex, hashedBytes = 0 } = reply;
+        if (appliedIndex > seen.appliedIndex || hashedBytes > seen.hashedBytes) {
+          this.hashedBytes += hashedBytes - seen.hashedBytes;
+          seen = { appliedIndex, hashedBytes, atMs: performance.now() };
+        } else if (performance.now() - seen.atMs > this.withinMs)
+          return { ...none, error: noProgress };
         await sleep(pollMs);
       }
     } catch (error) {

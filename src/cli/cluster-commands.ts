@@ -108,7 +108,11 @@ function addCheck(cluster: Command): void {
   withClientFlags(
     cluster.command('check').description('compare the replicas of every group, also under load'),
   )
-    .option('--within <seconds>', 'time limit for the replicas, 1 to 3600', '60')
+    .option(
+      '--within <seconds>',
+      'time limit for a replica that makes no progress, 1 to 3600',
+      '60',
+    )
     .addHelpText(
       'after',
       `

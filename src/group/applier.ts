@@ -34,6 +34,8 @@ export class Applier<R> {
   private running: Promise<void> | undefined;
   private appliedBytes = 0;
   private markedBytes = 0;
+  /** The applied index that was last made durable; 0 before the first mark. */
+  markedIndex: LogIndex = 0;
   private readonly milestones: Milestone[] = [];
   private indexWaiters: IndexWaiter[] = [];
   private readonly driver: GroupContext<R>;
@@ -81,6 +83,7 @@ export class Applier<R> {
 
   reset({ index }: SnapshotMeta): void {
     this.appliedIndex = index;
+    this.markedIndex = index;
     this.milestones.length = 0;
     this.loseWaiters('snapshotInstalled');
   }
@@ -108,6 +111,7 @@ export class Applier<R> {
     const { engine } = dependencies;
     const last = entries[entries.length - 1];
     if (last === undefined) return;
+    if (dependencies.throttle.isSlowing('apply')) await this.waitForCompaction(entries);
     const commands = entries.filter((entry) => entry.kind === EntryKind.command);
     const batch = engine.batch();
     const { results, clears } = await machine.apply(commands, batch, this.nextTurn, (entry) =>
@@ -136,10 +140,22 @@ export class Applier<R> {
     await new Promise<void>((resolve) => {
       clock.endOfTurn(resolve);
     });
+    this.resume();
+  };
+
+  private waitForCompaction(entries: readonly Entry[]): Promise<void> {
+    const bytes = entries.reduce((sum, { data }) => sum + data.length, 0);
+    return this.driver.dependencies.throttle.wait('apply', bytes, () => {
+      this.resume();
+    });
+  }
+
+  /** Called after each wait within a batch. */
+  private resume(): void {
     // Nothing of the batch is in the engine yet: the log has it for the next start.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
     this.driver.node.stillApplying();
-  };
+  }
 
   private count(entries: readonly Entry[], lastIndex: LogIndex): void {
     this.appliedIndex = lastIndex;
@@ -163,8 +179,8 @@ export class Applier<R> {
    * loop, so it comes every few MB and not more often.
    */
   private async maybeMark(last: Entry): Promise<void> {
-    const { dependencies, prefix, id, node } = this.driver;
-    const { durableMarkBytes, logKeptBytes } = dependencies.limits;
+    const { dependencies, prefix } = this.driver;
+    const { durableMarkBytes } = dependencies.limits;
     if (this.appliedBytes - this.markedBytes < durableMarkBytes) return;
     this.markedBytes = this.appliedBytes;
     const mark = dependencies.engine.batch();
@@ -172,15 +188,24 @@ export class Applier<R> {
     await dependencies.engine.write(mark, { sync: true });
     // An entry applied meanwhile? No: the next batch waits for this one.
     this.milestones.push({ index: last.index, bytes: this.appliedBytes });
-    let keepFrom: Milestone | undefined;
-    while ((this.milestones[0]?.bytes ?? Infinity) <= this.appliedBytes - logKeptBytes) {
-      keepFrom = this.milestones.shift();
-    }
+    this.markedIndex = last.index;
+    this.compactLog();
+  }
+
+  /** Drops the entries that are neither among the last `logKeptBytes` nor needed by a follower that catches up. */
+  compactLog(): void {
+    const { dependencies, id, node, catchUps } = this.driver;
+    const bytesLimit = this.appliedBytes - dependencies.limits.logKeptBytes;
+    const indexLimit = catchUps.compactionLimit;
+    const kept = this.milestones.findIndex(
+      ({ bytes, index }) => bytes > bytesLimit || index > indexLimit,
+    );
+    const keepFrom = this.milestones.splice(0, kept < 0 ? Infinity : kept).at(-1);
     if (keepFrom === undefined || keepFrom.index + 1 <= node.firstIndex) return;
     dependencies.log.compact({
       group: id,
       firstIndex: keepFrom.index + 1,
-      appliedDurable: last.index,
+      appliedDurable: this.markedIndex,
     });
     node.compacted(keepFrom.index + 1);
   }

@@ -27,10 +27,10 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import { hashReplica } from '../../storage/index.js';
 import { keepable } from '../bytes.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
+import { CatchUps } from './catch-ups.js';
 import type { DriverDependencies, GroupContext } from './group-context.js';
 import type { Group, GroupFigures, HashAt, ProposeOutcome, ReplicaHash } from './group.js';
 import { Hold } from './hold.js';
@@ -42,6 +42,7 @@ import { DiskOutdated } from './recover.js';
 import { Snapshots } from './snapshots.js';
 import { StateHashes } from './state-hashes.js';
 import type { ResultRoom, StateMachine } from './state-machine.js';
+import { ProposalThrottle } from './write-throttle.js';
 
 export interface DriverOptions<R> {
   readonly id: GroupId;
@@ -71,6 +72,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly snapshots: Snapshots<R>;
   private readonly hashes: StateHashes<R>;
   readonly places: Places;
+  readonly catchUps: CatchUps = new CatchUps(this);
+  private readonly throttle: ProposalThrottle;
   private leading = false;
   private held: Hold | undefined;
   closed = false;
@@ -93,6 +96,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.node = new RawNode(options.raft, options.state);
     this.pace = new Pace({ ...options, node: this.node });
     this.places = new Places(this.node);
+    this.throttle = new ProposalThrottle(dependencies, options.raft.uncommittedBytesMax);
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
@@ -153,21 +157,24 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
         done({ kind: 'notApplied', reason });
       });
     };
+    // The throttle's queue has the older commands, and hands them on to the hold of a backup.
+    const pause = this.throttle.hold ?? this.held;
     if (this.closed) {
       refuse('closed');
     } else if (this.commandsWaiting >= this.dependencies.limits.proposalsMax) {
       refuse('overloaded');
-    } else if (this.held !== undefined) {
+    } else if (pause !== undefined) {
       const propose = (): void => {
         this.propose(payload, done, room);
       };
-      if (!this.held.defer(propose, payload.length)) refuse('overloaded');
+      if (!pause.defer(propose, payload.length)) refuse('overloaded');
     } else {
       // The core keeps 16 MiB of entries, counted by their own size.
       const verdict = this.node.propose(keepable(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
         this.proposals.add(verdict, done, room);
+        this.throttle.charge(payload.length);
         this.dependencies.wake();
       } else {
         refuse(reasonOf(verdict));
@@ -188,7 +195,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   }
 
   private get commandsWaiting(): number {
-    return this.proposals.length + (this.held?.length ?? 0);
+    return this.proposals.length + (this.held?.length ?? 0) + (this.throttle.hold?.length ?? 0);
   }
 
   atEndOfTurn(run: () => void): void {
@@ -274,9 +281,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   async hash(): Promise<ReplicaHash> {
     // Between two batches the engine holds exactly what appliedIndex says.
     await this.applier.idle();
-    const { appliedIndex } = this.applier;
-    const { keys, range } = this.machine;
-    return { appliedIndex, keys, ...(await hashReplica(this.dependencies.engine, range)) };
+    return this.hashes.now();
   }
 
   hashAt(index: LogIndex): HashAt {
@@ -290,6 +295,10 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.proposals.tick(this.pace.ticks);
     this.reads.tick(this.pace.ticks);
     this.pace.watch();
+    if (!this.catchUps.isEmpty) {
+      this.catchUps.review(this.applier.markedIndex);
+      this.applier.compactLog();
+    }
     // A quiet group with nothing to do costs no more than these counters.
     const { node, reads, dependencies } = this;
     if (!node.isQuiet || node.hasReady() || reads.length > 0) dependencies.wake();
@@ -358,6 +367,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     // Its keys may be about to go: a read or scan under way must not take what is left for the whole.
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
     this.endTurn();
+    this.throttle.hold?.end();
     this.held?.end();
     this.proposals.loseAll('closed');
     this.reads.failAll('closed');
@@ -495,6 +505,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     if (leading === this.leading) return;
     this.leading = leading;
     // What waits can go to the next leader.
+    this.throttle.hold?.end();
     this.held?.end();
     if (leading) this.proposals.leading();
     else this.proposals.steppedDown(this.pace.ticks + this.raft.electionTicks * 2);

@@ -16,8 +16,10 @@ import type { Engine, RaftLog } from '../../storage/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Transport } from '../transport/transport.js';
+import type { CatchUps } from './catch-ups.js';
 import type { Places } from './replica-nodes.js';
 import type { ResultRoom, StateMachine } from './state-machine.js';
+import type { WriteThrottle } from './write-throttle.js';
 
 /** What all groups of a node share. */
 export interface DriverDependencies {
@@ -28,6 +30,9 @@ export interface DriverDependencies {
   readonly tickMs: number;
   readonly logLine: Log;
   readonly limits: GroupLimits;
+  readonly throttle: WriteThrottle;
+  /** The disk has so little room that no log is kept for followers that catch up. */
+  readonly isNearDiskReserve: () => boolean;
   /** Prefix of read contexts, new for each start of the node: no such context was ever used before (D08). */
   readonly readContexts: string;
   /** There is a live connection to the node, or it is this one. */
@@ -64,6 +69,7 @@ export interface GroupContext<R> {
   /** The replica is closed, and nothing of it may touch the core any more. */
   readonly closed: boolean;
   readonly places: Places;
+  readonly catchUps: CatchUps;
   /** Resolves when no entry is being applied. */
   applierIdle(): Promise<void>;
   /** For what applying an entry brings to its proposer, if it waits here. */

@@ -121,7 +121,9 @@ export interface ReplicaHash {
 
 /**
  * `pending`: the index is not applied yet, or the hash is being computed. `missing`: the replica came
- * past the index without one (a restart, a snapshot), or has forgotten it.
+ * past the index without one (a restart, a snapshot), has forgotten it, or gave it up because nobody asked.
  */
 export type HashAt =
-  { readonly kind: 'hash'; readonly hash: ReplicaHash } | { readonly kind: 'pending' | 'missing' };
+  | { readonly kind: 'hash'; readonly hash: ReplicaHash }
+  | { readonly kind: 'pending'; readonly appliedIndex: LogIndex; readonly hashedBytes: number }
+  | { readonly kind: 'missing' };

@@ -26,6 +26,7 @@ import type { Group } from './group.js';
 import { recoverReplica, refuseForgotten } from './recover.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
 import type { StateMachine } from './state-machine.js';
+import { WriteThrottle } from './write-throttle.js';
 
 export type RaftSettings = Omit<RaftOptions, 'id' | 'seed' | 'silentTicks'>;
 
@@ -82,11 +83,15 @@ export type HostedGroup = Pick<
   | 'hash'
   | 'hashAt'
   | 'leaderNode'
+  | 'catchUps'
 >;
 
 export class Host {
   /** The generation that a group has by what this node was told; 0 if it was not told. */
   generationOf: (group: GroupId) => Generation = () => 0;
+  /** Set by the node once it measures its disk. */
+  isNearDiskReserve: () => boolean = () => false;
+  readonly throttle: WriteThrottle;
   private readonly options: HostOptions;
   private readonly groups = new Map<GroupId, HostedGroup>();
   private readonly awake = new Set<HostedGroup>();
@@ -105,6 +110,7 @@ export class Host {
 
   constructor(options: HostOptions) {
     this.options = options;
+    this.throttle = new WriteThrottle(options.engine, options.clock);
     this.readContexts = options.readContexts ?? randomBytes(8).toString('hex');
   }
 
@@ -321,6 +327,8 @@ export class Host {
       logLine,
       limits,
       wake,
+      throttle: this.throttle,
+      isNearDiskReserve: () => this.isNearDiskReserve(),
       onFatal: (error) => {
         if (this.failed) return;
         this.failed = true;

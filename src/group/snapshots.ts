@@ -11,6 +11,8 @@ import {
   putRestoringMark,
   SnapshotDamaged,
 } from '../../storage/index.js';
+import type { Clock } from '../observe/clock.js';
+import { timeSlice } from '../observe/time-slice.js';
 import { SnapshotInterrupted, type IncomingSnapshot } from '../transport/transport.js';
 import type { GroupContext } from './group-context.js';
 
@@ -115,11 +117,16 @@ async function sendSnapshot<R>(
   if (term === undefined || !driver.isLeader) return { index: 0, ok: false };
   const snapshot: SnapshotMeta = { index, term, membership: driver.node.membershipAt(index) };
   const chunks = exportSnapshot(dependencies.engine, machine.range);
+  const progress = driver.catchUps.begin(to, node, index);
   const { generation } = driver.node;
   const { id: group, replica: from, term: inTerm } = driver;
   const header = { group, generation, from, to, term: inTerm, snapshot };
   try {
-    const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, chunks);
+    const sliced = inTimeSlices(chunks, dependencies.clock, (bytes) => {
+      progress.sent(bytes);
+    });
+    const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, sliced);
+    progress.ended({ ok, reason });
     dependencies.logLine(
       ok ? 'info' : 'warn',
       { group: driver.id, to, index, reason },
@@ -131,6 +138,23 @@ async function sendSnapshot<R>(
   }
 }
 
+/**
+ * Passes chunks on, with a pause before each (R48). While the other side keeps up, neither the engine nor the socket
+ * would give the event loop a turn.
+ */
+async function* inTimeSlices(
+  chunks: AsyncIterable<Uint8Array>,
+  clock: Clock,
+  onChunk: (bytes: number) => Promise<void> | void,
+): AsyncGenerator<Uint8Array> {
+  const pause = timeSlice(clock);
+  for await (const chunk of chunks) {
+    await onChunk(chunk.length);
+    await pause();
+    yield chunk;
+  }
+}
+
 /** False when the stream broke: the mark stays, and another snapshot is asked for. */
 async function installSnapshot<R>(
   driver: GroupContext<R>,
@@ -138,14 +162,15 @@ async function installSnapshot<R>(
   incoming: IncomingSnapshot,
 ): Promise<boolean> {
   const { dependencies, machine, prefix, id } = driver;
-  const { engine, logLine } = dependencies;
+  const { engine, logLine, clock, throttle } = dependencies;
   // A batch that is being applied belongs to the old state: it must not land on the new one.
   await driver.applierIdle();
   const begin = engine.batch();
   putRestoringMark(begin, prefix, snapshot);
   await engine.write(begin, { sync: true });
   try {
-    await importSnapshot(engine, { prefix, range: machine.range }, incoming.chunks);
+    const chunks = inTimeSlices(incoming.chunks, clock, (bytes) => throttle.wait('bulk', bytes));
+    await importSnapshot(engine, { prefix, range: machine.range }, chunks);
   } catch (error) {
     if (!(error instanceof SnapshotDamaged) && !(error instanceof SnapshotInterrupted)) throw error;
     logLine(

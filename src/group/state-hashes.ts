@@ -7,16 +7,21 @@
  */
 import type { LogIndex } from '../../raft/index.js';
 import { hashReplica } from '../../storage/index.js';
+import { timeSlice } from '../observe/time-slice.js';
 import type { GroupContext } from './group-context.js';
 import type { HashAt, ReplicaHash } from './group.js';
 
 /** Each one that is being computed holds a view of the engine. */
 const runningMax = 2;
 const keptMax = 16;
+/** A hash is given up when nobody has asked for it for this long: its check was interrupted, or is long over. */
+export const unaskedMsMax = 30_000;
 
 /** `ended`: it is done, or a newer one was wanted more. */
 interface Running {
   givenUp: boolean;
+  hashedBytes: number;
+  askedMs: number;
   readonly ended: Promise<void>;
 }
 
@@ -40,10 +45,12 @@ export class StateHashes<R> {
     for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.givenUp = true;
     const { dependencies, machine, id } = this.context;
     const { keys } = machine;
-    const sliced = async (): Promise<void> => {
-      await new Promise<void>((resolve) => {
-        dependencies.clock.endOfTurn(resolve);
-      });
+    const { clock } = dependencies;
+    const pause = timeSlice(clock);
+    const sliced = async (hashedBytes: number): Promise<void> => {
+      running.hashedBytes = hashedBytes;
+      await pause();
+      running.givenUp ||= clock.monotonicMs() - running.askedMs > unaskedMsMax;
       if (running.givenUp) throw new GivenUp();
     };
     const ended = hashReplica(dependencies.engine, machine.range, sliced)
@@ -57,16 +64,36 @@ export class StateHashes<R> {
       .finally(() => {
         this.running.delete(index);
       });
-    const running: Running = { givenUp: false, ended };
+    const running: Running = {
+      givenUp: false,
+      hashedBytes: 0,
+      askedMs: clock.monotonicMs(),
+      ended,
+    };
     this.running.set(index, running);
     this.context.background(ended);
+  }
+
+  /** Hashes what is applied now. To be called between two batches. */
+  async now(): Promise<ReplicaHash> {
+    const { appliedIndex, dependencies, machine } = this.context;
+    const { keys, range } = machine;
+    const hash = await hashReplica(dependencies.engine, range, timeSlice(dependencies.clock));
+    return { appliedIndex, keys, ...hash };
   }
 
   at(index: LogIndex): HashAt {
     const hash = this.kept.get(index);
     if (hash !== undefined) return { kind: 'hash', hash };
-    const isToCome = this.running.get(index)?.givenUp === false;
-    return { kind: isToCome || this.context.appliedIndex < index ? 'pending' : 'missing' };
+    const { appliedIndex, dependencies } = this.context;
+    const running = this.running.get(index);
+    if (running?.givenUp === false) {
+      running.askedMs = dependencies.clock.monotonicMs();
+      return { kind: 'pending', appliedIndex: index, hashedBytes: running.hashedBytes };
+    }
+    return appliedIndex < index
+      ? { kind: 'pending', appliedIndex, hashedBytes: 0 }
+      : { kind: 'missing' };
   }
 
   /** What is being computed is given up, and nothing is begun any more. */

@@ -71,6 +71,8 @@ export async function openParts(options: FoundationOptions): Promise<NodeParts> 
   const view = new ClusterView(own);
   const cache = keepTopologies(options, foundations);
   const rights = keepRights(options, foundations, view);
+  // Before the reserve itself is reached, at which clients would be refused.
+  host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
   host.generationOf = (group) => generationOf(view.topology, group);
   foundations.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Rights): void => {

@@ -8,6 +8,7 @@ import type { KnownLeader } from '../api/topology-service.js';
 import type { ShardReport } from '../cluster/decisions.js';
 import type { MigrationFigures } from '../cluster/migration/order.js';
 import { formatAddress } from '../config/address.js';
+import { bulkWarnings } from './bulk-warnings.js';
 import { peerAddresses } from './foundations.js';
 import type { HostedGroup } from '../group/host.js';
 import { programLevel } from '../config/level.js';
@@ -113,7 +114,11 @@ export class NodeStatus {
       level: programLevel,
       redisAddress: transport.redisAddress,
       ...tls,
-      warnings: isOpen ? [...tls.warnings, openWarning] : tls.warnings,
+      warnings: [
+        ...tls.warnings,
+        ...(isOpen ? [openWarning] : []),
+        ...bulkWarnings(foundations.host),
+      ],
     };
   }
 

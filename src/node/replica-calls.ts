@@ -58,7 +58,9 @@ export class ReplicaCalls {
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
-    const { shards } = this.parts;
+    const { shards, foundations } = this.parts;
+    const bytes = request.steps.reduce((sum, step) => sum + step.length, 0);
+    await foundations.host.throttle.wait('bulk', bytes);
     const local = shards.get(groupId(request.shardId));
     if (local === undefined) throw invalid('only shards take part in migrations');
     return stepHere(local.shard, request, !shards.hasRoom(local.id));

@@ -110,11 +110,13 @@ export class LeaderCalls {
     if (atIndex === 0) return replyOf(await group.hash());
     const found = group.hashAt(atIndex);
     if (found.kind === 'hash') return replyOf(found.hash);
-    if (found.kind === 'pending')
-      return { appliedIndex: atIndex, hash: '', keys: 0, pending: true };
+    if (found.kind === 'pending') {
+      const { appliedIndex, hashedBytes } = found;
+      return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };
+    }
     throw invalid(
       `this replica of group ${id} has no hash of index ${atIndex}: it was restarted, skipped the index ` +
-        'with a snapshot, or has replaced the hash by newer ones: check again',
+        'with a snapshot, has replaced the hash by newer ones, or was not asked for it in time: check again',
     );
   }
 

@@ -64,19 +64,19 @@ async function* recordsOf(
   cursor: Uint8Array,
   room: ChunkRoom,
 ): AsyncGenerator<Found, void, void> {
-  const { engine, prefix, slot, instance } = source;
+  const { prefix, slot, instance } = source;
   const place = { slot, instance };
   const all = [valuesOf(prefix, place, rule), kindRange(prefix, place, KeyKind.session)];
   const { start, element } = placeOf(prefix, place, cursor);
   let from = element;
-  for await (const pair of pairsOf(engine, rangesFrom(start, all), room)) {
+  for await (const pair of pairsOf(source, rangesFrom(start, all), room)) {
     const { kind, userKey: key } = decodeSlotKey(pair.key);
     if (kind === KeyKind.value) {
       const birth = birthOf(decodeValue(pair.value));
       if (birth !== undefined) {
         const elements = [kindRange(prefix, place, KeyKind.element, birth)];
         const left = from === undefined ? elements : rangesFrom(from, elements);
-        for await (const each of pairsOf(engine, left, room)) {
+        for await (const each of pairsOf(source, left, room)) {
           const record = { kind: KeyKind.element, key: decodeSlotKey(each.key).userKey };
           yield { ...each, record, owner: key };
         }

@@ -1,6 +1,9 @@
 /** Scans, page by page: slot after slot, each as of one moment. */
-import { decodeSlotKey, KeyKind, kindRange } from '../../storage/index.js';
+import { decodeSlotKey, EngineClosed, KeyKind, kindRange } from '../../storage/index.js';
+import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import { timeSlice, type Pause } from '../observe/time-slice.js';
 import { behindKey, behindPrefix, type Segment } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import type { KeyValue } from './apply/command.js';
@@ -14,6 +17,10 @@ import { isServing } from './moving/slot-state.js';
 
 /** Slots looked at in one page of a scan over everything: it may be without a break, if all are empty. */
 const slotsPerPageMax = 2048;
+/** A page ends with the slot in which this time is over, so that a slow disk costs no deadline and no lease. */
+export const pageMsMax = 100;
+/** Bytes read from the engine without a pause. */
+const stepBytesMax = 256 * KiB;
 
 export interface ScanPageRequest {
   readonly prefix: Uint8Array;
@@ -64,8 +71,13 @@ export class ShardScans {
   private readonly sources: ReadSources;
   private readonly machine: ShardMachine;
   private readonly gate: ReadGate;
+  private readonly clock: Clock;
+  /** One time slice for all pages, because a client can ask for the next one within the same turn. */
+  private readonly pause: Pause;
 
-  constructor(sources: ReadSources) {
+  constructor(sources: ReadSources, clock: Clock) {
+    this.clock = clock;
+    this.pause = timeSlice(clock);
     this.sources = sources;
     this.machine = sources.machine;
     this.gate = sources.gate;
@@ -90,7 +102,10 @@ export class ShardScans {
           else done(undefined, page);
         },
         (failure: unknown) => {
-          this.sources.onFatal(failure instanceof Error ? failure : new Error(String(failure)));
+          // The node has stopped during a pause.
+          if (failure instanceof EngineClosed) done(readError('closed'), undefined);
+          else
+            this.sources.onFatal(failure instanceof Error ? failure : new Error(String(failure)));
         },
       );
     });
@@ -103,7 +118,8 @@ export class ShardScans {
   ): Promise<ScanPage | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
-    const { logTimeMs, loads } = this.machine;
+    const { loads } = this.machine;
+    const untilMs = this.clock.monotonicMs() + pageMsMax;
     let { slot: home, from } = start;
     let [bytes, leftOut] = [0, 0];
     let end: ScanPosition | undefined;
@@ -126,9 +142,7 @@ export class ShardScans {
       const { lastPin } = this.machine.slotState(home);
       // The state of the same moment tells that a slot is empty; reading the engine costs some 30 us.
       const found =
-        state.keys === 0
-          ? emptyPage
-          : await this.scanSegment(request, segment, from, room, logTimeMs);
+        state.keys === 0 ? emptyPage : await this.scanSegment(request, segment, from, room);
       // The slot may have left meanwhile (D23), and keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
       if (!isServing(now) || now.epoch !== state.epoch) return notServed(now, slot);
@@ -152,8 +166,9 @@ export class ShardScans {
       if (home >= lastSlot) break;
       home = (home + 1) as Slot;
       from = request.prefix;
-      if (bytes >= request.bytesMax || kvs.length >= request.lengthMax || looked >= slotsPerPageMax)
-        end = { slot: home, from };
+      const isFull = bytes >= request.bytesMax || kvs.length >= request.lengthMax;
+      const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
+      if (isFull || isLate || looked >= slotsPerPageMax) end = { slot: home, from };
     }
     if (this.gate.replacedSince(loads)) return readError('restoring');
     if (lease?.holds() === false) return readError('leaseLost');
@@ -172,8 +187,9 @@ export class ShardScans {
     { slot, end: behind }: Segment,
     from: Uint8Array,
     { bytesMax, lengthMax }: { bytesMax: number; lengthMax: number },
-    logTimeMs: number,
   ): Promise<SlotPage> {
+    // Writes are applied between the slots of a page, so each slot has the log time of its own view.
+    const { logTimeMs } = this.machine;
     const place = { slot, instance: this.machine.slotState(slot).instance };
     const all = kindRange(this.machine.prefix, place, KeyKind.value, prefix);
     const start =
@@ -188,11 +204,14 @@ export class ShardScans {
     // Keys too: an expired key counts like any other, so that a page has its bound.
     const view = this.machine.engine.iterate({
       ...range,
-      pageBytesMax: Math.max(1, bytesMax),
+      pageBytesMax: Math.min(stepBytesMax, Math.max(1, bytesMax)),
       pageLengthMax: lengthMax,
     });
     try {
-      for (let page = await view.next(); page.length > 0; page = await view.next()) {
+      for (;;) {
+        const page = await view.next();
+        await this.pause();
+        if (page.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
         for (const { key, value: stored } of page) {
           const { userKey } = decodeSlotKey(key);
           last = userKey;
@@ -205,7 +224,6 @@ export class ShardScans {
             return { kvs, leftOut, bytes, done: false, last, expiredAtMs };
         }
       }
-      return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
     } finally {
       await view.close();
     }

@@ -9,6 +9,7 @@ import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
+import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
@@ -96,6 +97,8 @@ export class Shard {
   private readonly turnWrites: TurnWrites;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
+  /** One time slice for all exports, because a chunk is read from many slots. */
+  private readonly exportPause: Pause;
   private readonly expiry: ExpirySweep;
   private readonly planner: Planner;
   private readonly plannedReads: PlannedReads;
@@ -127,7 +130,8 @@ export class Shard {
       onFatal,
     };
     this.reads = new ShardReads(sources);
-    this.scans = new ShardScans(sources);
+    this.scans = new ShardScans(sources, clock);
+    this.exportPause = timeSlice(clock);
     this.time = new LogTime(clock, (jumpMs) => {
       log(
         'error',
@@ -410,7 +414,14 @@ export class Shard {
 
   private exportSource(slot: Slot): ExportSource {
     const { engine, prefix } = this.machine;
-    return { engine, prefix, slot, instance: this.machine.slotState(slot).instance };
+    const { leading, leaderships } = this;
+    const pause = async (): Promise<void> => {
+      await this.exportPause();
+      // A follower's data may be replaced by a snapshot, and a part of it must not pass for the slot.
+      if (this.leading !== leading || this.leaderships !== leaderships)
+        throw writeError({ kind: 'notApplied', reason: 'notLeader' });
+    };
+    return { engine, prefix, slot, pause, instance: this.machine.slotState(slot).instance };
   }
 
   /** Gives each session without a last moment the latest one, and refuses one that lies too far ahead. */

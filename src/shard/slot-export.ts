@@ -13,6 +13,7 @@ import {
   type Pair,
   type SlotInstance,
 } from '../../storage/index.js';
+import type { Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
 import {
   changesAfter,
@@ -29,6 +30,8 @@ export interface ExportSource {
   readonly prefix: Uint8Array;
   readonly slot: Slot;
   readonly instance: number;
+  /** Awaited after each read of the engine; if it rejects, so does the export. */
+  readonly pause?: Pause;
 }
 
 /** How much is wanted at one time. */
@@ -54,14 +57,15 @@ const scannedKinds = [
  * unless the slot is at its end: a record that is larger than the room comes alone.
  */
 export async function scanPart(
-  { engine, prefix, slot, instance }: ExportSource,
+  source: ExportSource,
   cursor: Uint8Array,
   room: ChunkRoom,
 ): Promise<ChunkPart> {
+  const { prefix, slot, instance } = source;
   const place = { slot, instance };
   const all = scannedKinds.map(([first, last]) => kindsRange(prefix, place, first, last));
   const ranges = cursor.length === 0 ? all : rangesFrom(behind(prefix, place, cursor), all);
-  const { found, end } = await fitting(pairsOf(engine, ranges, room), room);
+  const { found, end } = await fitting(pairsOf(source, ranges, room), room);
   const records = found.map(recordOf);
   const last = records.at(-1);
   const next = last === undefined ? cursor : cursorAt(last);
@@ -94,14 +98,19 @@ export function rangesFrom(start: Uint8Array, ranges: readonly KeyRange[]): read
 
 /** The content of one range after the other, each as it is when its turn comes. */
 export async function* pairsOf(
-  engine: Engine,
+  { engine, pause }: ExportSource,
   ranges: readonly KeyRange[],
   { bytesMax, lengthMax }: ChunkRoom,
 ): AsyncGenerator<Pair, void, void> {
   for (const range of ranges) {
     const view = engine.iterate({ ...range, pageBytesMax: bytesMax, pageLengthMax: lengthMax });
     try {
-      for (let page = await view.next(); page.length > 0; page = await view.next()) yield* page;
+      for (;;) {
+        const page = await view.next();
+        await pause?.();
+        if (page.length === 0) break;
+        yield* page;
+      }
     } finally {
       await view.close();
     }
@@ -133,7 +142,7 @@ export async function changesPart(
   { migration, after }: { readonly migration: number; readonly after: number },
   { bytesMax, lengthMax }: ChunkRoom,
 ): Promise<ChunkPart | undefined> {
-  const { engine, prefix, slot, instance } = source;
+  const { engine, prefix, slot, instance, pause } = source;
   const range = changesAfter(prefix, { slot, instance }, { migration, change: after });
   const view = engine.iterate({ ...range, pageBytesMax: indexPageBytes, keysOnly: true });
   const gathered = new Gathered();
@@ -152,6 +161,7 @@ export async function changesPart(
           if (gathered.hasWhole && (gathered.bytes > bytesMax || gathered.length > lengthMax))
             return gathered.part(slot, after);
         }
+        await pause?.();
       }
     }
     gathered.endChange();

@@ -65,6 +65,9 @@ describe('the install of a snapshot', () => {
   it('R10 two-snapshots-quickly: tolerates a second snapshot right after the first', () =>
     withCluster(compacting, async (cluster) => {
       const { node, texts } = await laggard(cluster);
+      // Otherwise the leader would keep its log for the follower, and one snapshot would do.
+      for (const { running } of cluster.nodes)
+        if (running) running.host.isNearDiskReserve = () => true;
       for (let again = 0; again < 4; again++) {
         cluster.network.setNode(node.id, true);
         await cluster.until('one more snapshot came', () => {

@@ -11,7 +11,8 @@ describe('work on ten thousand keys', () => {
       turns++;
       setImmediate(run);
     };
-    const replica = Replica.fresh(undefined, 1, (...at) => new WholeShard(...at, nextTurn));
+    const clock = { monotonicMs: () => 0, endOfTurn: nextTurn };
+    const replica = Replica.fresh(undefined, 1, (...at) => new WholeShard(...at, clock));
     const { shard, group } = new ServedShard(replica);
     group.lead();
     const keys = Array.from({ length: 10_000 }, (_, n) => bytes(`{1}${n}`));

@@ -15,6 +15,7 @@ import {
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Applied, Leadership, ResultRoom, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
+import { timeSlice } from '../../observe/time-slice.js';
 import { isPin, type Segment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
@@ -39,8 +40,14 @@ import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import type { SlotFinder } from './write-slot.js';
 
-const atOnce = (run: () => void): void => {
-  run();
+type MachineClock = Pick<Clock, 'monotonicMs' | 'endOfTurn'>;
+
+/** For a machine that has the event loop to itself. */
+const stoppedClock: MachineClock = {
+  monotonicMs: () => 0,
+  endOfTurn: (run) => {
+    run();
+  },
 };
 
 /** For a caller whom nothing else waits for. */
@@ -75,6 +82,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onMoves: () => void = () => undefined;
   /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
+  private readonly clock: MachineClock;
   private readonly summaryKey: Uint8Array;
   private journal: SlotJournal;
   private visible: Visible = nothing;
@@ -90,9 +98,10 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** How often the state was read anew from the engine: at start, and with every snapshot. */
   loads = 0;
 
-  /** `endOfTurn`: others get their turn between pieces of long work. */
-  constructor(engine: Engine, prefix: Uint8Array, endOfTurn: Clock['endOfTurn'] = atOnce) {
-    this.endOfTurn = endOfTurn;
+  /** `clock` only gives others their turn between pieces of long work: no result depends on it. */
+  constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
+    this.clock = clock;
+    this.endOfTurn = clock.endOfTurn.bind(clock);
     this.engine = engine;
     this.prefix = prefix;
     this.range = machineRange(prefix);
@@ -187,13 +196,15 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.founding = founding === undefined ? undefined : decodeFounding(founding);
     this.visible = summary === undefined ? nothing : decodeSummary(summary);
     this.journal = new SlotJournal(this.prefix);
-    const states = await this.journal.load(this.engine, () => new Promise<void>(this.endOfTurn));
+    const pause = timeSlice(this.clock);
+    const states = await this.journal.load(this.engine, pause);
     for (const [slot, state] of states) this.keepState(slot, state);
-    await clearLitter(this, states);
+    await clearLitter(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
       const [first] = await firstDue(this.engine, this.prefix, { slot, instance }, 1);
       if (first !== undefined) this.due.note(slot, first.dueMs);
+      await pause();
     }
     for (const [slot, state] of states) this.onOwnership(slot, state);
   }

@@ -11,32 +11,29 @@ import {
   type Engine,
   type KeyRange,
 } from '../../../storage/index.js';
-import type { Clock } from '../../observe/clock.js';
+import type { Pause } from '../../observe/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
 import { changesOf } from './change-index.js';
 import { SlotOwnership, type SlotState } from './slot-state.js';
 
-/** Looked at between two turns of the event loop: some 100 us each. */
-const looksPerTurn = 64;
 /** Last slot of a pin; the machine's own keys follow. */
 const lastSlot = 0xfffd;
 
 export interface LitteredPlace {
   readonly engine: Engine;
   readonly prefix: Uint8Array;
-  readonly endOfTurn: Clock['endOfTurn'];
 }
 
 export async function clearLitter(
-  { engine, prefix, endOfTurn }: LitteredPlace,
+  { engine, prefix }: LitteredPlace,
   slots: ReadonlyMap<Slot, SlotState>,
+  pause: Pause,
 ): Promise<void> {
   const known = [...slots].toSorted(([a], [b]) => a - b);
   if (known.every(([, { ended, migration }]) => ended === 0 && migration === undefined)) return;
-  let looks = 0;
   for (const gap of gapsBetween(prefix, known)) {
     if (await holdsAny(engine, gap)) await engine.clear(gap);
-    if (++looks % looksPerTurn === 0) await new Promise<void>(endOfTurn);
+    await pause();
   }
 }
 

@@ -80,6 +80,10 @@ export class LivedEngine implements Engine {
     return Promise.resolve();
   }
 
+  backlog(): number {
+    return this.inner.backlog();
+  }
+
   statistics(): Readonly<Record<string, number>> {
     return this.inner.statistics();
   }

@@ -1,0 +1,87 @@
+import { expect } from 'chai';
+import { timeSliceMs } from '../../src/observe/time-slice.js';
+import { pageMsMax } from '../../src/shard/shard-scans.js';
+import { slotOf, type Slot } from '../../src/slots/slot.js';
+import { ManualClock } from '../support/manual-clock.js';
+import { longestStall, SlowEngine } from '../support/slow-engine.js';
+import { bytes, put, text, write } from './command-texts.js';
+import { Replica, WholeShard } from './replica.js';
+import { ServedShard } from './served-shard.js';
+
+const keys = Array.from({ length: 300 }, (_, n) => `key-${n}`);
+/** One read may begin just before the slice ends. */
+const stallMsMax = timeSliceMs + 1;
+
+/** A leader with keys in 300 slots, on a disk where each read takes 1 ms. */
+async function slowShard(): Promise<{ served: ServedShard; engine: SlowEngine }> {
+  const clock = new ManualClock();
+  const engine = new SlowEngine(clock);
+  const replica = Replica.fresh(engine, 1, (...at) => new WholeShard(...at, clock));
+  const served = new ServedShard(replica, clock);
+  served.group.lead();
+  await served.written(...keys.map((key) => write(put(key, 'v', { ttlMs: 3_600_000 }))));
+  engine.blockMs = 1;
+  return { served, engine };
+}
+
+describe('a shard on a slow disk', () => {
+  it('R48: gives the event loop turns during a scan, and ends each page in time', async () => {
+    const { served } = await slowShard();
+    const { clock } = served;
+    const found: string[] = [];
+    const stallMs = await longestStall(clock, async () => {
+      for (let cursor: Uint8Array | undefined, done = false; !done;) {
+        const sinceMs = clock.monotonicMs();
+        const page = await served.page({ prefix: bytes('key-29'), cursor });
+        expect(clock.monotonicMs() - sinceMs).to.be.at.most(pageMsMax + 2);
+        found.push(...page.kvs.map(({ key }) => text(key)));
+        ({ cursor, done } = page);
+      }
+    });
+    expect(found).to.have.members(keys.filter((key) => key.startsWith('key-29')));
+    expect(stallMs).to.be.at.most(stallMsMax);
+  });
+
+  it('refuses a scan whose engine closes during a pause, and reports no failure', async () => {
+    const { served, engine } = await slowShard();
+    const call = served.scan();
+    const sinceMs = served.clock.monotonicMs();
+    await served.until('the first read', () => served.clock.monotonicMs() > sinceMs);
+    await engine.close();
+    await served.settle();
+    expect(call.error.code).to.equal('KV_UNAVAILABLE');
+  });
+
+  it('R48: gives the event loop turns while it loads its state', async () => {
+    const { served } = await slowShard();
+    const { machine } = served.replica;
+    expect(await longestStall(served.clock, () => machine.load())).to.be.at.most(stallMsMax + 2);
+    expect([...machine.due.dueBy(Infinity)]).to.have.members([...new Set(slotsOf(keys))]);
+  });
+
+  it('R48: gives the event loop turns while it exports one slot after the other', async () => {
+    const { served } = await slowShard();
+    let records = 0;
+    const stallMs = await longestStall(served.clock, async () => {
+      for (const slot of new Set(slotsOf(keys.slice(0, 30))))
+        records += (await served.shard.scanPart(slot, bytes(''), room)).records.length;
+    });
+    expect(records).to.be.at.least(30);
+    expect(stallMs).to.be.at.most(stallMsMax);
+  });
+
+  it('ends an export during whose pause the leadership was lost', async () => {
+    const { served, engine } = await slowShard();
+    engine.blockMs = timeSliceMs;
+    const part = served.shard.scanPart(slotOf(bytes('key-0')), bytes(''), room);
+    const outcome = part.then(
+      () => 'exported',
+      (error: { code: string }) => error.code,
+    );
+    served.replica.machine.onLeadership({ leading: false, clockMedianMs: 0 });
+    expect(await outcome).to.equal('KV_UNAVAILABLE');
+  });
+});
+
+const room = { bytesMax: 1 << 16, lengthMax: 100 };
+const slotsOf = (names: readonly string[]): Slot[] => names.map((key) => slotOf(bytes(key)));
