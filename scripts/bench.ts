@@ -15,6 +15,7 @@ import { QuorateClient } from '../src/client/index.js';
 import { buildCommit } from './build-commit.js';
 import { projectRoot } from './project-root.js';
 import { measureBackups } from './bench/backups.js';
+import { measureCatchUp } from './bench/catch-up.js';
 import { measureDurability } from './bench/durability.js';
 import { measureGrowth } from './bench/growth.js';
 import { measureIdleGroups } from './bench/idle-groups.js';
@@ -72,8 +73,8 @@ const parts: Readonly<Record<string, (options: Options) => Promise<void>>> = {
   simulator,
 };
 
-/** These, too; the trace runs only on demand, because it needs h2load. */
-const namedParts: typeof parts = { ...parts, trace: tracePut };
+/** These run only on demand: the trace needs h2load, and the catch-up takes minutes. */
+const namedParts: typeof parts = { ...parts, trace: tracePut, 'catch-up': measureCatchUp };
 
 /** What `--vs` takes beside the name of a commit. */
 const races: Readonly<Record<string, (options: Options) => Promise<void>>> = {
@@ -268,7 +269,11 @@ async function main(): Promise<void> {
       '--vs <rival>',
       'race another store (etcd, redis), the two HTTP/2 endpoints (lean), a cluster with TLS (tls) or with rights (rights), or the build of a commit',
     )
-    .option('--scale <share>', 'share of the usual calls of a race', '1')
+    .option(
+      '--scale <share>',
+      'share of the usual calls of a race, or of the 1 GiB of catch-up',
+      '1',
+    )
     .option('--ledis <path>', 'ledis-server, which takes part in --vs redis')
     .parse();
   const flags = program.opts<Record<string, string>>();

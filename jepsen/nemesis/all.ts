@@ -3,6 +3,7 @@ import { clockRate, clockStep } from './clock.js';
 import { damage } from './damage.js';
 import { diskError, diskFull, slowDisk } from './disk.js';
 import { kill } from './kill.js';
+import { largeSnapshot } from './large-snapshot.js';
 import { membership } from './membership.js';
 import { migrate } from './migrate.js';
 import type { Nemesis } from './nemesis.js';
@@ -25,6 +26,7 @@ const all: readonly Nemesis[] = [
   migrate,
   membership,
   snapshot,
+  largeSnapshot,
   power,
   diskError,
   diskFull,

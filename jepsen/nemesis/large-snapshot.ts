@@ -1,0 +1,107 @@
+/**
+ * A follower misses 256 MiB of one shard, and returns under 4 MiB/s of writes. It must catch up with one snapshot for each
+ * term of the shard, and the leader's node must answer all the time.
+ */
+import { readFileSync } from 'node:fs';
+import { slotOf, type StatusReply } from '../../src/client/index.js';
+import { Ballast } from '../ballast.js';
+import type { Random } from '../random.js';
+import { within } from '../shell.js';
+import { giveBack, namesOf, take, type Fault, type Field, type Nemesis } from './nemesis.js';
+
+const shardMib = 256;
+const writtenMibPerSecond = 4;
+const catchUpMsMax = 300_000;
+/** A hash tag, so that all keys are in one shard. */
+const prefix = '{large}';
+
+export const largeSnapshot: Nemesis = {
+  name: 'large-snapshot',
+  holdMs: [0, 1000],
+  gapMs: [10_000, 30_000],
+  isAlone: true,
+  probe: ({ volumes }) =>
+    Promise.resolve(
+      typeof volumes === 'string' ? undefined : 'the volumes of power cuts are too small for it',
+    ),
+  inject,
+};
+
+/** The shard, and the nodes of its leader and of the follower that is away. */
+interface Parties {
+  readonly shard: number;
+  readonly leader: number;
+  readonly follower: number;
+}
+
+async function inject(field: Field, random: Random): Promise<Fault | undefined> {
+  const { cluster } = field;
+  const { slots } = await cluster.admin.topology({ timeoutMs: 45_000 });
+  const slot = slotOf(Buffer.from(prefix));
+  const shard = slots.find(({ first, last }) => slot >= first && slot <= last)?.shardId ?? 0;
+  const leader = (await cluster.leaders()).get(shard);
+  if (leader === undefined) return undefined;
+  const voters = (await replicaOn(field, leader, shard))?.voters ?? [];
+  if (voters.length < 3) return undefined;
+  const [follower] = take(field, random.shuffled(voters.filter((node) => node !== leader)), 1);
+  if (follower === undefined) return undefined;
+  await cluster.kill(follower);
+  const ballast = new Ballast(cluster.admin, prefix, shardMib);
+  await ballast.fill();
+  let snapshots = 0;
+  return {
+    what: `away for ${shardMib} MiB of shard ${shard}`,
+    target: namesOf([follower]),
+    heal: async () => {
+      const done = new AbortController();
+      const returned = bringBack(field, { shard, leader, follower }).finally(() => {
+        done.abort();
+      });
+      [snapshots] = await Promise.all([
+        returned,
+        ballast.overwrite(writtenMibPerSecond, done.signal),
+      ]);
+      giveBack(field, [follower]);
+    },
+    verifyEffect: () => Promise.resolve(snapshots > 0),
+  };
+}
+
+/** Starts the follower, waits until it has caught up, and returns the number of snapshots that it installed. */
+async function bringBack(field: Field, { shard, leader, follower }: Parties): Promise<number> {
+  const { cluster, violations } = field;
+  const installed = (): number =>
+    readFileSync(cluster.logOf(follower), 'utf8')
+      .split('\n')
+      .filter((line) => line.includes('snapshot installed') && line.includes(`"group":${shard},`))
+      .length;
+  const before = installed();
+  const first = await replicaOn(field, leader, shard);
+  let [last, silences] = [first, 0];
+  cluster.startNode(follower);
+  const hasCaughtUp = async (): Promise<boolean> => {
+    const own = await replicaOn(field, follower, shard);
+    if (own?.restoring === false && own.appliedIndex >= (last?.commitIndex ?? Infinity))
+      return true;
+    const now = await replicaOn(field, leader, shard);
+    if (now === undefined) silences++;
+    else last = now;
+    return false;
+  };
+  const name = `large-snapshot: node ${follower} in shard ${shard}`;
+  if (!(await within(catchUpMsMax, hasCaughtUp, 500)))
+    violations.push(`${name} has not caught up within ${catchUpMsMax} ms`);
+  const snapshots = installed() - before;
+  const terms = 1 + (last?.term ?? 0) - (first?.term ?? 0);
+  if (snapshots > terms) violations.push(`${name} needed ${snapshots} snapshots in ${terms} terms`);
+  if (silences > 0) violations.push(`${name}: node ${leader} did not answer ${silences} times`);
+  return snapshots;
+}
+
+async function replicaOn(
+  { cluster }: Field,
+  node: number,
+  shard: number,
+): Promise<StatusReply['groups'][number] | undefined> {
+  return (await cluster.status(node))?.groups.find(({ groupId }) => groupId === shard);
+}
