@@ -151,13 +151,17 @@ describe('scripts of Redis clients', () => {
       expect(await ask(redis, 'GET', 'k')).to.equal('$3\r\nold\r\n');
     });
 
-  it('do not hold up the node, even by a search without an end', async () => {
+  it('hold up neither the node nor the scripts behind them, even by a search without an end (D65)', async () => {
     const redis = new MemoryRedis();
     let turns = 0;
     const timer = setInterval(() => turns++, 50);
     const script = 'return string.find(string.rep("a", 100000), string.rep(".-", 10) .. "b")';
-    const problem: unknown = await run(redis, script).catch((error: unknown) => error);
+    await ask(redis, 'SCRIPT', 'LOAD', script);
+    const stopped = run(redis, script).catch((error: unknown) => error);
+    const behind = ask(redis, 'EVAL', 'return redis.call("incr", KEYS[1])', '1', 'count');
+    const problem: unknown = await stopped;
     clearInterval(timer);
+    expect(await behind).to.equal(':1\r\n');
     expect(String(problem)).to.include('no answer within 5000 ms');
     expect(turns).to.be.above(10);
     expect(await run(redis, 'return 1')).to.equal(':1\r\n');
@@ -168,16 +172,10 @@ describe('scripts of Redis clients', () => {
     expect(await run(redis, 'return {ok="a\\r\\n+b"}')).to.equal('+a +b\r\n');
   });
 
-  it('are refused values that are too large for Lua', async () => {
-    const redis = new MemoryRedis();
-    const nested = 'return cjson.decode(string.rep("[", 160) .. string.rep("]", 160))';
-    expect(await run(redis, nested)).to.match(/^-ERR Found too many nested data structures/);
-    const texts = JSON.stringify(Array.from({ length: 265_000 }, (_, at) => String(at)));
-    const problem: unknown = await run(redis, 'return #cjson.decode(ARGV[1])', texts).catch(
-      (error: unknown) => error,
-    );
-    // On a slow machine the limit of time may come first.
-    expect(String(problem)).to.match(/constant table overflow|the script was stopped/);
+  it('are stopped when their result is too large to copy', async () => {
+    const script = 'local t = {string.rep("x", 1e6)} for _ = 1, 40 do t = {t, t} end return t';
+    const problem: unknown = await run(new MemoryRedis(), script).catch((error: unknown) => error);
+    expect(String(problem)).to.include('a value is over the limit of 67108864 bytes');
   });
 
   it('have a limit of memory, and leave it to the next one', async () => {

@@ -1,79 +1,246 @@
-/** cjson for scripts. Text has one character for each byte, so what is no UTF-8 comes through, too. */
-import { LuaError } from './lua.js';
-import { luaArray, luaNull, type LuaTable, type LuaValue } from './lua-values.js';
-import { doubleText } from '../reply.js';
+/**
+ * The encoder and decoder of `cjson`, with the results and error messages of Lua CJSON 2.1, which Redis has. Strings are
+ * bytes, so what is not UTF-8 passes unchanged. Unlike JSON.parse, the decoder accepts control characters and C's numbers.
+ */
+import {
+  formatNumber,
+  isTable,
+  LuaError,
+  memoryBytesMax,
+  scanNumber,
+  typeName,
+  type LuaTable,
+  type LuaValue,
+} from './lua-values.js';
 
-const depthMax = 1000;
-/** Lua reads the result as code, which may be nested 200 times. */
-const decodedDepthMax = 150;
-const digitsMax = 14;
-/** An array with more empty places than elements is taken for a mistake, unless it is short. */
-const shortLength = 10;
+/** A script changes these with functions such as `cjson.encode_max_depth`. */
+export const defaultJsonSettings = {
+  /** An excessively sparse array becomes an object instead of an error. */
+  convertsSparse: false,
+  /** An array is excessively sparse if it is longer than `sparseSafe`, and than `sparseRatio` times its elements. */
+  sparseRatio: 2,
+  sparseSafe: 10,
+  encodeDepthMax: 1000,
+  decodeDepthMax: 1000,
+  digits: 14,
+  /** This has no effect, since there is no buffer to keep. */
+  keepsBuffer: true,
+  encodesInvalidNumbers: false as boolean | 'null',
+  decodesInvalidNumbers: true,
+};
+export type JsonSettings = typeof defaultJsonSettings;
 
-export function encodeJson(value: LuaValue, depth = 0): string {
-  if (depth > depthMax) throw new LuaError(`Cannot serialise, excessive depth (${depth})`);
-  if (value === luaNull) return 'null';
-  if (value === undefined) throw new LuaError('Cannot serialise function: type not supported');
-  if (typeof value === 'string') return quoted(value);
-  if (typeof value === 'boolean') return String(value);
-  if (typeof value === 'number') {
-    if (!Number.isFinite(value))
-      throw new LuaError('Cannot serialise number: must not be NaN or Inf');
-    return doubleText(value, digitsMax);
-  }
-  const length = arrayLength(value);
-  if (length > 0) {
-    const elements = Array.from({ length }, (_, at) => value.get(at + 1) ?? luaNull);
-    return `[${elements.map((element) => encodeJson(element, depth + 1)).join()}]`;
-  }
-  const members = [...value].map(([key, element]) => {
-    if (typeof key !== 'string' && typeof key !== 'number')
-      throw new LuaError('Cannot serialise table: table key must be a number or string');
-    const name = typeof key === 'number' ? doubleText(key, digitsMax) : key;
-    return `${quoted(name)}:${encodeJson(element, depth + 1)}`;
-  });
-  return `{${members.join()}}`;
+/** No setting allows deeper nesting, because each level takes stack. */
+export const jsonDepthMax = 2000;
+
+export function encodeJson(root: LuaValue, settings: JsonSettings): string {
+  const depthMax = Math.min(settings.encodeDepthMax, jsonDepthMax);
+  let placesLeft = memoryBytesMax / 'null,'.length;
+  const encode = (value: LuaValue, depth: number): string => {
+    if (value === null || value === undefined) return 'null';
+    if (typeof value === 'string') return quote(value);
+    if (typeof value === 'boolean') return String(value);
+    if (typeof value === 'number') return encodeNumber(value, settings);
+    if (typeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
+    if (!isTable(value) || depth > depthMax)
+      throw new LuaError(`Cannot serialise, excessive nesting (${depthMax + 1})`);
+    const length = arrayLength(value, settings);
+    placesLeft -= length;
+    if (placesLeft < 0) throw new LuaError('not enough memory');
+    const parts: string[] = [];
+    for (let at = 1; at <= length; at++) parts.push(encode(value.get(at), depth + 1));
+    if (length > 0) return `[${parts.join()}]`;
+    for (const [key, element] of value) {
+      if (typeof key !== 'string' && typeof key !== 'number')
+        throw cannotSerialise(key, 'table key must be a number or string');
+      const name = typeof key === 'number' ? encodeNumber(key, settings) : key;
+      parts.push(`${quote(name)}:${encode(element, depth + 1)}`);
+    }
+    return `{${parts.join()}}`;
+  };
+  return encode(root, 1);
 }
 
-/** 0: the table is no array. */
-function arrayLength(table: LuaTable): number {
+function cannotSerialise(value: LuaValue, reason: string): LuaError {
+  return new LuaError(`Cannot serialise ${typeName(value)}: ${reason}`);
+}
+
+function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSettings): string {
+  if (Number.isFinite(value) || encodesInvalidNumbers === true) return formatNumber(value, digits);
+  if (encodesInvalidNumbers === 'null') return 'null';
+  throw cannotSerialise(value, 'must not be NaN or Inf');
+}
+
+/** Returns 0 for a table that becomes an object. */
+function arrayLength(table: LuaTable, settings: JsonSettings): number {
+  const { sparseRatio, sparseSafe, convertsSparse } = settings;
   let length = 0;
   for (const key of table.keys()) {
     if (typeof key !== 'number' || !Number.isInteger(key) || key < 1) return 0;
+    // Lua CJSON keeps the length in an `int`. It overflows for such a key, and on x86 the table becomes an object.
+    if (key >= 2 ** 31) return 0;
     length = Math.max(length, key);
   }
-  if (length > shortLength && length > 2 * table.size)
-    throw new LuaError('Cannot serialise table: excessively sparse array');
-  return length;
+  if (sparseRatio === 0 || length <= sparseSafe || length <= sparseRatio * table.size)
+    return length;
+  if (convertsSparse) return 0;
+  throw cannotSerialise(table, 'excessively sparse array');
 }
 
-const quoted = (text: string): string =>
+const quote = (text: string): string =>
   JSON.stringify(text).replace(/\//g, '\\/').replace(/\x7f/g, '\\u007f');
 
-export function decodeJson(text: string): LuaValue {
-  try {
-    return fromJson(
-      JSON.parse(text.replace(/\\(u[dD][89abAB]..\\u[dD][c-fC-F]..|u....|.)/g, inBytes)),
-    );
-  } catch (problem) {
-    if (problem instanceof SyntaxError) throw new LuaError(`no JSON: ${problem.message}`);
-    throw problem;
+export function decodeJson(text: string, settings: JsonSettings): LuaValue {
+  if (text.length >= 2 && text.slice(0, 2).includes('\0'))
+    throw new LuaError('JSON parser does not support UTF-16 or UTF-32');
+  return new JsonDecoder(text, settings).decode();
+}
+
+/** Tokens have the names that error messages show. Any other name says what is wrong with the token. */
+const punctuation: Readonly<Record<string, string>> = {
+  '{': 'T_OBJ_BEGIN',
+  '}': 'T_OBJ_END',
+  '[': 'T_ARR_BEGIN',
+  ']': 'T_ARR_END',
+  ':': 'T_COLON',
+  ',': 'T_COMMA',
+  '\0': 'T_END',
+};
+const literals = [
+  ['true', 'T_BOOLEAN', true],
+  ['false', 'T_BOOLEAN', false],
+  ['null', 'T_NULL', null],
+] as const;
+const scalars: ReadonlySet<string> = new Set(['T_STRING', 'T_NUMBER', 'T_BOOLEAN', 'T_NULL']);
+const escapes: Readonly<Record<string, string>> = {
+  ...{ '"': '"', '\\': '\\', '/': '/' },
+  ...{ b: '\b', f: '\f', n: '\n', r: '\r', t: '\t' },
+};
+const plainCharacters = /[^"\\\0]*/y;
+/** A surrogate is valid only in a pair. */
+const unicodeEscape =
+  /\\u(?:[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|(?![dD][89a-fA-F])[\da-fA-F]{4})/y;
+/** These are the beginnings of what C takes for a number and JSON does not. */
+const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
+/** Lua's memory could not hold more values, at 16 bytes each. */
+const valuesMax = memoryBytesMax / 16;
+
+function matchAt(pattern: RegExp, text: string, at: number): string | undefined {
+  pattern.lastIndex = at;
+  return pattern.exec(text)?.[0];
+}
+
+/** A recursive descent parser that looks at one token at a time. */
+class JsonDecoder {
+  private readonly text: string;
+  private readonly settings: JsonSettings;
+  private at = 0;
+  private tokenAt = 0;
+  /** The value of the last token, if it is a scalar. */
+  private scalar: LuaValue;
+  private values = 0;
+
+  constructor(text: string, settings: JsonSettings) {
+    this.text = text;
+    this.settings = settings;
   }
-}
 
-/** Characters by number become their UTF-8, but for those that JSON wants escaped. */
-function inBytes(escape: string): string {
-  if (!escape.startsWith('\\u')) return escape;
-  const character = String(JSON.parse(`"${escape}"`));
-  return character < '\x80' ? escape : Buffer.from(character).toString('latin1');
-}
+  decode(): LuaValue {
+    const value = this.parseValue(this.nextToken(), 1);
+    this.expect(this.nextToken(), 'T_END', 'the end');
+    return value;
+  }
 
-function fromJson(value: unknown, depth = 0): LuaValue {
-  if (value === null) return luaNull;
-  if (typeof value !== 'object') return value as string | number | boolean;
-  if (depth > decodedDepthMax)
-    throw new LuaError(`Found too many nested data structures (${depth})`);
-  const inner = (element: unknown): LuaValue => fromJson(element, depth + 1);
-  if (Array.isArray(value)) return luaArray(value.map(inner));
-  return new Map(Object.entries(value).map(([key, element]) => [key, inner(element)]));
+  private parseValue(token: string, depth: number): LuaValue {
+    if (++this.values > valuesMax) throw new LuaError('not enough memory');
+    if (scalars.has(token)) return this.scalar;
+    const isArray = token === 'T_ARR_BEGIN';
+    if (!isArray) this.expect(token, 'T_OBJ_BEGIN', 'value');
+    if (depth > Math.min(this.settings.decodeDepthMax, jsonDepthMax))
+      throw new LuaError(
+        `Found too many nested data structures (${depth}) at character ${this.at}`,
+      );
+    const table = new Map<LuaValue, LuaValue>();
+    const end = isArray ? 'T_ARR_END' : 'T_OBJ_END';
+    let next = this.nextToken();
+    if (next === end) return table;
+    for (;;) {
+      if (isArray) table.set(table.size + 1, this.parseValue(next, depth + 1));
+      else {
+        this.expect(next, 'T_STRING', 'object key string');
+        const key = this.scalar;
+        this.expect(this.nextToken(), 'T_COLON', 'colon');
+        table.set(key, this.parseValue(this.nextToken(), depth + 1));
+      }
+      next = this.nextToken();
+      if (next === end) return table;
+      this.expect(next, 'T_COMMA', isArray ? 'comma or array end' : 'comma or object end');
+      next = this.nextToken();
+    }
+  }
+
+  private expect(token: string, wanted: string, description: string): void {
+    if (token === wanted) return;
+    throw new LuaError(
+      `Expected ${description} but found ${token} at character ${this.tokenAt + 1}`,
+    );
+  }
+
+  private nextToken(): string {
+    const { text } = this;
+    while (' \t\n\r'.includes(text[this.at] ?? '\0')) this.at++;
+    this.tokenAt = this.at;
+    const first = text[this.at] ?? '\0';
+    const mark = punctuation[first];
+    if (mark !== undefined) {
+      this.at++;
+      return mark;
+    }
+    if (first === '"') return this.scanString();
+    const isInvalid = matchAt(invalidNumber, text, this.at) !== undefined;
+    const isNumeric = first === '-' || (first >= '0' && first <= '9');
+    if (isNumeric || (isInvalid && this.settings.decodesInvalidNumbers)) {
+      const found = scanNumber(text, this.at);
+      if (found === undefined || (isInvalid && !this.settings.decodesInvalidNumbers))
+        return 'invalid number';
+      [this.scalar, this.at] = [found.value, found.end];
+      return 'T_NUMBER';
+    }
+    const literal = literals.find(([word]) => text.startsWith(word, this.at));
+    if (literal === undefined) return 'invalid token';
+    const [word, token, value] = literal;
+    [this.scalar, this.at] = [value, this.at + word.length];
+    return token;
+  }
+
+  private scanString(): string {
+    const { text } = this;
+    const fail = (problem: string): string => {
+      this.tokenAt = this.at;
+      return problem;
+    };
+    let value = '';
+    for (this.at++; ;) {
+      const plain = matchAt(plainCharacters, text, this.at) ?? '';
+      value += plain;
+      this.at += plain.length;
+      if (text[this.at] === '"') break;
+      if (text[this.at] !== '\\') return fail('unexpected end of string');
+      const letter = text[this.at + 1] ?? '';
+      if (letter === 'u') {
+        const escape = matchAt(unicodeEscape, text, this.at);
+        if (escape === undefined) return fail('invalid unicode escape code');
+        value += Buffer.from(String(JSON.parse(`"${escape}"`))).toString('latin1');
+        this.at += escape.length;
+      } else {
+        const character = escapes[letter];
+        if (character === undefined) return fail('invalid escape code');
+        value += character;
+        this.at += 2;
+      }
+    }
+    this.at++;
+    this.scalar = value;
+    return 'T_STRING';
+  }
 }

@@ -1,20 +1,33 @@
 /**
- * What a script finds around it, in Lua itself. A script runs as a coroutine, so that it can wait for a reply: all that
- * Lua cannot do alone is asked of the host. The host calls `start` and `continue`, which return one of these texts:
- * `a` and what is asked, `v` and the value of the script, `e` and its error, or `x` and why the script was stopped.
+ * The sandbox of scripts, written in Lua. A script runs as a coroutine, so that other scripts run while it waits for the
+ * reply of a command. The code returns one function, which lua-thread.ts calls for each request.
+ *
+ * A run cannot leave anything behind (D64). Every table that it can reach was created for it: its globals, and a
+ * read-only proxy of each library. The real globals are empty, and code of a script never runs outside its coroutines.
  */
-export const prelude = String.raw`
-local ticksMax, tickSteps, packedDepthMax = 10000, 1000, 200
-local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
-local sethook, getinfo, format = debug.sethook, debug.getinfo, string.format
-local asked, runs, current = {}, {}, nil
-null = newproxy()
+import { redisVersion } from '../node-facts.js';
 
--- An error here ends the coroutine, and soon each one around it.
+const versionNumber = redisVersion.split('.').reduce((sum, part) => sum * 256 + Number(part), 0);
+
+export const prelude = String.raw`
+local ticksMax, tickSteps, uncollectedKiBMax = 10000, 1000, 16384
+local create, resume, status, yield = coroutine.create, coroutine.resume, coroutine.status, coroutine.yield
+local sethook, getinfo, byte, format = debug.sethook, debug.getinfo, string.byte, string.format
+local collectgarbage, error, loadstring, next, pcall = collectgarbage, error, loadstring, next, pcall
+local rawget, select, setfenv, setmetatable, tostring, type = rawget, select, setfenv, setmetatable, tostring, type
+-- The thread defines these: the first returns the name and run of the request, and the second its other values.
+local nextRequest, receive = nextRequest, receive
+-- A coroutine yields this value first when it asks the node for something.
+local asked = newproxy()
+local runs, current, hasRunEnded = {}, nil, false
+local tooManySteps = format('over the limit of %d steps: do less in one script', ticksMax * tickSteps)
+
 local function tick()
   current.ticks = current.ticks + 1
   if current.ticks > ticksMax then
-    error(format('over the limit of %d steps: do less in one script', ticksMax * tickSteps), 0)
+    -- Each further step fails too, so that pcall cannot keep the script alive.
+    sethook(tick, '', 1)
+    error(tooManySteps, 0)
   end
 end
 
@@ -26,41 +39,11 @@ local function thread(f)
   return co
 end
 
--- Elements one after the other, as src/resp/scripts/lua-values.ts reads them.
-local function pack(out, value, depth)
-  local kind = type(value)
-  if kind == 'string' then
-    out[#out + 1] = 's' .. #value .. ':'
-    out[#out + 1] = value
-  elseif kind == 'number' then out[#out + 1] = format('n%.17g;', value)
-  elseif kind == 'boolean' then out[#out + 1] = value and 't' or 'f'
-  elseif value == null then out[#out + 1] = '0'
-  elseif kind ~= 'table' then out[#out + 1] = '-'
-  elseif depth > packedDepthMax then error('reached lua stack limit', 0)
-  else
-    out[#out + 1] = '{'
-    for key, element in next, value do
-      pack(out, key, depth + 1)
-      pack(out, element, depth + 1)
-    end
-    out[#out + 1] = '}'
-  end
-end
-
-local function packed(...)
-  local out = {}
-  for at = 1, select('#', ...) do pack(out, (select(at, ...)), 1) end
-  return table.concat(out)
-end
-
 local function ask(name, ...)
   current.ticks = current.ticks + 1
-  local value, problem = yield(asked, packed(name, ...))
-  if problem then error(problem, 3) end
-  return value
+  yield(asked, name, select('#', ...), { ... })
+  return receive()
 end
-
-local function asking(name) return function(...) return ask(name, ...) end end
 
 local function raising(name)
   return function(...)
@@ -70,7 +53,7 @@ local function raising(name)
   end
 end
 
--- Hands on what a coroutine within another one asks. With a handler also what it yields.
+-- Passes on what a nested coroutine asks. With a handler it also passes on what the coroutine yields.
 local function settle(co, handler, ok, first, ...)
   if ok and status(co) == 'suspended' and (handler or first == asked) then
     return settle(co, handler, resume(co, yield(first, ...)))
@@ -80,11 +63,19 @@ local function settle(co, handler, ok, first, ...)
 end
 
 local function textOf(problem)
-  if type(problem) == 'table' and type(problem.err) == 'string' then return problem.err end
-  return problem
+  local text = type(problem) == 'table' and rawget(problem, 'err')
+  return type(text) == 'string' and text or problem
 end
 
-local function xpcall(f, handler, ...)
+local function handled(handler, ok, ...)
+  if ok then return ok, ... end
+  current.ticks = current.ticks + 0.1
+  return false, handler((...))
+end
+
+-- Lua 5.1 cannot yield across pcall, so a function that may ask runs in a coroutine instead. A C function cannot ask.
+local function protect(f, handler, ...)
+  if type(f) == 'function' and getinfo(f, 'S').what == 'C' then return handled(handler, pcall(f, ...)) end
   local co = thread(f)
   return settle(co, handler, resume(co, ...))
 end
@@ -108,7 +99,10 @@ local function wrongArguments() return { err = 'ERR wrong number or type of argu
 
 local redis = {
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
-  call = raising('call'), pcall = asking('call'), setresp = raising('setresp'), sha1hex = asking('sha1hex'),
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+  REDIS_VERSION = '${redisVersion}', REDIS_VERSION_NUM = ${versionNumber},
+  call = raising('call'), pcall = function(...) return ask('call', ...) end,
+  setresp = raising('setresp'), sha1hex = redis.sha1hex,
   error_reply = function(text)
     if type(text) ~= 'string' then return wrongArguments() end
     text = text:gsub('^-', '')
@@ -117,8 +111,47 @@ local redis = {
   status_reply = function(text)
     return type(text) == 'string' and { ok = text } or wrongArguments()
   end,
+  -- Every write is replicated, whatever the flags say.
+  set_repl = function(...)
+    if select('#', ...) ~= 1 then error({ err = 'ERR redis.set_repl() requires one argument.' }) end
+    local flags = ...
+    if flags ~= 0 and flags ~= 1 and flags ~= 2 and flags ~= 3 then
+      error({ err = 'ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.' })
+    end
+  end,
   log = function() end, replicate_commands = function() return true end,
 }
+
+local functions = {
+  assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
+  rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
+  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
+  xpcall = function(f, handler) return protect(f, handler) end,
+  pcall = function(f, ...) return protect(f, textOf, ...) end,
+  loadstring = function(text, name)
+    -- Code that was compiled elsewhere could break the interpreter.
+    if byte(text) == 27 then return nil, 'attempt to load compiled code' end
+    local f, problem = loadstring(text, name)
+    if not f then return nil, problem end
+    return setfenv(f, current.globals)
+  end,
+  collectgarbage = function(option, size)
+    -- The collector serves all scripts, so none may stop or tune it.
+    if option == 'stop' or option == 'restart' then return 0 end
+    if option == 'setpause' or option == 'setstepmul' then return 200 end
+    return collectgarbage(option, size)
+  end,
+}
+setmetatable(functions, { __index = function(_, name)
+  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
+end })
+
+local libraries = {
+  bit = bit, cjson = cjson, coroutine = threads, math = math, redis = redis, string = string, table = table,
+}
+getmetatable('').__metatable = false
+local realGlobals = _G
+for name in next, realGlobals do realGlobals[name] = nil end
 
 local function refuse() error('Attempt to modify a readonly table', 2) end
 
@@ -126,76 +159,67 @@ local function readonly(known)
   return setmetatable({}, { __index = known, __newindex = refuse, __metatable = false })
 end
 
-local functions = {
-  assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next, pairs = pairs,
-  rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
-  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, _VERSION = _VERSION,
-  xpcall = function(f, handler) return xpcall(f, handler) end,
-  pcall = function(f, ...) return xpcall(f, textOf, ...) end,
-  loadstring = function(text, name)
-    -- Code that was compiled elsewhere could break the interpreter.
-    if text:byte() == 27 then return nil, 'attempt to load compiled code' end
-    local f, problem = loadstring(text, name)
-    return f and setfenv(f, getfenv(2)), problem
-  end,
-}
-setmetatable(functions, { __index = function(_, name)
-  error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-end })
-
-local bit, cjson = {}, { null = null }
-for name in ('tobit tohex bnot band bor bxor lshift rshift arshift rol ror bswap'):gmatch('%a+') do
-  bit[name] = asking('bit.' .. name)
-end
-for _, name in ipairs({ 'encode', 'decode' }) do cjson[name] = asking('cjson.' .. name) end
-local libraries = {
-  bit = bit, cjson = cjson, coroutine = threads, math = math, redis = redis, string = string, table = table,
-}
-getmetatable('').__metatable = false
-
 local function failure(co, problem)
   local text, level, info = textOf(problem), 0, nil
   repeat
     info = getinfo(co, level, 'Sl')
     level = level + 1
   until not info or info.source == '@user_script'
-  if text == problem then text = 'ERR ' .. tostring(problem) end
-  return 'e' .. packed(text, info and info.currentline or 0)
+  -- For a table, tostring would run a metamethod of the script.
+  if type(problem) ~= 'table' then text = 'ERR ' .. tostring(problem)
+  elseif type(text) ~= 'string' then text = 'ERR unknown error' end
+  return 'error', text, info and info.currentline or 0
 end
 
-local function report(id, co, ok, first, question)
-  if ok and first == asked then return 'a' .. question end
-  runs[id] = nil
-  if current.ticks > ticksMax then return 'x' .. packed(first) end
-  sethook(co)
-  if status(co) == 'suspended' then return failure(co, 'attempt to yield from outside a coroutine') end
-  return ok and 'v' .. first or failure(co, first)
+local function report(id, ok, first, ...)
+  local run = current
+  current = nil
+  if ok and first == asked then
+    runs[id] = run
+    return 'question', ...
+  end
+  sethook(run.thread)
+  hasRunEnded = true
+  if run.ticks > ticksMax then return 'stopped', tooManySteps end
+  if status(run.thread) == 'suspended' then return failure(run.thread, 'attempt to yield from outside a coroutine') end
+  if ok then return 'value', first end
+  return failure(run.thread, first)
 end
 
-function compile(source)
-  local _, problem = loadstring(source, '@user_script')
-  return problem or ''
+local requests = {}
+
+function requests.compile()
+  local _, problem = loadstring(receive(), '@user_script')
+  return 'value', problem
 end
 
-function start(id, source, seed, keys, arguments)
+function requests.start(id)
+  local source, keys, arguments = receive()
   local globals = setmetatable({ KEYS = keys, ARGV = arguments }, { __index = functions })
-  for name, library in pairs(libraries) do globals[name] = readonly(library) end
+  for name, library in next, libraries do globals[name] = readonly(library) end
   globals._G = readonly(globals)
-  math.randomseed(seed)
-  local script = setfenv(loadstring(source, '@user_script'), globals._G)
-  current = { ticks = 0 }
-  current.thread = thread(function() return packed((script())) end)
-  runs[id] = current
-  return report(id, current.thread, resume(current.thread))
+  local script, problem = loadstring(source, '@user_script')
+  if not script then return 'stopped', problem end
+  current = { ticks = 0, globals = globals._G }
+  current.thread = thread(setfenv(script, current.globals))
+  return report(id, resume(current.thread))
 end
 
-function forget(id)
-  runs[id] = nil
-  return ''
+function requests.resume(id)
+  current, runs[id] = runs[id], nil
+  return report(id, resume(current.thread))
 end
 
-function continue(id, ...)
-  current = runs[id]
-  return report(id, current.thread, resume(current.thread, ...))
+function requests.forget(id)
+  runs[id], current, hasRunEnded = nil, nil, true
+  return 'value'
+end
+
+return function()
+  -- Lua 5.1 does not collect when memory runs out, so the garbage of one script could make the next one fail.
+  if hasRunEnded and collectgarbage('count') > uncollectedKiBMax then collectgarbage() end
+  hasRunEnded = false
+  local name, id = nextRequest()
+  return requests[name](id)
 end
 `;

@@ -1,127 +1,135 @@
 /**
- * The thread of scripts: Lua 5.1 in WebAssembly. It runs the code that it is sent, one piece after the other, and sends
- * back what that returns. A script sees the memory of the interpreter and what it asks of the host, and nothing else.
+ * The thread of scripts. It answers the requests of lua.ts one after the other, each by running a script until it ends
+ * or asks the node for something.
  */
-import { createRequire } from 'node:module';
 import { parentPort } from 'node:worker_threads';
-import { MiB } from '../../bytes.js';
 import { messageOf } from '../../errors.js';
+import { widenIntegers } from './lua-integers.js';
+import { jsonDepthMax } from './lua-json.js';
+import { library, LibraryState } from './lua-library.js';
+import { LuaMachine } from './lua-machine.js';
 import { prelude } from './lua-prelude.js';
+import { isTable, luaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
 
-export interface LuaAnswer {
-  readonly text: string;
-  /** The interpreter itself, and not only a script in it: it may be broken. */
-  readonly hasFailed: boolean;
+export interface LuaScript {
+  readonly source: string;
+  readonly keys: readonly string[];
+  readonly words: readonly string[];
+  /** A number from 0 to below 1, which seeds math.random. */
+  readonly seed: number;
 }
 
-const memoryBytesMax = 64 * MiB;
-const pageBytes = 65_536;
+/** `run` tells apart the scripts that have started and not ended. */
+export type LuaRequest = { readonly run: number } & (
+  | { readonly kind: 'compile'; readonly source: string }
+  | { readonly kind: 'start'; readonly script: LuaScript }
+  | { readonly kind: 'resume'; readonly reply: LuaValue }
+  | { readonly kind: 'forget' }
+);
 
-/** The functions of the C interface that are needed here; pointers are numbers. */
-interface LuaModule {
-  readonly HEAPU8: Uint8Array;
-  /** What the WebAssembly code exports. */
-  readonly asm: Readonly<Record<string, unknown>>;
-  _malloc(bytes: number): number;
-  _luaL_newstate(): number;
-  _luaL_loadbuffer(state: number, code: number, bytes: number, name: number): number;
-  _lua_pcall(state: number, values: number, results: number, handler: number): number;
-  _lua_tolstring(state: number, at: number, length: number): number;
-  _lua_settop(state: number, size: number): void;
-  _luaopen_base(state: number): void;
-  _luaopen_table(state: number): void;
-  _luaopen_string(state: number): void;
-  _luaopen_math(state: number): void;
-  _luaopen_debug(state: number): void;
+export type LuaResult =
+  | { readonly kind: 'value'; readonly value: LuaValue }
+  /** `line` is 0 if it is unknown. */
+  | { readonly kind: 'error'; readonly text: string; readonly line: number };
+
+/** The script waits for the reply of a function such as `redis.call`. */
+export interface LuaQuestion {
+  readonly kind: 'question';
+  readonly name: string;
+  readonly values: readonly LuaValue[];
 }
 
-interface Memory {
-  readonly buffer: ArrayBuffer;
-  grow: (pages: number) => number;
+export type LuaAnswer =
+  LuaResult | LuaQuestion | { readonly kind: 'stopped'; readonly reason: string };
+
+/** The interpreter itself has failed, for example by a stack overflow. Its thread must not be used again. */
+export interface LuaCrash {
+  readonly kind: 'crashed';
+  readonly reason: string;
 }
 
-function isMemory(part: unknown): part is Memory {
-  return typeof part === 'object' && part !== null && 'buffer' in part && 'grow' in part;
-}
-
-/** Beyond the limit a script fails with "not enough memory". */
-function limit(memory: Memory): void {
-  const grow = memory.grow.bind(memory);
-  memory.grow = (pages) => {
-    if (memory.buffer.byteLength + pages * pageBytes <= memoryBytesMax) return grow(pages);
-    throw new RangeError(`the memory of scripts is over its limit of ${memoryBytesMax} bytes`);
-  };
-}
-
-const createModule = createRequire(import.meta.url)(
-  'lua-wasm-bindings/dist/glue/glue-lua-5.1.5.js',
-) as () => LuaModule;
+/** The node converts and sends a result by recursion. */
+const resultDepthMax = 200;
 
 class Interpreter {
-  private readonly module = createModule();
-  private readonly state = this.module._luaL_newstate();
-  /** Where code and its length are handed over; such memory cannot be given back. */
-  private area = { at: 0, byteLength: 0 };
+  private readonly machine = new LuaMachine();
+  private readonly states = new Map<number, LibraryState>();
+  private request: LuaRequest = { kind: 'forget', run: 0 };
+  private readonly serve: number;
 
   constructor() {
-    const { module, state } = this;
-    for (const part of Object.values(module.asm)) if (isMemory(part)) limit(part);
-    // Neither files nor processes nor the clock.
-    module._luaopen_base(state);
-    module._luaopen_table(state);
-    module._luaopen_string(state);
-    module._luaopen_math(state);
-    module._luaopen_debug(state);
-    this.run(prelude);
+    const { machine } = this;
+    widenIntegers(machine);
+    for (const [path, compute] of Object.entries(library)) {
+      const name = path.slice(path.indexOf('.') + 1);
+      machine.define(path, (stack) => {
+        const given = new LuaArguments(name, machine.read(stack, jsonDepthMax));
+        return machine.push(stack, compute(given, this.currentState()));
+      });
+    }
+    // Lua fetches the request itself: only then is a lack of memory an error that it can catch.
+    machine.define('nextRequest', (stack) =>
+      machine.push(stack, [this.request.kind, this.request.run]),
+    );
+    machine.define('receive', (stack) => machine.push(stack, listValues(this.request)));
+    this.serve = machine.keep(prelude);
   }
 
-  /** Never throws. */
-  answer(code: string): LuaAnswer {
+  answer(request: LuaRequest): LuaAnswer {
+    const { run } = request;
+    this.request = request;
+    if (request.kind === 'start')
+      this.states.set(run, new LibraryState(Math.floor(request.script.seed * 2 ** 31)));
     try {
-      return { text: this.run(code), hasFailed: false };
+      const answer = parseAnswer(this.machine.call(this.serve, resultDepthMax));
+      if (answer.kind !== 'question') this.states.delete(run);
+      return answer;
     } catch (problem) {
-      return { text: messageOf(problem), hasFailed: true };
+      if (!(problem instanceof LuaError) || request.kind === 'forget') throw problem;
+      this.answer({ kind: 'forget', run });
+      return { kind: 'stopped', reason: problem.message };
     }
   }
 
-  private run(code: string): string {
-    const { module, state } = this;
-    const bytes = Buffer.from(code, 'latin1');
-    const at = this.roomFor(bytes.byteLength + 1);
-    module.HEAPU8.set(bytes, at);
-    module.HEAPU8[at + bytes.byteLength] = 0;
-    const isLoaded =
-      module._luaL_loadbuffer(state, at, bytes.byteLength, at + bytes.byteLength) === 0;
-    const isDone = isLoaded && module._lua_pcall(state, 0, 1, 0) === 0;
-    const text = this.textAtTop();
-    module._lua_settop(state, 0);
-    if (isDone) return text;
-    // The host has sent a value with too many parts for Lua.
-    if (!isLoaded) return `xs${text.length}:${text}`;
-    throw new Error(text);
+  private currentState(): LibraryState {
+    const state = this.states.get(this.request.run);
+    if (state === undefined) throw new Error('a library function was called outside a script');
+    return state;
   }
+}
 
-  private textAtTop(): string {
-    const { module, state } = this;
-    const length = this.roomFor(4);
-    const at = module._lua_tolstring(state, -1, length);
-    const { buffer } = module.HEAPU8;
-    const byteLength = at === 0 ? 0 : new DataView(buffer).getUint32(length, true);
-    return Buffer.from(buffer, at, byteLength).toString('latin1');
+/** Returns what `receive` returns in the prelude. */
+function listValues(request: LuaRequest): readonly LuaValue[] {
+  switch (request.kind) {
+    case 'compile':
+      return [request.source];
+    case 'start':
+      return [request.script.source, luaArray(request.script.keys), luaArray(request.script.words)];
+    case 'resume':
+      return [request.reply];
+    case 'forget':
+      return [];
   }
+}
 
-  private roomFor(byteLength: number): number {
-    if (byteLength > this.area.byteLength) {
-      const wanted = Math.max(byteLength, 2 * this.area.byteLength, pageBytes);
-      const at = this.module._malloc(wanted);
-      if (at === 0) throw new Error('the memory of scripts is full');
-      this.area = { at, byteLength: wanted };
+function parseAnswer([kind, first, second, third]: readonly LuaValue[]): LuaAnswer {
+  if (kind === 'value') return { kind, value: first };
+  if (typeof first === 'string') {
+    if (kind === 'stopped') return { kind, reason: first };
+    if (kind === 'error') return { kind, text: first, line: Number(second) };
+    if (kind === 'question' && isTable(third)) {
+      const values = Array.from({ length: Number(second) }, (_, at) => third.get(at + 1));
+      return { kind, name: first, values };
     }
-    return this.area.at;
   }
+  throw new Error('the prelude has returned an unknown answer');
 }
 
 const interpreter = new Interpreter();
-parentPort?.on('message', (code: string) => {
-  parentPort?.postMessage(interpreter.answer(code));
+parentPort?.on('message', (request: LuaRequest) => {
+  try {
+    parentPort?.postMessage(interpreter.answer(request));
+  } catch (problem) {
+    parentPort?.postMessage({ kind: 'crashed', reason: messageOf(problem) } satisfies LuaCrash);
+  }
 });

@@ -1,71 +1,103 @@
-/** Values on their way into Lua, where they are read as code, and out of it, where the prelude packs them. */
+/** Lua values as JavaScript sees them, and Lua's rules for converting them. They can be sent between threads. */
 import { doubleText } from '../reply.js';
 
-/** `null` of JSON, which Lua keeps apart from no value. */
-export const luaNull = Symbol('null');
-
-/** Text has one character for each byte. */
-export type LuaValue = string | number | boolean | typeof luaNull | undefined | LuaTable;
+/** A string has one character for each byte. `undefined` is nil, and `null` is `cjson.null`. */
+export type LuaValue = string | number | boolean | null | undefined | LuaTable | LuaOpaque;
 export interface LuaTable extends ReadonlyMap<LuaValue, LuaValue> {}
 
-/** A table with the values at 1, 2 and so on. */
+/** A value whose content stays in Lua. The type is 'table' for a table that is nested too deeply or contains itself. */
+export interface LuaOpaque {
+  readonly type: 'function' | 'thread' | 'table';
+}
+
+/** A library function raises this as an error in the script that has called it. */
+export class LuaError extends Error {
+  override readonly name = 'LuaError';
+}
+
+/** The memory of the interpreter, which all scripts of a node share. It also limits each value that leaves Lua. */
+export const memoryBytesMax = 64 * 2 ** 20;
+
+export const isTable = (value: LuaValue): value is LuaTable => value instanceof Map;
+
+/** Returns a table with the values at 1, 2 and so on. */
 export function luaArray(values: readonly LuaValue[]): LuaTable {
-  return new Map(values.map((value, at) => [at + 1, value]));
+  const table = new Map<LuaValue, LuaValue>();
+  for (const value of values) table.set(table.size + 1, value);
+  return table;
 }
 
-const escapes: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\0': '\\000' };
-
-/** The value as Lua code. */
-export function luaCode(value: LuaValue): string {
+/** Returns what Lua's `type` returns. */
+export function typeName(value: LuaValue): string {
   if (value === undefined) return 'nil';
-  if (value === luaNull) return 'null';
-  // JSON is full of the other quotes, which would have to be escaped.
-  if (typeof value === 'string')
-    return `'${value.replace(/['\\\n\r\0]/g, (found) => escapes[found] ?? `\\${found}`)}'`;
-  if (typeof value === 'number') {
-    if (Number.isFinite(value)) return doubleText(value);
-    return Number.isNaN(value) ? '0/0' : `${value < 0 ? '-' : ''}1/0`;
+  if (value === null) return 'userdata';
+  if (isTable(value)) return 'table';
+  return typeof value === 'object' ? value.type : typeof value;
+}
+
+/** Formats like C's `%.14g`, as Lua does where it needs a string. */
+export function formatNumber(value: number, digits = 14): string {
+  return Object.is(value, -0) ? '-0' : doubleText(value, digits);
+}
+
+const numeral = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;
+
+/** Reads the number that begins at `at` like C's `strtod`, except for hexadecimal fractions. */
+export function scanNumber(text: string, at: number): { value: number; end: number } | undefined {
+  numeral.lastIndex = at;
+  const [, sign, digits] = numeral.exec(text) ?? [];
+  if (digits === undefined) return undefined;
+  const size = /^i/i.test(digits) ? Infinity : Number(digits);
+  return { value: sign === '-' ? -size : size, end: numeral.lastIndex };
+}
+
+/** Lua accepts a string that spells a number wherever it needs a number. */
+export function toNumber(value: LuaValue): number | undefined {
+  if (typeof value !== 'string') return typeof value === 'number' ? value : undefined;
+  const text = value.trim();
+  const found = scanNumber(text, 0);
+  return found?.end === text.length ? found.value : undefined;
+}
+
+/** Converts like C's cast to a 64-bit `long` on x86: it drops the fraction, and what does not fit becomes the lowest value. */
+export function toLong(value: number): bigint {
+  return Math.abs(value) < 2 ** 63 ? BigInt(Math.trunc(value)) : -(2n ** 63n);
+}
+
+/** Converts like `luaL_checkint` on a 64-bit machine, which keeps the low 32 bits of the `long`. */
+export function toInt(value: number): number {
+  return Math.abs(value) < 2 ** 63 ? value | 0 : 0;
+}
+
+/** The arguments of a library function, counted from 1. A wrong one raises the error that Lua's own functions raise. */
+export class LuaArguments {
+  readonly values: readonly LuaValue[];
+  private readonly functionName: string;
+
+  constructor(functionName: string, values: readonly LuaValue[]) {
+    this.functionName = functionName;
+    this.values = values;
   }
-  if (typeof value === 'boolean') return String(value);
-  let next = 1;
-  const elements = [...value].map(([key, element]) => {
-    if (key !== next) return `[${luaCode(key)}]=${luaCode(element)}`;
-    next++;
-    return luaCode(element);
-  });
-  return `{${elements.join(',')}}`;
-}
 
-/** The values that `packed` of the prelude has made to text. */
-export function unpackLua(text: string): readonly LuaValue[] {
-  let at = 0;
-  const until = (end: string): string => {
-    const start = at;
-    at = text.indexOf(end, at) + 1;
-    return text.slice(start, at - 1);
-  };
-  const value = (): LuaValue => {
-    const kind = text[at++];
-    if (kind === 's') {
-      const length = Number(until(':'));
-      at += length;
-      return text.slice(at - length, at);
-    }
-    if (kind === 'n') return numberIn(until(';'));
-    if (kind === 't' || kind === 'f') return kind === 't';
-    if (kind === '0') return luaNull;
-    if (kind !== '{') return undefined;
-    const table = new Map<LuaValue, LuaValue>();
-    while (text[at] !== '}') table.set(value(), value());
-    at++;
-    return table;
-  };
-  const values: LuaValue[] = [];
-  while (at < text.length) values.push(value());
-  return values;
-}
+  number(position: number): number {
+    const number = toNumber(this.values[position - 1]);
+    if (number === undefined) throw this.wrongType(position, 'number');
+    return number;
+  }
 
-function numberIn(text: string): number {
-  if (text.endsWith('inf')) return text.startsWith('-') ? -Infinity : Infinity;
-  return Number(text);
+  string(position: number): string {
+    const value = this.values[position - 1];
+    if (typeof value === 'number') return formatNumber(value);
+    if (typeof value === 'string') return value;
+    throw this.wrongType(position, 'string');
+  }
+
+  error(position: number, problem: string): LuaError {
+    return new LuaError(`bad argument #${position} to '${this.functionName}' (${problem})`);
+  }
+
+  private wrongType(position: number, expected: string): LuaError {
+    const found = position > this.values.length ? 'no value' : typeName(this.values[position - 1]);
+    return this.error(position, `${expected} expected, got ${found}`);
+  }
 }

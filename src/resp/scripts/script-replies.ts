@@ -1,5 +1,5 @@
 /** Replies as scripts see them, and values of scripts as replies. */
-import { luaArray, luaNull, type LuaTable, type LuaValue } from './lua-values.js';
+import { isTable, luaArray, toLong, type LuaTable, type LuaValue } from './lua-values.js';
 import {
   array,
   bulk,
@@ -11,8 +11,6 @@ import {
   type Reply,
   type RespVersion,
 } from '../reply.js';
-
-const longMin = -(2n ** 63n);
 
 /** `version`: the one that the script has asked for. */
 export function luaReply(reply: Reply, version: RespVersion): LuaValue {
@@ -59,26 +57,21 @@ export function luaReply(reply: Reply, version: RespVersion): LuaValue {
 export function replyOf(value: LuaValue, version: RespVersion): Reply {
   const inner = (each: LuaValue): Reply => replyOf(each, version);
   if (typeof value === 'string') return bulk(Buffer.from(value, 'latin1'));
-  if (typeof value === 'number') return integer(wholeOf(value));
+  if (typeof value === 'number') return integer(toLong(value));
   if (typeof value === 'boolean') {
     if (version === 3) return { kind: 'boolean', value };
     return value ? integer(1) : nil;
   }
-  if (value === undefined || value === luaNull) return nil;
+  if (!isTable(value)) return value?.type === 'table' ? error('ERR reached lua stack limit') : nil;
   const [problem, text] = [value.get('err'), value.get('ok')];
   if (typeof problem === 'string') return error(problem);
   if (typeof text === 'string') return { kind: 'status', text };
   const [number, map, set] = [value.get('double'), value.get('map'), value.get('set')];
   if (typeof number === 'number') return double(number);
-  if (map instanceof Map)
+  if (isTable(map))
     return { kind: 'map', entries: [...map].map(([key, each]) => [inner(key), inner(each)]) };
-  if (set instanceof Map) return { kind: 'set', items: [...set.keys()].map(inner) };
+  if (isTable(set)) return { kind: 'set', items: [...set.keys()].map(inner) };
   const items: Reply[] = [];
   for (let at = 1; value.get(at) !== undefined; at++) items.push(inner(value.get(at)));
   return array(items);
-}
-
-/** Without the fraction. What no 64 bits hold becomes the lowest number, as in C. */
-function wholeOf(value: number): bigint {
-  return Math.abs(value) < 2 ** 63 ? BigInt(Math.trunc(value)) : longMin;
 }

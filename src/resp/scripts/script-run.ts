@@ -1,7 +1,6 @@
 /** A run of a script: what it calls works on the values of the keys that it was given. */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
 import { CommandError, keysOf, noKeys, type SlotCommand } from '../command.js';
-import { library } from './lua-library.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
 import { array, bulk, doubleText, error, ok, type Reply, type RespVersion } from '../reply.js';
@@ -61,8 +60,6 @@ class ScriptHost {
   }
 
   async answer(name: string, values: readonly LuaValue[]): Promise<LuaValue> {
-    const compute = library.get(name);
-    if (compute !== undefined) return compute(...values);
     try {
       const reply = name === 'setresp' ? this.setVersion(values[0]) : await this.call(values);
       return luaReply(reply, this.version);

@@ -7,7 +7,7 @@ import { MiB } from '../../bytes.js';
 import { integerIn, anyKeysBehindCount, upper, wrongNumber } from '../arguments.js';
 import { CommandError, noKeys, type SlotCommand } from '../command.js';
 import { sha1hex } from './lua-library.js';
-import { luaProblem } from './lua.js';
+import { compileLua } from './lua.js';
 import { array, bulk, integer, ok } from '../reply.js';
 import { runScript, type ScriptRun } from './script-run.js';
 import { none, reads, writes } from '../commands/slot-command.js';
@@ -51,8 +51,8 @@ async function remember(word = none): Promise<Script> {
   const isReadOnly = flagsIn(source).includes('no-writes');
   // Errors count the lines with the first one.
   const code = source.replace(/^#!.*/, '');
-  const problem = await luaProblem(code);
-  if (problem !== '')
+  const problem = await compileLua(code);
+  if (problem !== undefined)
     throw new CommandError(`ERR Error compiling script (new function): ${problem}`);
   const script = { source: Buffer.from(word), hash, code, isReadOnly };
   scripts.set(hash, script);

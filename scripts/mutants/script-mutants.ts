@@ -1,0 +1,21 @@
+/** Bugs of Lua scripts: one script affects another. */
+import { tests, type Mutant } from './mutant.js';
+
+export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'scripts-share-libraries',
+    breaks: 'A script changes a library for the scripts of all users',
+    file: 'src/resp/scripts/lua-prelude.ts',
+    find: 'globals[name] = readonly(library)',
+    replace: 'globals[name] = library',
+    checks: [tests('resp/lua-isolation', 'D64')],
+  },
+  {
+    name: 'replay-repeats-commands',
+    breaks: 'A script whose thread was ended runs its commands twice',
+    file: 'src/resp/scripts/lua.ts',
+    find: 'return recorded.reply;',
+    replace: 'return this.host(name, values);',
+    checks: [tests('resp/lua-isolation', 'D65')],
+  },
+];

@@ -1,0 +1,143 @@
+/**
+ * Makes Lua's standard library convert numbers to C integers as it does in Redis. In WebAssembly a `long` has 32 bits,
+ * too few for a time in milliseconds. Each function that takes or returns a C integer is wrapped here: the wrapper
+ * converts the numbers that do not fit, and leaves all else to the original. math.random is in lua-library.ts.
+ */
+import type { CFunction, LuaMachine } from './lua-machine.js';
+import { LuaError, toInt, toLong } from './lua-values.js';
+
+const intMax = 2 ** 31 - 1;
+const unsignedLongMax = 2n ** 64n - 1n;
+
+/** A position beyond the longest string means the same as any other one beyond it. */
+function toPosition(value: number): number {
+  return Math.max(-(2 ** 30), Math.min(2 ** 30, Number(toLong(value))));
+}
+
+/** The arguments that each function converts, and how. */
+const conversions: readonly (readonly [
+  path: string,
+  convert: (value: number) => number,
+  first: number,
+  last: number,
+])[] = [
+  ['string.sub', toPosition, 2, 3],
+  ['string.byte', toPosition, 2, 3],
+  ['string.find', toPosition, 3, 3],
+  ['string.match', toPosition, 3, 3],
+  ['string.char', toInt, 1, Infinity],
+  ['string.rep', toInt, 2, 2],
+  ['string.gsub', toInt, 4, 4],
+  ['table.concat', toInt, 3, 4],
+  ['table.remove', toInt, 2, 2],
+  ['math.ldexp', toInt, 2, 2],
+  ['select', toInt, 1, 1],
+  ['error', toInt, 2, 2],
+];
+
+export function widenIntegers(machine: LuaMachine): void {
+  const convertAt = (state: number, index: number, convert = toInt): number | undefined => {
+    const value = machine.number(state, index);
+    if (value === undefined) return undefined;
+    if (Math.abs(value) < 2 ** 30) return value | 0;
+    machine.replace(state, index, convert(value));
+    return convert(value);
+  };
+  for (const [path, convert, first, last] of conversions)
+    machine.wrap(path, (state, original) => {
+      const end = Math.min(last, machine.count(state));
+      for (let index = first; index <= end; index++) convertAt(state, index, convert);
+      return original(state);
+    });
+  machine.wrap('table.insert', (state, original) => {
+    if (machine.count(state) === 3) convertAt(state, 2);
+    return original(state);
+  });
+  machine.wrap('unpack', (state, original) => {
+    const [first = 1, last] = [convertAt(state, 2), convertAt(state, 3)];
+    // The original counts its results in an `int`, and writes beyond the stack if that overflows.
+    if ((last ?? 2 ** 30) - first >= intMax) throw new LuaError('too many results to unpack');
+    return original(state);
+  });
+  machine.wrap('tonumber', (state, original) => {
+    const base = convertAt(state, 2) ?? 10;
+    const count = original(state);
+    if (base === 10 || machine.number(state, -1) === undefined) return count;
+    // The original has checked the digits, and has converted a number in the first argument to a string.
+    return machine.push(state, [parseUnsignedLong(machine.string(state, 1), base)]);
+  });
+  machine.wrap('string.format', (state, original) => format(machine, state, original));
+}
+
+/** Reads valid digits like C's `strtoul`: too large a value becomes the largest, and a negative one wraps around. */
+function parseUnsignedLong(text: string, base: number): number {
+  const [, sign, digits = ''] =
+    (base === 16 ? /([-+]?)(?:0x)?(\w+)/i : /([-+]?)(\w+)/).exec(text) ?? [];
+  let value = 0n;
+  for (const digit of digits) {
+    value = value * BigInt(base) + BigInt(parseInt(digit, 36) || 0);
+    if (value > unsignedLongMax) return Number(unsignedLongMax);
+  }
+  return Number(BigInt.asUintN(64, sign === '-' ? -value : value));
+}
+
+const specification = /%(?:%|([-+ #0]{0,5})(\d{0,2})(?:\.(\d{0,2}))?([^]))/g;
+
+interface Specification {
+  readonly flags: string;
+  readonly width: number;
+  readonly precision: number | undefined;
+  readonly letter: string;
+}
+
+/** If the original would cut an integer, this formats the integers itself, and hands them to it as strings for `%s`. */
+function format(machine: LuaMachine, state: number, original: CFunction): number {
+  const template = machine.string(state, 1);
+  // The C library of this build also pads `%#0o` wrongly.
+  let isRight = !template.includes('#');
+  for (let at = machine.count(state); isRight && at > 1; at--) {
+    const value = machine.number(state, at) ?? 0;
+    isRight = value >= 0 && value <= intMax;
+  }
+  if (isRight) return original(state);
+  let index = 1;
+  const widened = template.replace(
+    specification,
+    (whole, flags: string, width: string, precision: string | undefined, letter?: string) => {
+      if (letter === undefined) return whole;
+      index++;
+      const value = 'diouxX'.includes(letter) ? machine.number(state, index) : undefined;
+      if (value === undefined) return whole;
+      const digits = precision === undefined ? undefined : Number(precision);
+      const text = formatLong(value, { flags, width: Number(width), precision: digits, letter });
+      machine.replace(state, index, text);
+      return '%s';
+    },
+  );
+  if (widened !== template) machine.replace(state, 1, widened);
+  return original(state);
+}
+
+/** Formats like C's `printf` with `%ld`, `%lo`, `%lu` or `%lx`. */
+function formatLong(number: number, { flags, width, precision, letter }: Specification): string {
+  const isSigned = letter === 'd' || letter === 'i';
+  const value = isSigned ? toLong(number) : toUnsignedLong(number);
+  const base = { o: 8, x: 16, X: 16 }[letter] ?? 10;
+  let digits = value === 0n ? '' : (value < 0n ? -value : value).toString(base);
+  digits = digits.padStart(precision ?? 1, '0');
+  let prefix = '';
+  if (isSigned) prefix = value < 0n ? '-' : (['+', ' '].find((sign) => flags.includes(sign)) ?? '');
+  else if (flags.includes('#') && base === 16 && value !== 0n) prefix = '0x';
+  else if (flags.includes('#') && base === 8 && !digits.startsWith('0')) prefix = '0';
+  const isLeft = flags.includes('-');
+  if (flags.includes('0') && !isLeft && precision === undefined)
+    digits = digits.padStart(width - prefix.length, '0');
+  const text = letter === 'X' ? (prefix + digits).toUpperCase() : prefix + digits;
+  return isLeft ? text.padEnd(width) : text.padStart(width);
+}
+
+/** Converts like C's cast to a 64-bit `unsigned long` on x86. */
+function toUnsignedLong(value: number): bigint {
+  if (value >= 2 ** 63) return value < 2 ** 64 ? BigInt(value) : 0n;
+  return BigInt.asUintN(64, toLong(value));
+}

@@ -1,0 +1,388 @@
+/**
+ * Lua 5.1.5 in WebAssembly, with functions that are written in JavaScript. The build exports only a small part of Lua's C
+ * API: it cannot push a number or a C function, nor traverse a table. This file does those things in the memory of the
+ * interpreter, and is the only one that knows the layout of Lua's structures (lobject.h and lstate.h, 32-bit pointers).
+ *
+ * Lua raises an error by a JavaScript exception that unwinds to its `pcall`. Code that calls into Lua must let it pass.
+ */
+import { createRequire } from 'node:module';
+import {
+  isTable,
+  LuaError,
+  memoryBytesMax,
+  toNumber,
+  type LuaTable,
+  type LuaValue,
+} from './lua-values.js';
+
+/** The exports of the build that are used here. Pointers are numbers. */
+interface LuaModule {
+  readonly HEAPU8: Uint8Array;
+  readonly HEAPU32: Uint32Array;
+  readonly HEAPF64: Float64Array;
+  readonly asm: Readonly<Record<string, unknown>>;
+  _luaL_newstate(): number;
+  _luaL_loadbuffer(state: number, code: number, bytes: number, name: number): number;
+  _lua_call(state: number, values: number, results: number): void;
+  _lua_pcall(state: number, values: number, results: number, handler: number): number;
+  _lua_gettop(state: number): number;
+  _lua_settop(state: number, size: number): void;
+  _lua_replace(state: number, index: number): void;
+  _lua_pushstring(state: number, text: number): void;
+  _lua_settable(state: number, index: number): void;
+  _luaopen_base(state: number): void;
+  _luaopen_table(state: number): void;
+  _luaopen_string(state: number): void;
+  _luaopen_math(state: number): void;
+  _luaopen_debug(state: number): void;
+}
+
+/** A `lua_CFunction`: it finds its arguments on the stack of `state`, pushes its results, and returns their number. */
+export type CFunction = (state: number) => number;
+
+interface Memory {
+  readonly buffer: ArrayBuffer;
+  grow: (pages: number) => number;
+}
+
+/** A pointer to a C function is an index into this table. */
+interface FunctionTable {
+  get(index: number): (...values: number[]) => number;
+  set(index: number, value: CFunction): void;
+  grow(count: number): number;
+}
+
+/** TypeScript declares this global only for browsers. */
+declare const WebAssembly: {
+  readonly Memory: new () => Memory;
+  readonly Table: new () => FunctionTable;
+  readonly Module: new (bytes: Uint8Array) => object;
+  readonly Instance: new (module: object, imports: object) => { exports: { f: CFunction } };
+};
+
+/** A function table takes no JavaScript function. This module turns one into a WebAssembly function by exporting it. */
+const adapter = new WebAssembly.Module(
+  Uint8Array.from([
+    ...[0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The header.
+    ...[1, 6, 1, 0x60, 1, 0x7f, 1, 0x7f], // (type (func (param i32) (result i32)))
+    ...[2, 7, 1, 1, 0x65, 1, 0x66, 0, 0], // (import "e" "f" (func (type 0)))
+    ...[7, 5, 1, 1, 0x66, 0, 0], // (export "f" (func 0))
+  ]),
+);
+
+/** Sizes of Lua's structures and offsets of their fields, in bytes. */
+const layout = {
+  value: { size: 16, type: 8 },
+  state: { top: 8, base: 12, global: 16 },
+  global: { allocator: 12 },
+  string: { length: 12, bytes: 16 },
+  table: { log2Nodes: 7, array: 12, nodes: 16, arrayLength: 28 },
+  node: { size: 32, key: 16 },
+  closure: { function: 16 },
+} as const;
+
+const types = { nil: 0, boolean: 1, number: 3, string: 4, table: 5, function: 6, userdata: 7 };
+const allResults = -1;
+const pageBytes = 65_536;
+/** An element of a table counts as this many bytes when a value leaves Lua. */
+const elementBytes = 32;
+
+/** A table can contain one string or table many times, so a copy of it can be far larger than Lua's memory. */
+interface Copying {
+  bytesLeft: number;
+  readonly depthMax: number;
+  /** The tables that contain the value which is being copied. */
+  readonly parents: number[];
+}
+
+const createModule = createRequire(import.meta.url)(
+  'lua-wasm-bindings/dist/glue/glue-lua-5.1.5.js',
+) as () => LuaModule;
+
+export class LuaMachine {
+  private readonly module = createModule();
+  private readonly main = this.module._luaL_newstate();
+  private readonly functions = this.findExport(WebAssembly.Table);
+  /** Lua's `lua_Alloc`. The build exports `malloc`, but no `free`. */
+  private readonly reallocate = this.functions.get(
+    this.word(this.word(this.main + layout.state.global) + layout.global.allocator),
+  );
+  private heap = Buffer.alloc(0);
+  private readonly raise: number;
+  private readonly newTable: number;
+  private readonly jsonNull: number;
+
+  constructor() {
+    const { module, main } = this;
+    limitGrowth(this.findExport(WebAssembly.Memory));
+    // Scripts get neither files nor processes nor the clock.
+    module._luaopen_base(main);
+    module._luaopen_table(main);
+    module._luaopen_string(main);
+    module._luaopen_math(main);
+    module._luaopen_debug(main);
+    module._lua_settop(main, 0);
+    this.raise = this.keep('return error');
+    this.newTable = this.keep('return function() return {} end');
+    this.jsonNull = this.keep('cjson = { null = newproxy() } return cjson.null');
+  }
+
+  /** Runs trusted code, and returns the address of its result, which stays on the stack so that it is never collected. */
+  keep(code: string): number {
+    const { module, main } = this;
+    this.load(main, code);
+    if (module._lua_pcall(main, 0, 1, 0) !== 0) throw new Error(this.string(main, -1));
+    return this.word(this.slot(main, -1));
+  }
+
+  /** Calls a kept function without arguments, and returns its results. Throws LuaError if it fails. */
+  call(address: number, depthMax: number): readonly LuaValue[] {
+    const { module, main } = this;
+    const kept = module._lua_gettop(main);
+    try {
+      this.pushWord(main, types.function, address);
+      if (module._lua_pcall(main, 0, allResults, 0) !== 0)
+        throw new LuaError(this.string(main, -1));
+      return this.read(main, depthMax, kept + 1);
+    } finally {
+      module._lua_settop(main, kept);
+    }
+  }
+
+  /** Adds a global function such as `bit.band`. A LuaError that it throws becomes an error in Lua. */
+  define(path: string, body: CFunction): void {
+    const [library = '', name] = path.split('.');
+    const table = name === undefined ? '' : `${library} = ${library} or {}`;
+    // Each call of gmatch creates a C closure, whose function can then be replaced.
+    this.keep(`${table} ${path} = string.gmatch('', '')`);
+    this.module._lua_settop(this.main, -2);
+    this.wrap(path, body);
+  }
+
+  /** Replaces the code of a global C function such as `string.sub`. Lua sees no further call, so its errors stay the same. */
+  wrap(path: string, body: (state: number, original: CFunction) => number): void {
+    const { module, functions } = this;
+    const field = this.keep(`return ${path}`) + layout.closure.function;
+    module._lua_settop(this.main, -2);
+    const original = functions.get(this.word(field));
+    const f: CFunction = (state) => {
+      try {
+        return body(state, original);
+      } catch (problem) {
+        if (!(problem instanceof LuaError)) throw problem;
+        this.pushWord(state, types.function, this.raise);
+        // Level 2 adds the line of the script that has called the function.
+        this.push(state, [problem.message, 2]);
+        module._lua_call(state, 2, 0);
+        return 0;
+      }
+    };
+    const index = functions.grow(1);
+    functions.set(index, new WebAssembly.Instance(adapter, { e: { f } }).exports.f);
+    module.HEAPU32[field >> 2] = index;
+  }
+
+  /** Returns the number of values on the stack. */
+  count(state: number): number {
+    return this.module._lua_gettop(state);
+  }
+
+  /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */
+  read(state: number, depthMax: number, first = 1): readonly LuaValue[] {
+    const copying: Copying = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
+    const values: LuaValue[] = [];
+    for (let index = first, last = this.count(state); index <= last; index++)
+      values.push(this.copy(this.slot(state, index), copying));
+    return values;
+  }
+
+  /** Returns the number at a stack index, also if a string spells it. */
+  number(state: number, index: number): number | undefined {
+    if (index > this.count(state)) return undefined;
+    const slot = this.slot(state, index);
+    const isNumber = this.word(slot + layout.value.type) === types.number;
+    return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.string(state, index));
+  }
+
+  /** Returns the string at a stack index, or '' for any other value. */
+  string(state: number, index: number): string {
+    if (index > this.count(state)) return '';
+    const slot = this.slot(state, index);
+    const isString = this.word(slot + layout.value.type) === types.string;
+    return isString ? this.copyString(this.word(slot)) : '';
+  }
+
+  replace(state: number, index: number, value: string | number): void {
+    this.push(state, [value]);
+    this.module._lua_replace(state, index);
+  }
+
+  /** Pushes up to 16 values, since Lua guarantees a C function 20 free slots. Returns their number. */
+  push(state: number, values: readonly LuaValue[]): number {
+    const { module } = this;
+    // Tables are filled one after the other, so that nesting takes no stack. Each is reachable from a pushed value by then.
+    const empty: [address: number, content: LuaTable][] = [];
+    for (const value of values) this.pushOne(state, value, empty);
+    for (const [address, content] of empty) {
+      this.pushWord(state, types.table, address);
+      for (const [key, element] of content) {
+        this.pushOne(state, key, empty);
+        this.pushOne(state, element, empty);
+        module._lua_settable(state, -3);
+      }
+      module._lua_settop(state, -2);
+    }
+    return values.length;
+  }
+
+  private pushOne(state: number, value: LuaValue, empty: [number, LuaTable][]): void {
+    if (typeof value === 'string') this.pushString(state, value);
+    else if (typeof value === 'number')
+      this.module.HEAPF64[this.pushWord(state, types.number, 0) >> 3] = value;
+    else if (typeof value === 'boolean') this.pushWord(state, types.boolean, Number(value));
+    else if (value === null) this.pushWord(state, types.userdata, this.jsonNull);
+    else if (isTable(value)) {
+      this.pushWord(state, types.function, this.newTable);
+      this.module._lua_call(state, 0, 1);
+      empty.push([this.word(this.slot(state, -1)), value]);
+    } else this.pushWord(state, types.nil, 0);
+  }
+
+  /** Returns the address of the new slot. */
+  private pushWord(state: number, type: number, word: number): number {
+    const { HEAPU32 } = this.module;
+    const slot = this.word(state + layout.state.top);
+    HEAPU32[slot >> 2] = word;
+    HEAPU32[(slot + layout.value.type) >> 2] = type;
+    HEAPU32[(state + layout.state.top) >> 2] = slot + layout.value.size;
+    return slot;
+  }
+
+  private pushString(state: number, text: string): void {
+    if (text.includes('\0')) {
+      // lua_pushstring ends at a zero byte, but a string literal may contain one.
+      this.load(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
+      this.module._lua_call(state, 0, 1);
+    } else
+      this.withCString(text, (address) => {
+        this.module._lua_pushstring(state, address);
+      });
+  }
+
+  /** Compiles code, and pushes it as a function. */
+  private load(state: number, code: string): void {
+    this.withCString(code, (address) => {
+      const emptyName = address + code.length;
+      if (this.module._luaL_loadbuffer(state, address, code.length, emptyName) !== 0)
+        throw new LuaError(this.string(state, -1));
+    });
+  }
+
+  private withCString(text: string, use: (address: number) => void): void {
+    const address = this.reallocate(0, 0, 0, text.length + 1);
+    if (address === 0) throw new LuaError('not enough memory');
+    try {
+      const bytes = this.bytes();
+      bytes[address + bytes.write(text, address, 'latin1')] = 0;
+      use(address);
+    } finally {
+      this.reallocate(0, address, text.length + 1, 0);
+    }
+  }
+
+  private copy(slot: number, copying: Copying): LuaValue {
+    const [type, word] = [this.word(slot + layout.value.type), this.word(slot)];
+    copying.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
+    copying.bytesLeft -= elementBytes;
+    if (copying.bytesLeft < 0)
+      throw new LuaError(`a value is over the limit of ${memoryBytesMax} bytes`);
+    switch (type) {
+      case types.nil:
+        return undefined;
+      case types.boolean:
+        return word !== 0;
+      case types.number:
+        return this.module.HEAPF64[slot >> 3];
+      case types.string:
+        return this.copyString(word);
+      case types.table:
+        return this.copyTable(word, copying);
+      case types.userdata:
+        return null;
+      default:
+        return { type: type === types.function ? 'function' : 'thread' };
+    }
+  }
+
+  private copyString(address: number): string {
+    const start = address + layout.string.bytes;
+    return this.bytes().toString(
+      'latin1',
+      start,
+      start + this.word(address + layout.string.length),
+    );
+  }
+
+  /** The order is that of Lua's `next`: first the array part, then the nodes of the hash part. */
+  private copyTable(address: number, copying: Copying): LuaValue {
+    const { parents, depthMax } = copying;
+    if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
+    parents.push(address);
+    const table = new Map<LuaValue, LuaValue>();
+    const isSet = (slot: number): boolean => this.word(slot + layout.value.type) !== types.nil;
+    const array = this.word(address + layout.table.array);
+    for (let at = 0, end = this.word(address + layout.table.arrayLength); at < end; at++) {
+      const slot = array + at * layout.value.size;
+      if (isSet(slot)) table.set(at + 1, this.copy(slot, copying));
+    }
+    const nodes = this.word(address + layout.table.nodes);
+    for (
+      let at = 0, end = 2 ** (this.bytes()[address + layout.table.log2Nodes] ?? 0);
+      at < end;
+      at++
+    ) {
+      const node = nodes + at * layout.node.size;
+      if (isSet(node))
+        table.set(this.copy(node + layout.node.key, copying), this.copy(node, copying));
+    }
+    parents.pop();
+    return table;
+  }
+
+  /** Returns the address of a stack slot. As in Lua's API, 1 is the first and -1 the last. */
+  private slot(state: number, index: number): number {
+    const { top, base } = layout.state;
+    if (index < 0) return this.word(state + top) + index * layout.value.size;
+    return this.word(state + base) + (index - 1) * layout.value.size;
+  }
+
+  private word(address: number): number {
+    return this.module.HEAPU32[address >> 2] ?? 0;
+  }
+
+  /** A view of the memory becomes empty when the memory grows. */
+  private bytes(): Buffer {
+    if (this.heap.length === 0) this.heap = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
+    return this.heap;
+  }
+
+  /** The build has shortened the names of its exports. */
+  private findExport<T>(kind: new () => T): T {
+    const found = Object.values(this.module.asm).find((part): part is T => part instanceof kind);
+    if (found === undefined) throw new Error(`the build of Lua exports no ${kind.name}`);
+    return found;
+  }
+}
+
+function escapeCharacter(character: string): string {
+  return character === '\r' ? '\\r' : `\\${character}`;
+}
+
+/** Beyond the limit a script fails with "not enough memory". */
+function limitGrowth(memory: Memory): void {
+  const grow = memory.grow.bind(memory);
+  memory.grow = (pages) => {
+    if (memory.buffer.byteLength + pages * pageBytes <= memoryBytesMax) return grow(pages);
+    throw new RangeError(`the memory of scripts is over its limit of ${memoryBytesMax} bytes`);
+  };
+}
