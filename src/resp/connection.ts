@@ -201,10 +201,12 @@ export class RespConnection implements Caller {
 
   /** Cuts the client off if it listens or waits, and has lost the right to what comes. */
   checkRights(): void {
-    const subscribe = this.listening.isActive ? commands.get('subscribe') : undefined;
-    const pending = [this.waiting, subscribe && { command: subscribe, words: [] }];
-    const isRefused = pending.some(
-      (each) => each !== undefined && refusalOf(each.command, each.words, this) !== undefined,
+    const subscriptions = this.listening
+      .toCommands()
+      .map((words) => ({ command: commands.get(String(words[0])), words }));
+    const isRefused = [this.waiting, ...subscriptions].some(
+      (each) =>
+        each?.command !== undefined && refusalOf(each.command, each.words, this) !== undefined,
     );
     if (isRefused) this.socket.destroy();
   }

@@ -19,8 +19,12 @@ const expected: Readonly<Record<CommandRight, string>> = {
   user: `acl asking client cluster command discard echo exec info multi ping readonly readwrite script select
     time unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'config function',
-  readAll: 'dbsize keys pubsub psubscribe randomkey scan ssubscribe subscribe',
-  writeAll: 'flushall flushdb publish spublish',
+  readAll: 'dbsize randomkey',
+  writeAll: 'flushall flushdb',
+  list: 'keys pubsub psubscribe scan ssubscribe subscribe',
+  publish: 'publish spublish',
+  copy: 'copy georadius georadiusbymember sort',
+  move: 'blmove brpoplpush lmove rename rpoplpush smove',
   read: `bitcount bitfield_ro bitpos dump eval_ro evalsha_ro exists expiretime geodist geohash geopos georadius_ro
     georadiusbymember_ro geosearch get getbit getrange hexists hget hgetall hkeys hlen hmget hrandfield hscan hstrlen hvals
     lcs lindex llen lpos lrange memory mget object pexpiretime pfcount pttl scard sdiff sinter sintercard sismember smembers
@@ -28,10 +32,10 @@ const expected: Readonly<Record<CommandRight, string>> = {
     zlexcount zmscore zrandmember zrange zrangebylex zrangebyscore zrank zrevrange zrevrangebylex zrevrangebyscore zrevrank
     zscan zscore zunion`,
   write: 'del hdel hmset hset lpush mset psetex rpush sadd set setex srem unlink zadd',
-  readWrite: `append bitfield blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin copy decr decrby eval evalsha
-    expire expireat geoadd georadius georadiusbymember getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
-    incrbyfloat linsert lmove lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd rename renamenx restore
-    rpop rpoplpush rpushx setbit setnx setrange smove sort spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex
+  readWrite: `append bitfield blmpop blpop brpop bzmpop bzpopmax bzpopmin decr decrby eval evalsha
+    expire expireat geoadd getdel getex getset hincrby hincrbyfloat hsetnx incr incrby
+    incrbyfloat linsert lmpop lpop lpushx lrem lset ltrim msetnx persist pexpire pexpireat pfadd renamenx restore
+    rpop rpushx setbit setnx setrange spop zincrby zmpop zpopmax zpopmin zrem zremrangebylex
     zremrangebyrank zremrangebyscore`,
   store: `bitop geosearchstore pfmerge sdiffstore sinterstore sunionstore zdiffstore zinterstore zrangestore zunionstore`,
 };
@@ -54,23 +58,71 @@ describe('the rights that Redis commands need', () => {
       );
   });
 
+  const control = new TestControl({ rights: rightsOf(users) });
+  const allowed = (text: string): string => {
+    const words = text.split(' ').map((word) => Buffer.from(word));
+    const command = commands.get(words[0]?.toString() ?? '');
+    if (command === undefined) throw new Error(`no command ${text}`);
+    const may = Object.keys(users).filter((user) => {
+      const access = new Caller(control, () => undefined).access(tokenOf(user));
+      try {
+        if (access !== undefined) checkCommand(access, command, words);
+        return true;
+      } catch {
+        return false;
+      }
+    });
+    return may.join(' ');
+  };
+
+  const everyone = 'reader writer both all';
+  for (const [subject, cases] of Object.entries<Readonly<Record<string, string>>>({
+    'follow the prefix of a channel': {
+      'publish w:news x': 'writer both all',
+      'spublish r:news x': 'all',
+      'subscribe r:news': 'reader both all',
+      'ssubscribe r:news w:news': 'both all',
+      'psubscribe r*': 'reader both all',
+      'psubscribe r* *': 'all',
+      'pubsub channels r*': 'reader both all',
+      'pubsub shardchannels': 'all',
+      'pubsub numsub r w': 'both all',
+      'pubsub numpat r': 'all',
+    },
+    'follow the fixed beginning of a pattern': {
+      'keys r*': 'reader both all',
+      'keys \\r?': 'reader both all',
+      'keys [rx]*': 'all',
+      'keys [^r]*': 'all',
+      'keys *r': 'all',
+      'scan 0': 'all',
+      'scan 0 count 5 MATCH r*': 'reader both all',
+      'scan 0 match r* match *': 'all',
+      'scan 0 type match count 5': 'all',
+      'scan 0 match': everyone,
+    },
+    'are to read a source and to write a destination': {
+      'copy r w': 'both all',
+      'copy w r': 'all',
+      'sort r': 'reader both all',
+      'sort r store w': 'both all',
+      'sort r store w store r2': 'all',
+      'georadius r 0 0 1 m storedist w': 'both all',
+      'georadiusbymember r a 1 m store r2': 'all',
+      'lmove w w2 left left': 'both all',
+      'rename r w': 'all',
+    },
+    'keep a user from removing the scripts of others': {
+      'script FLUSH': 'all',
+      'script load x': everyone,
+    },
+  }))
+    it(subject, () => {
+      for (const [command, may] of Object.entries(cases))
+        expect(allowed(command), command).to.equal(may);
+    });
+
   it('depend on the keys, and on options that tell of a value', () => {
-    const control = new TestControl({ rights: rightsOf(users) });
-    const allowed = (text: string): string => {
-      const words = text.split(' ').map((word) => Buffer.from(word));
-      const command = commands.get(words[0]?.toString() ?? '');
-      if (command === undefined) throw new Error(`no command ${text}`);
-      const may = Object.keys(users).filter((user) => {
-        const access = new Caller(control, () => undefined).access(tokenOf(user));
-        try {
-          if (access !== undefined) checkCommand(access, command, words);
-          return true;
-        } catch {
-          return false;
-        }
-      });
-      return may.join(' ');
-    };
     expect({
       'get r': allowed('get r'),
       'mget r w': allowed('mget r w'),
@@ -87,13 +139,11 @@ describe('the rights that Redis commands need', () => {
       'eval x 1 w': allowed('eval x 1 w'),
       'eval x 1 r': allowed('eval x 1 r'),
       'eval_ro x 1 r': allowed('eval_ro x 1 r'),
-      keys: allowed('keys r*'),
       'cluster getkeysinslot': allowed('cluster GetKeysInSlot 1 9'),
       'cluster countkeysinslot': allowed('cluster countkeysinslot 1'),
       'cluster slots': allowed('cluster slots'),
       'client unblock': allowed('client unblock 7'),
       'client id': allowed('client id'),
-      publish: allowed('publish r x'),
       ping: allowed('ping'),
     }).to.deep.equal({
       'get r': 'reader both all',
@@ -111,13 +161,11 @@ describe('the rights that Redis commands need', () => {
       'eval x 1 w': 'both all',
       'eval x 1 r': 'all',
       'eval_ro x 1 r': 'reader both all',
-      keys: 'all',
       'cluster getkeysinslot': 'all',
       'cluster countkeysinslot': 'all',
       'cluster slots': 'reader writer both all',
       'client unblock': '',
       'client id': 'reader writer both all',
-      publish: 'all',
       ping: 'reader writer both all',
     });
   });
@@ -212,6 +260,22 @@ describe('a Redis client of a cluster with rights', () => {
     listener.checkRights();
     await closed;
   });
+
+  for (const subscribe of ['SUBSCRIBE', 'PSUBSCRIBE', 'SSUBSCRIBE'])
+    it(`stays connected after ${subscribe} until it loses the prefix of a channel`, async () => {
+      await client.askAll([
+        `AUTH ${tokenOf('both')}`,
+        `${subscribe} r:news`,
+        `${subscribe} w:news`,
+      ]);
+      listener.checkRights();
+      expect(await codes('PING')).to.deep.equal(['pong']);
+      const closed = new Promise((resolve) => client.socket.on('end', resolve));
+      state.rights = rightsOf({ ...users, both: { read: ['r'] } });
+      control.follow();
+      listener.checkRights();
+      await closed;
+    });
 
   it('needs no password while rights are off', async () => {
     state.rights = { ...state.rights, enabled: false };

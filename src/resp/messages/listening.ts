@@ -23,6 +23,16 @@ export class Listening {
     return audiences.some((audience) => this.names[audience].size > 0);
   }
 
+  /** Returns the words of the commands that would make the current subscriptions. */
+  toCommands(): readonly (readonly Buffer[])[] {
+    return audiences
+      .filter((audience) => this.names[audience].size > 0)
+      .map((audience) => [
+        Buffer.from(`${prefixes[audience]}subscribe`),
+        ...this.names[audience].values(),
+      ]);
+  }
+
   begin(audience: Audience, name: Buffer): Reply {
     this.messages.add(audience, name, this.listener);
     this.names[audience].set(nameOf(name), name);
