@@ -4,6 +4,7 @@ import { collectionMutants } from './collection-mutants.js';
 import { largeDataMutants } from './large-data-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
+import { scriptMutants } from './script-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
@@ -18,6 +19,7 @@ export const allMutants: readonly Mutant[] = [
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
