@@ -35,6 +35,8 @@ const aheadBytesMax = 1024 * 1024;
 const toldBytesMin = 2 * 1024 * 1024;
 /** A client that takes nothing for so long, stalls within a command, or keeps its half of a closed connection, is cut off, ms. */
 const silentMsMax = 30_000;
+/** When the node stops, a client that has its last reply is cut off after so long a silence, ms. */
+const lingerMs = 100;
 const anonymousPieceBytes = 2048;
 /** What a browser sends: a page must not write through a port that trusts its network. */
 const ofHttp: ReadonlySet<string> = new Set(['post', 'host:']);
@@ -84,6 +86,8 @@ export class RespConnection implements Caller {
   private running = 0;
   private hasEnded = false;
   private isSending = false;
+  /** Set once the node stops. */
+  private onStopped: (() => void) | undefined;
   /** Replies that wait for an earlier one. */
   private heldBytes = 0;
   private readonly order = new SlotOrder();
@@ -193,10 +197,20 @@ export class RespConnection implements Caller {
     this.sendSoon();
   }
 
-  /** Resolves when the commands that run are answered, and their replies are with the socket. */
-  async idle(): Promise<void> {
-    await Promise.all(this.order.earlier());
-    this.send();
+  /**
+   * Called when the node stops. No further command begins, so each command is either answered or not applied. Resolves
+   * when the last reply is with the socket.
+   */
+  stop(): Promise<void> {
+    this.isLeaving = true;
+    this.listening.endAll();
+    this.part();
+    return new Promise((resolve) => {
+      this.onStopped = resolve;
+      this.socket.once('close', resolve);
+      this.socket.once('finish', () => this.socket.setTimeout(lingerMs));
+      this.send();
+    });
   }
 
   /** Cuts the client off if it listens or waits, and has lost the right to what comes. */
@@ -212,6 +226,8 @@ export class RespConnection implements Caller {
   }
 
   private take(piece: Buffer): void {
+    // Closing a socket on which bytes still arrive resets the connection, which drops replies on their way.
+    if (this.onStopped !== undefined) return;
     if (this.socket.writableFinished) {
       // The client has its last reply, and may never stop.
       this.socket.destroy();
@@ -441,6 +457,7 @@ export class RespConnection implements Caller {
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
     const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
     if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
+    if (isOver) this.onStopped?.();
     this.watchSilence();
   }
 }

@@ -71,6 +71,11 @@ export class RespListener {
       const socket = withSharedReads(accepted);
       // A connection that breaks ends its own commands; 'close' follows.
       socket.on('error', () => undefined);
+      // Its TLS handshake has ended after the port was closed.
+      if (!this.front.listening) {
+        socket.destroy();
+        return;
+      }
       const takePlace = (): boolean => {
         const hasRoom = admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
         if (hasRoom) admitted.add(socket);
@@ -126,9 +131,7 @@ export class RespListener {
         resolve();
       });
     });
-    for (const connection of this.open.values()) connection.part();
-    await Promise.all([...this.open.values()].map((connection) => connection.idle()));
-    for (const socket of this.open.keys()) socket.destroySoon();
+    await Promise.all([...this.open.values()].map((connection) => connection.stop()));
     const cut = setTimeout(() => {
       for (const socket of this.open.keys()) socket.destroy();
     }, drainMs);

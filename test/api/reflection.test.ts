@@ -58,6 +58,14 @@ describe('reflection', () => {
     expect(listServicesResponse?.service.map(({ name }) => name)).to.include('quorate.v1.KV');
   });
 
+  it('names the entry type of a map as protoc does', async () => {
+    const asked = { fileContainingSymbol: 'grpc.health.v1.HealthListResponse' };
+    const { fileDescriptorResponse } = await ask(port, asked);
+    const text = Buffer.concat(fileDescriptorResponse?.fileDescriptorProto ?? []).toString();
+    // Once for the type, and once for its field.
+    expect(text.match(/StatusesEntry/g)).to.have.length(2);
+  });
+
   it('names fields as the .proto files do', async () => {
     const asked = { fileContainingSymbol: 'quorate.v1.PutRequest' };
     const { fileDescriptorResponse } = await ask(port, asked);

@@ -1,3 +1,4 @@
+import { once } from 'node:events';
 import { expect } from 'chai';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError, type ErrorCode, type Outcome } from '../../src/errors.js';
@@ -255,6 +256,24 @@ describe('the connection of a Redis client', () => {
     const { begun } = store;
     for (let turn = 0; turn < 100; turn++) await new Promise(setImmediate);
     expect(store.begun - begun).to.be.at.most(1);
+  });
+
+  it('gets a reply to each applied write when the node stops, while it goes on sending', async () => {
+    let replies = '';
+    let turn = 0;
+    const sendMore = (): void => {
+      if (client.socket.writable) client.socket.write(`INCR n${turn++ % 7}\r\n`.repeat(3));
+    };
+    client.socket.on('data', (piece) => {
+      replies += piece.toString();
+      sendMore();
+    });
+    for (let n = 0; n < 30; n++) sendMore();
+    await waitUntil('writes are under way', () => store.begun > 100);
+    await Promise.all([listener.close(), once(client.socket, 'end')]);
+    await waitUntil('the store is idle', () => store.running === 0);
+    const applied = [...store.values.values()].reduce((sum, value) => sum + Number(value), 0);
+    expect(replies.match(/^:\d+\r$/gm)).to.have.length(applied);
   });
 
   it('has a share of the limit for the replies that all clients have not read', async () => {
