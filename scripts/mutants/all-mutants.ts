@@ -2,6 +2,7 @@ import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { largeDataMutants } from './large-data-mutants.js';
+import { endpointMutants } from './endpoint-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
 import { scriptMutants } from './script-mutants.js';
@@ -20,6 +21,7 @@ export const allMutants: readonly Mutant[] = [
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -66,7 +66,7 @@ for (const kind of endpointKinds)
       for (let n = 0; n < 50; n++) await new Promise((resolve) => session.ping(resolve));
     }
 
-    it('survives any number of calls that other clients cancel', async () => {
+    it('D74: survives any number of calls that other clients cancel', async () => {
       let finish = (): void => undefined;
       scan = () => new Promise((resolve) => (finish = resolve));
       const bystander = new RawCall(session, scanPath, empty);

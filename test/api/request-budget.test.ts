@@ -86,7 +86,7 @@ for (const kind of endpointKinds)
       ['Pipelines', rpc.pipeline.path, {}, aborted],
       ['Pipelines with a deadline', rpc.pipeline.path, { 'grpc-timeout': '1H' }, aborted],
     ] as const)
-      it(`bounds unfinished ${what} of all connections, and stalled ones give way`, async () => {
+      it(`D75: bounds unfinished ${what} of all connections, and stalled ones give way`, async () => {
         const [first, second] = [await stall(path, headers), await stall(path, headers)];
         const next = (): RawCall => new RawCall(other, path, large, { ...login, ...headers });
         expect(await statusOf(next())).to.equal(evicted);
@@ -135,7 +135,7 @@ for (const kind of endpointKinds)
       expect(watcher?.stream.closed).to.equal(false);
     });
 
-    it('gives up the oldest calls without a login, and serves health checks and users', async () => {
+    it('D75: gives up the oldest calls without a login, and serves health checks and users', async () => {
       const ofUser = new RawCall(other, watch, empty, login);
       const watcher = new RawCall(other, watch, empty, { authorization: 'Bearer wrong' });
       await waitUntil('both watch', () => ofUser.bytes > 0 && watcher.bytes > 0);

@@ -2,7 +2,7 @@
  * An HTTP/2 session of this process with a grpc-js server inside it. The calls of all clients share it.
  *
  * nghttp2 ends a session whose client resets more than 1,000 streams in a burst, and Node.js 20 has no option for that.
- * A server may reset any number of streams. So a cancelled call is reset from the server's end.
+ * A server may reset any number of streams. So a cancelled call is reset from the server's end (rule D74).
  */
 import { EventEmitter } from 'node:events';
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';

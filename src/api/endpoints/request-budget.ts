@@ -1,5 +1,5 @@
 /**
- * Bounds what unfinished requests make a node hold, over all connections of its client port.
+ * Bounds what unfinished requests make a node hold, over all connections of its client port (rule D75).
  *
  * Callers without a login can only make the calls of health and reflection, which are small (`relayed-request.ts`).
  * They have a number of calls to themselves, and use none of the bytes. So they cannot lock out callers with a login.

@@ -1,0 +1,29 @@
+/** Bugs of the client port by which one client harms the others. */
+import { tests, type Mutant } from './mutant.js';
+
+export const endpointMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'cancelled-from-the-client-end',
+    breaks: 'Clients that cancel their calls break the streams of all others (D74)',
+    file: 'src/api/endpoints/inner-session.ts',
+    find: 'serverEnd.close(constants.NGHTTP2_CANCEL);',
+    replace: 'stream.close(constants.NGHTTP2_CANCEL);',
+    checks: [tests('api/relayed-calls')],
+  },
+  {
+    name: 'unfinished-requests-without-limit',
+    breaks: 'Unfinished requests take memory without bound (D75)',
+    file: 'src/api/endpoints/request-budget.ts',
+    find: 'if (bytes <= uncountedBytesMax) return;',
+    replace: 'if (bytes <= this.bytesMax) return;',
+    checks: [tests('api/request-budget')],
+  },
+  {
+    name: 'anonymous-calls-without-limit',
+    breaks: 'Callers without a login hold any number of calls (D75)',
+    file: 'src/api/endpoints/request-budget.ts',
+    find: 'if (this.anonymous.size <= anonymousCallsMax) return;',
+    replace: 'if (this.anonymous.size <= this.bytesMax) return;',
+    checks: [tests('api/request-budget')],
+  },
+];
