@@ -5,7 +5,7 @@ import { mkdirSync, openSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import protobuf from 'protobufjs';
-import { freePort } from './free-port.js';
+import { freePorts } from '../../src/cli/local/ports.js';
 import type { RacedStore } from './raced-store.js';
 
 const host = '127.0.0.1';
@@ -40,7 +40,7 @@ async function ask(address: string, path: string, body: object): Promise<Record<
 const base64 = (text: string | Uint8Array): string => Buffer.from(text).toString('base64');
 
 async function startMembers(directory: string): Promise<Member[]> {
-  const ports = await Promise.all(Array.from({ length: 6 }, freePort));
+  const ports = await freePorts(6);
   const peers = [3, 4, 5].map((n) => `http://${host}:${ports[n]}`);
   const cluster = peers.map((peer, n) => `n${n}=${peer}`).join(',');
   return peers.map((peer, n) => {

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { cpuSeconds } from './process-figures.js';
-import { freePort } from './free-port.js';
+import { freePortBlock } from '../../src/cli/local/ports.js';
 import type { RespServer } from './redis-load.js';
 
 const run = promisify(execFile);
@@ -15,7 +15,7 @@ const pollMs = 50;
 
 /** redis-server from Debian. */
 export async function startRedis(directory: string): Promise<RespServer> {
-  const port = await freePort();
+  const port = await freePortBlock([0]);
   return RacedProcess.start(port, 'redis-server', [
     ...['--port', String(port), '--bind', '127.0.0.1', '--dir', directory, '--save', ''],
     ...['--appendonly', 'yes', '--appendfsync', 'always', '--loglevel', 'warning'],
@@ -24,7 +24,7 @@ export async function startRedis(directory: string): Promise<RespServer> {
 
 /** `program`: the path of ledis-server. */
 export async function startLedis(program: string, directory: string): Promise<RespServer> {
-  const port = await freePort();
+  const port = await freePortBlock([0]);
   const [config, data] = [join(directory, 'ledis.toml'), join(directory, 'data')];
   mkdirSync(data);
   const options = {

@@ -1,23 +1,15 @@
 /** Runs `quorate server --instances` as a service would, and reads its log. */
 import { spawn, type ChildProcess } from 'node:child_process';
-import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { claim, isPortFree } from '../../src/cli/local/ports.js';
+import { freePortBlock } from '../../src/cli/local/ports.js';
 import { quorate } from './quorate-command.js';
 
 const waitMsMax = 60_000;
 
 /** Finds a client port with which all ports of two instances are free. */
-export async function freeHostPort(): Promise<number> {
-  for (;;) {
-    const first = randomInt(10_000, 32_000);
-    const ports = [-21, -17, 0, 1, 2, 4, 5, 6].map((distance) => first + distance);
-    const free = await Promise.all(
-      ports.map(async (port) => (await isPortFree(port)) && claim(port)),
-    );
-    if (free.every(Boolean)) return first;
-  }
+export function freeHostPort(): Promise<number> {
+  return freePortBlock([-21, -17, 0, 1, 2, 4, 5, 6]);
 }
 
 export const at = (port: number): string => `127.0.0.1:${port}`;

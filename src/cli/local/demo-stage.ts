@@ -5,7 +5,7 @@ import type { QuorateClient } from '../../client/index.js';
 import { findUp } from '../../config/find-up.js';
 import { load, parseLine } from '../load-dump.js';
 import type { LocalCluster } from './local-cluster.js';
-import { claim, isPortFree } from './ports.js';
+import { claimAll } from './ports.js';
 import { Unhealthy } from '../output.js';
 import { paint, startBar } from '../terminal.js';
 
@@ -101,9 +101,7 @@ export async function freeBase(nodes: number): Promise<number> {
     const ports = Array.from({ length: nodes }, (_, n) =>
       [0, 1, 2].map((at) => base + n * 10 + at),
     ).flat();
-    const free = await Promise.all(ports.map(isPortFree));
-    // Another process may have found them free, too.
-    if (free.every((yes) => yes) && (await claim(base))) return base;
+    if (await claimAll(ports)) return base;
   }
   return 0;
 }

@@ -7,15 +7,29 @@ export const host = '127.0.0.1';
 /** Below the ports that the system gives to connections that go out. */
 const portMin = 10_000;
 const portMax = 32_000;
+const triesMax = 1000;
 
 /** Ports that no other process has been given, although no node listens on them yet. */
 export async function freePorts(count: number): Promise<number[]> {
   const ports: number[] = [];
-  while (ports.length < count) {
-    const port = randomInt(portMin, portMax);
-    if ((await isPortFree(port)) && (await claim(port))) ports.push(port);
-  }
+  while (ports.length < count) ports.push(await freePortBlock([0]));
   return ports;
+}
+
+/** Finds a multiple of `step` such that the ports at these offsets from it are free, and claims them all. */
+export async function freePortBlock(offsets: readonly number[], step = 1): Promise<number> {
+  for (let tries = 0; tries < triesMax; tries++) {
+    const base = step * randomInt(Math.ceil(portMin / step), Math.floor(portMax / step));
+    if (await claimAll(offsets.map((offset) => base + offset))) return base;
+  }
+  throw new Error(`no free port between ${portMin} and ${portMax} after ${triesMax} tries`);
+}
+
+/** Claims the ports if all are free. Returns false if one is in use, or another process has claimed it. */
+export async function claimAll(ports: readonly number[]): Promise<boolean> {
+  for (const port of ports) if (!(await isPortFree(port))) return false;
+  for (const port of ports) if (!(await claim(port))) return false;
+  return true;
 }
 
 /** Is the port free on loopback at this moment? */
