@@ -1,4 +1,7 @@
-import { QuorateClient } from '../../src/client/index.js';
+import { expect } from 'chai';
+import { Connections } from '../../src/client/connections.js';
+import { callUnary } from '../../src/client/wire.js';
+import { rpc } from '../../src/wire/rpc.js';
 import { withCluster } from './fixture.js';
 
 describe('a node that is told to stop', function () {
@@ -9,15 +12,17 @@ describe('a node that is told to stop', function () {
       const [last, ...others] = cluster.nodes;
       if (last === undefined) throw new Error('three nodes');
       for (const { node } of others) await cluster.kill(node);
-      const client = new QuorateClient({ endpoints: [last.clientAddress] });
-      const change = client.changeCluster({ kind: 'drain', node: 2 }).catch(() => undefined);
-      // Longer than it takes to be asked, shorter than its patience.
-      await new Promise((resolve) => setTimeout(resolve, 1500));
+      const connections = new Connections();
+      const options = { endpoint: last.clientAddress, deadline: Date.now() + 100_000 };
+      const request = { command: JSON.stringify({ kind: 'drain', node: 2 }), ifVersion: 0 };
+      const change = callUnary(connections, rpc.changeCluster, request, options).catch(String);
+      // The node takes the calls of one connection in order, so with this reply it has begun the change.
+      await callUnary(connections, rpc.status, {}, options);
       const pid = cluster.pid(last.node) ?? 0;
       process.kill(pid, 'SIGTERM');
       await cluster.waitFor('its end', 30_000, () => Promise.resolve(!isRunning(pid)));
-      client.close();
-      await change;
+      expect(await change).to.be.a('string');
+      connections.close();
     }));
 });
 

@@ -90,6 +90,11 @@ class HeldStore {
   }
 }
 
+/** Client and server share this event loop, so its turns measure their progress on a machine of any speed. */
+async function passTurns(): Promise<void> {
+  for (let turn = 0; turn < 1000; turn++) await new Promise(setImmediate);
+}
+
 describe('the connection of a Redis client', () => {
   let store: HeldStore;
   let listener: RespListener;
@@ -101,7 +106,7 @@ describe('the connection of a Redis client', () => {
     let before = -1;
     while (before !== store.begun) {
       before = store.begun;
-      await new Promise((resolve) => setTimeout(resolve, 300));
+      await passTurns();
     }
   }
 
@@ -245,7 +250,7 @@ describe('the connection of a Redis client', () => {
     void client.askAll(Array.from({ length: 50_000 }, () => 'GET k'));
     await untilIdle();
     // Sockets hold some megabytes on their way.
-    expect(store.begun * valueBytes).to.be.lessThan(20_000_000);
+    expect(store.begun * valueBytes).to.be.within(limits.unreadBytesMax, 20_000_000);
   });
 
   it('that has gone leaves nothing behind: what has not begun is dropped', async () => {
@@ -304,7 +309,7 @@ describe('the connection of a Redis client', () => {
     while (listener.connections > 0) await new Promise(setImmediate);
     store.hold = () => Promise.resolve();
     letFirst();
-    await new Promise((resolve) => setTimeout(resolve, 50));
+    await passTurns();
     expect([store.begun, store.values.get('a')]).to.deep.equal([1, '1']);
   });
 

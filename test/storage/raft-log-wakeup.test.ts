@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { RaftLog } from '../../storage/index.js';
-import { command, createGroup, directory, group } from './raft-log/fixture.js';
+import { command, createGroup, directory, group, openLog } from './raft-log/fixture.js';
 import { SimulatedDisk } from './raft-log/simulated-disk.js';
 
 const options = {
@@ -32,10 +32,12 @@ describe("the Raft log with the product's scheduling", () => {
     for (let microtasks = 0; microtasks < 12; microtasks++) {
       await append();
       await later(microtasks);
-      const late = new Promise<string>((resolve) => setTimeout(resolve, 1000, 'never written'));
-      const outcome = await Promise.race([append().then(() => 'durable'), late]);
-      expect(outcome, `${microtasks} microtasks behind a completion`).to.equal('durable');
+      // An append whose wake-up is lost never completes, and the test then ends by its timeout.
+      await append();
     }
     await log.close();
+    const reopened = await openLog(disk);
+    expect(reopened.log.recovered[0]?.lastIndex).to.equal(index);
+    await reopened.log.close();
   });
 });

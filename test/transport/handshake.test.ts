@@ -10,6 +10,7 @@ import {
   type RawPeer,
   type TestNode,
 } from './stage.js';
+import { ManualClock } from '../support/manual-clock.js';
 
 describe('D16, D40, R24: the handshake between nodes', () => {
   let stage = new Stage();
@@ -223,12 +224,16 @@ describe('D16, D40, R24: the handshake between nodes', () => {
   });
 
   it('ends at its deadline with a silent stranger', async () => {
-    const node = await stage.node(1, { limits: { handshakeMsMax: 100 } });
-    // The node's deadline begins before this end hears of the connection.
-    const began = Date.now();
+    const clock = new ManualClock();
+    const node = await stage.node(1, { clock, limits: { handshakeMsMax: 100 } });
+    const timersBefore = clock.timersSet;
     const peer = await stage.rawPeer(node.port);
+    await until('the deadline is set', () => clock.timersSet > timersBefore);
+    clock.jump(99);
+    await clock.settle();
+    expect(peer.closed).to.equal(false);
+    clock.jump(1);
     await until('the connection is closed', () => peer.closed);
-    expect(Date.now() - began).to.be.within(90, 3000);
   });
 
   it('is tried again with a peer that accepts the connection and says nothing', async () => {
