@@ -12,6 +12,7 @@ const compilerOptions: ts.CompilerOptions = {
   target: ts.ScriptTarget.ES2023,
   module: ts.ModuleKind.ESNext,
   verbatimModuleSyntax: true,
+  useDefineForClassFields: false,
 };
 
 /** The JavaScript of a mutant; throws when its text is no TypeScript any more. */
