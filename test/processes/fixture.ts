@@ -21,41 +21,61 @@ const quickFlags = {
   'log-level': 'info',
 };
 
-/** Runs with a cluster; stops it and removes its data afterwards, also when the test failed. */
-export async function withCluster(
-  options: {
-    readonly nodes?: number;
-    readonly shards?: number;
-    /** Replicas of each shard. */
-    readonly replicas?: number;
-    /** True: nodes have a port for Redis clients. */
-    readonly redis?: boolean;
-    readonly flags?: Readonly<Record<string, string>>;
-    /** Path of the server program. Default: the current build. */
-    readonly program?: string;
-  },
-  run: (fixture: Fixture) => Promise<void>,
-): Promise<void> {
+export interface ClusterOptions {
+  readonly nodes?: number;
+  readonly shards?: number;
+  /** Replicas of each shard. */
+  readonly replicas?: number;
+  /** True: nodes have a port for Redis clients. */
+  readonly redis?: boolean;
+  readonly flags?: Readonly<Record<string, string>>;
+  /** Path of the server program. Default: the current build. */
+  readonly program?: string;
+}
+
+export interface RunningCluster extends Fixture {
+  /** Stops the cluster and removes its data. */
+  stop(): Promise<void>;
+}
+
+/** Starts a cluster that several tests share. */
+export async function startCluster(options: ClusterOptions): Promise<RunningCluster> {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
-  let cluster: LocalCluster | undefined;
-  let client: QuorateClient | undefined;
+  const flags = { ...quickFlags, ...options.flags };
+  const removeData = (): void => {
+    rmSync(directory, { recursive: true, force: true });
+  };
   try {
-    cluster = await LocalCluster.start({
-      nodes: options.nodes ?? 3,
-      shards: options.shards ?? 1,
-      ...(options.replicas === undefined ? {} : { replicas: options.replicas }),
-      ...(options.redis === undefined ? {} : { redis: options.redis }),
-      ...(options.program === undefined ? {} : { program: options.program }),
+    const cluster = await LocalCluster.start({
+      nodes: 3,
+      ...options,
       directory,
       basePort: 0,
-      flags: { ...quickFlags, ...options.flags },
+      flags,
     });
-    client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
-    await run({ cluster, client, directory });
+    const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+    const stop = async (): Promise<void> => {
+      client.close();
+      await cluster.stop();
+      removeData();
+    };
+    return { cluster, client, directory, stop };
+  } catch (error) {
+    removeData();
+    throw error;
+  }
+}
+
+/** Runs with a cluster; stops it and removes its data afterwards, also when the test failed. */
+export async function withCluster(
+  options: ClusterOptions,
+  run: (fixture: Fixture) => Promise<void>,
+): Promise<void> {
+  const running = await startCluster(options);
+  try {
+    await run(running);
   } finally {
-    client?.close();
-    await cluster?.stop();
-    rmSync(directory, { recursive: true, force: true });
+    await running.stop();
   }
 }
 

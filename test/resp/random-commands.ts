@@ -4,6 +4,7 @@ import { Random } from '../../raft/random.js';
 import type { RespVersion } from '../../src/resp/reply.js';
 import { MemoryRedis } from './memory-redis.js';
 import type { RealRedis } from './real-redis.js';
+import { connectToFollower, type CommandTarget } from './through-follower.js';
 
 export interface RandomCommands {
   readonly seed: number;
@@ -30,19 +31,38 @@ export async function expectSameReplies(
   commands: RandomCommands,
 ): Promise<void> {
   if (real === undefined) throw new Error('redis-server does not run');
-  for (const hasRecords of [false, true]) await compare(real, commands, hasRecords);
+  const { version = 2 } = commands;
+  const follower = await connectToFollower(version);
+  if (follower !== undefined)
+    return compare(real, (all) => sendPipelined(follower, all), commands, false);
+  for (const hasRecords of [false, true]) {
+    const memory = new MemoryRedis(hasRecords);
+    memory.version = version;
+    memory.nowMs = Date.now();
+    await compare(real, (all) => sendOneByOne(memory, all), commands, hasRecords);
+  }
+}
+
+type Argvs = readonly (readonly Buffer[])[];
+
+function sendPipelined(target: CommandTarget, argvs: Argvs): Promise<readonly Buffer[]> {
+  return Promise.all(argvs.map((argv) => target.send(argv)));
+}
+
+async function sendOneByOne(target: CommandTarget, argvs: Argvs): Promise<readonly Buffer[]> {
+  const replies: Buffer[] = [];
+  for (const argv of argvs) replies.push(await target.send(argv));
+  return replies;
 }
 
 async function compare(
   real: RealRedis,
+  sendAll: (argvs: Argvs) => Promise<readonly Buffer[]>,
   { seed, count, version = 2, commands: all, words, unordered = [] }: RandomCommands,
   hasRecords: boolean,
 ): Promise<void> {
   const commands = all.filter((text) => !hasRecords || !scans.test(text.split(' ')[0] ?? ''));
   const random = new Random(seed);
-  const memory = new MemoryRedis(hasRecords);
-  memory.version = version;
-  memory.nowMs = Date.now();
   await real.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
   await real.send([Buffer.from('FLUSHALL')]);
   const one = (choices: readonly string[]): string => choices[random.below(choices.length)] ?? '';
@@ -53,24 +73,24 @@ async function compare(
       const times = word.endsWith('*') ? random.below(4) : 1;
       return Array.from({ length: times }, () => expand(one(choices))).flat();
     });
-  const done: string[] = [];
-  for (let at = 0; at < count; at++) {
-    const command = expand(one(commands));
-    done.push(command.join(' '));
-    const sent = command.map((word) => Buffer.from(word, 'latin1'));
-    const [name = ''] = command;
+  const drawn = Array.from({ length: count }, () => expand(one(commands)));
+  const argvs = drawn.map((command) => command.map((word) => Buffer.from(word, 'latin1')));
+  const [theirs, ours] = [await sendPipelined(real, argvs), await sendAll(argvs)];
+  for (const [at, [name = '']] of drawn.entries()) {
     const isUnordered = unordered.includes(name) || (hasRecords && ownOrder.test(name));
-    const ours = textOf(await memory.send(sent), isUnordered);
-    const theirs = textOf(await real.send(sent), isUnordered);
+    const [actual, expected] = [ours, theirs].map((replies) => textOf(replies[at], isUnordered));
+    if (actual === expected) continue;
+    const last = drawn.slice(Math.max(0, at - 19), at + 1).map((command) => command.join(' '));
+    const form = hasRecords ? 'records of elements' : 'small collections';
     strictEqual(
-      ours,
-      theirs,
-      `seed ${seed}, ${hasRecords ? 'records of elements' : 'small collections'}, the last of ${at + 1}:\n${done.slice(-20).join('\n')}`,
+      actual,
+      expected,
+      `seed ${seed}, ${form}, the last of ${at + 1}:\n${last.join('\n')}`,
     );
   }
 }
 
-function textOf(reply: Buffer, isUnordered: boolean): string {
-  const text = reply.toString('latin1');
+function textOf(reply: Buffer | undefined, isUnordered: boolean): string {
+  const text = reply?.toString('latin1') ?? '';
   return isUnordered ? text.split('\r\n').sort().join('\r\n') : text;
 }

@@ -5,29 +5,18 @@ import { connect, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout } from 'node:timers/promises';
-import { parse } from '../support/redis-client.js';
+import { RawConnection } from './raw-connection.js';
 
 export const isInstalled = spawnSync('redis-server', ['--version']).status === 0;
 
-export class RealRedis {
+export class RealRedis extends RawConnection {
   private readonly process: ChildProcess;
   private readonly directory: string;
-  private readonly socket: Socket;
-  private text = '';
-  private onReply: ((reply: Buffer) => void) | undefined;
 
   private constructor(process: ChildProcess, directory: string, socket: Socket) {
+    super(socket);
     this.process = process;
     this.directory = directory;
-    this.socket = socket;
-    socket.on('data', (piece) => {
-      this.text += piece.toString('latin1');
-      const reply = parse(this.text, 0);
-      if (reply === undefined) return;
-      const bytes = Buffer.from(this.text.slice(0, reply.end), 'latin1');
-      this.text = this.text.slice(reply.end);
-      this.onReply?.(bytes);
-    });
   }
 
   /** `flags`: as redis-server takes them, for example a port. */
@@ -53,21 +42,8 @@ export class RealRedis {
     throw new Error('redis-server did not open its socket within 5 s');
   }
 
-  /** The bytes of the reply. One command at a time. */
-  send(words: readonly Buffer[]): Promise<Buffer> {
-    return new Promise((resolve) => {
-      this.onReply = resolve;
-      this.socket.write(`*${words.length}\r\n`);
-      for (const word of words) {
-        this.socket.write(`$${word.byteLength}\r\n`);
-        this.socket.write(word);
-        this.socket.write('\r\n');
-      }
-    });
-  }
-
-  close(): void {
-    this.socket.destroy();
+  override close(): void {
+    super.close();
     this.process.kill();
     rmSync(this.directory, { recursive: true, force: true });
   }
