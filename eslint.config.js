@@ -43,4 +43,6 @@ export default tseslint.config(
     // A test double may have to be async by its interface without anything to wait for.
     rules: { '@typescript-eslint/require-await': 'off' },
   },
+  // `npm test` lints without type information, which is several times as fast. `npm run test:full` has all rules.
+  ...(process.env.LINT_TYPES === 'off' ? [tseslint.configs.disableTypeChecked] : []),
 );

@@ -74,6 +74,8 @@ for (const version of versions) {
     running.push(testsOn(version, node, demo));
   } catch (error) {
     console.log(`skipped Node ${version}: ${error instanceof Error ? error.message : ''}`);
+    // In CI a skip is a failure.
+    if (process.env['CI'] !== undefined) running.push(Promise.resolve({ passed: 0, failed: 1 }));
   }
 }
 const counts = await Promise.all(running);

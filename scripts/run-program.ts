@@ -11,7 +11,8 @@ export interface Ended {
 /** `environment`: beside this process's own. Rejects when there is no such program. */
 export function runProgram(
   [program, ...args]: readonly [string, ...string[]],
-  environment: Readonly<Record<string, string>> = {},
+  environment: Readonly<Record<string, string | undefined>> = {},
+  onOutput?: (text: string) => void,
 ): Promise<Ended> {
   return new Promise((resolve, reject) => {
     const child = spawn(program, args, {
@@ -21,7 +22,10 @@ export function runProgram(
     });
     let output = '';
     for (const stream of [child.stdout, child.stderr])
-      stream.on('data', (piece: Buffer) => (output += piece.toString()));
+      stream.on('data', (piece: Buffer) => {
+        output += piece.toString();
+        onOutput?.(piece.toString());
+      });
     child.on('error', reject);
     child.on('close', (code) => {
       resolve({ code: code ?? 1, output });

@@ -1,113 +1,76 @@
 /**
- * `npm run verify`: everything that proves the program, a line for each part when it ends. A part that
- * fails shows the end of what it printed. The last line is `N passed, N failed`.
- *
- * The parts with real processes follow one another, except that the fault injection, which mostly waits, has
- * company. What knows no clock but its own runs beside all of them, on what they leave of the cores.
+ * Runs test tiers: `npm test` and `npm run test:TIER` run one, `npm run verify` runs all and the simulations. Each part
+ * ends with one line, and the last line is `N passed, N failed`.
  */
+import { mkdirSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
+import { projectRoot } from './project-root.js';
 import { runProgram } from './run-program.js';
-
-interface Part {
-  readonly name: string;
-  readonly command: readonly [string, ...string[]];
-}
-
-const lowestPriority = ['nice', '-n', '19'] as const;
-
-const nodeSimulation = ['node', 'dist/scripts/sim.js', '--kind', 'node'] as const;
-
-const simulations: readonly Part[] = [
-  {
-    name: 'simulation',
-    command: ['node', 'dist/scripts/sim.js', '--seeds', '5000', '--workers', '2'],
-  },
-  {
-    name: 'nodes',
-    command: [...nodeSimulation, '--seed-from', '101', '--seeds', '800', '--workers', '2'],
-  },
-  {
-    name: 'determinism',
-    command: [...nodeSimulation, '--seed-from', '1', '--seeds', '100', '--twice'],
-  },
-].map(({ name, command }) => ({ name, command: [...lowestPriority, ...command] }));
-
-const quickSuites = 'protocol,incr,keyspace,quit,hash';
-
-/** One after the other. The rows of a stage run side by side, and the parts of a row one after the other. */
-const stages: readonly (readonly (readonly Part[])[])[] = [
-  [
-    // As README.md has it. What it builds is built already: it writes nothing that others are reading.
-    [{ name: 'tests', command: ['npm', '--silent', 'test'] }],
-    // These take about as long as the linter, which uses one core before the first test begins.
-    [{ name: 'jepsen', command: ['node', 'dist/jepsen/jepsen.js', '--smoke'] }],
-    [
-      {
-        name: 'redis-suite',
-        command: ['node', 'dist/scripts/redis-suite.js', '--only', quickSuites],
-      },
-    ],
-  ],
-  // Alone: its checks have limits of time, and one that starves would pass for caught.
-  [[{ name: 'mutants', command: ['node', 'dist/scripts/mutants.js', '--slice', 'rota/8'] }]],
-  // Alone: its tests have limits of time.
-  [[{ name: 'node-versions', command: ['node', 'dist/scripts/node-versions.js'] }]],
-  // Alone: its load must be the same from beginning to end.
-  [[{ name: 'soak', command: ['node', 'dist/scripts/soak.js', '--minutes', '3'] }]],
-];
-const parts = [...simulations, ...stages.flat(2)];
+import { simulations, tiers, type Part, type Stage } from './tiers.js';
 
 /** Number of lines shown of a failed part's output. */
-const tailLines = 60;
+const tailLines = 150;
+const logDirectory = join(projectRoot, '.build/logs');
 
-interface Count {
-  readonly passed: number;
-  readonly failed: number;
-}
+const total = { passed: 0, failed: 0, skipped: 0 };
 
-/** A part that counts nothing itself counts as one. */
-async function runPart({ name, command }: Part): Promise<Count> {
+/** A part that counts nothing itself counts as one test. `isLive` shows its output while it runs. */
+async function runPart({ name, command, environment }: Part, isLive: boolean): Promise<void> {
   const begunAt = performance.now();
-  const { code, output } = await runProgram(command);
+  const show = (text: string): unknown => process.stdout.write(text);
+  const { code, output } = await runProgram(command, environment, isLive ? show : undefined);
+  mkdirSync(logDirectory, { recursive: true });
+  writeFileSync(join(logDirectory, `${name}.log`), output);
   const lines = output.trimEnd().split('\n');
-  const counted = /^(\d+) passed, (\d+) failed/.exec(lines.at(-1) ?? '');
-  const own = { passed: Number(counted?.[1] ?? code === 0), failed: Number(counted?.[2] ?? 0) };
+  const last = lines.at(-1) ?? '';
+  const [, passed = Number(code === 0), failed = 0, skipped = 0] =
+    /^(\d+) passed, (\d+) failed(?:, (\d+) skipped)?/.exec(last) ?? [];
   // A part that ends badly has failed, whatever it counted.
-  const count = code === 0 ? own : { ...own, failed: Math.max(1, own.failed) };
+  const failures = Math.max(Number(failed), Number(code !== 0));
+  total.passed += Number(passed);
+  total.failed += failures;
+  total.skipped += Number(skipped);
+  if (failures > 0 && !isLive) console.log(lines.slice(-tailLines).join('\n'));
   const seconds = Math.round((performance.now() - begunAt) / 1000);
-  if (code !== 0) console.log(lines.slice(-tailLines).join('\n'));
-  const word = code === 0 ? 'ok' : 'FAILED';
-  console.log(`${word.padEnd(6)} ${name}, ${seconds} s: ${lines.at(-1) ?? ''}`);
-  return count;
+  console.log(`${failures === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
 }
 
-function chosen(names: string): readonly Part[] {
-  return names.split(',').map((name) => {
-    const part = parts.find((each) => each.name === name);
-    if (part !== undefined) return part;
-    throw new InvalidArgumentError(`must be some of ${parts.map((each) => each.name).join(',')}.`);
+const { quick, ...slower } = tiers;
+const partsOf = (stages: readonly Stage[]): readonly Part[] => stages.flat(2);
+const allParts = [...partsOf(Object.values(tiers).flat()), ...simulations];
+
+function parseSelection(names: string): readonly Part[] {
+  const byName = new Map<string, readonly Part[]>([
+    ...allParts.map((part) => [part.name, [part]] as const),
+    ...Object.entries(tiers).map(([name, stages]) => [name, partsOf(stages)] as const),
+  ]);
+  return names.split(',').flatMap((name) => {
+    const parts = byName.get(name);
+    if (parts !== undefined) return parts;
+    throw new InvalidArgumentError(`must be some of ${[...byName.keys()].join(',')}.`);
   });
 }
 
-const { only = parts } = new Command('verify')
-  .description('Runs everything that proves the program.')
-  .option('--only <parts>', parts.map(({ name }) => name).join(','), chosen)
+const { only } = new Command('verify')
+  .description('Runs all test tiers and the simulations.')
+  .option('--only <names>', 'tiers or parts, separated by commas', parseSelection)
   .parse()
   .opts<{ only?: readonly Part[] }>();
 
-let [passed, failed] = [0, 0];
-async function runAll(row: readonly Part[]): Promise<void> {
-  for (const part of row.filter((each) => only.includes(each))) {
-    const count = await runPart(part);
-    passed += count.passed;
-    failed += count.failed;
-  }
+async function runRow(row: readonly Part[]): Promise<void> {
+  for (const part of row) if (only?.includes(part) ?? true) await runPart(part, only !== undefined);
 }
 
-async function runStages(): Promise<void> {
-  for (const rows of stages) await Promise.all(rows.map(runAll));
+async function runStages(stages: readonly Stage[]): Promise<void> {
+  for (const rows of stages) await Promise.all(rows.map(runRow));
 }
 
-await Promise.all([runAll(simulations), runStages()]);
-console.log(`${passed} passed, ${failed} failed`);
-process.exitCode = failed === 0 ? 0 : 1;
+// A whole run calls `npm test` as a user does, and starts the simulations after it so that its time is a user's.
+await runStages(
+  only === undefined ? [[[{ name: 'npm-test', command: ['npm', '--silent', 'test'] }]]] : quick,
+);
+await Promise.all([runStages(Object.values(slower).flat()), runRow(simulations)]);
+if (total.skipped > 0) console.log(`${total.skipped} skipped`);
+console.log(`${total.passed} passed, ${total.failed} failed`);
+process.exitCode = total.failed === 0 ? 0 : 1;

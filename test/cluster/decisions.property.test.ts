@@ -1,5 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
+import { cases, isFullSize } from '../support/cases.js';
 import {
   DecisionWorld,
   delayMax,
@@ -156,7 +157,8 @@ describe('the decisions of the metadata leader over time', function () {
       play(world, all, lost);
       world.expectWhole();
     });
-    fc.assert(played, { numRuns: 40, examples });
+    fc.assert(played, { numRuns: examples.length + cases(40), examples });
+    if (!isFullSize) return;
     // The counts must not depend on chance.
     happened.clear();
     fc.assert(played, { numRuns: 40, seed: 1 });
@@ -202,7 +204,7 @@ describe('the decisions of the metadata leader over time', function () {
         expect([...happened.keys()].filter((what) => what !== 'setNodeState')).to.deep.equal([]);
         world.expectWhole();
       }),
-      { numRuns: 30 },
+      { numRuns: cases(30) },
     );
   });
 });

@@ -4,6 +4,7 @@ import { applyCommand } from '../../src/meta/apply-command.js';
 import { decodeMetaCommand, encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
 import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
 import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { cases, isFullSize } from '../support/cases.js';
 import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';
 import { deeplyFrozen, TopologyCheck } from './topology-check.js';
@@ -37,13 +38,14 @@ function play(commands: readonly MetaCommand[], happened?: Map<string, number>):
   return topology;
 }
 
-/** Plays random histories, then those of a fixed seed, whose counts do not depend on chance. */
-function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> {
+/** Plays random histories, then those of a fixed seed, whose counts do not depend on chance. Undefined: not at full size. */
+function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> | undefined {
   const happened = new Map<string, number>();
   const played = fc.property(first, histories, (init, commands) => {
     play([init, ...commands], happened);
   });
-  fc.assert(played, { numRuns: 50 });
+  fc.assert(played, { numRuns: cases(50) });
+  if (!isFullSize) return undefined;
   happened.clear();
   fc.assert(played, { numRuns: 100, seed: 1 });
   return happened;
@@ -52,6 +54,7 @@ function playMany(histories: fc.Arbitrary<MetaCommand[]>): Map<string, number> {
 describe('any sequence of metadata commands', () => {
   it('D01: keeps one owner for each slot, replicas on different hosts, and ids unique, also over restarts', () => {
     const happened = playMany(fc.array(command, { minLength: 20, maxLength: 60 }));
+    if (happened === undefined) return;
     // A rule is tested only if its case has occurred.
     for (const kind of [
       'init',
@@ -84,6 +87,7 @@ describe('any sequence of metadata commands', () => {
 
   it('D30: keeps each slot in one shard and at most one migration, with epochs and ids that never fall', () => {
     const happened = playMany(fc.array(migrating, { minLength: 30, maxLength: 80 }));
+    if (happened === undefined) return;
     for (const kind of [
       'startMigrations',
       'setMigration',
@@ -111,6 +115,7 @@ describe('any sequence of metadata commands', () => {
   it('D25: keeps pins disjoint, each in one shard, with ids that are never used again', () => {
     const some = fc.oneof({ weight: 5, arbitrary: pinning }, { weight: 2, arbitrary: migrating });
     const happened = playMany(fc.array(some, { minLength: 30, maxLength: 80 }));
+    if (happened === undefined) return;
     for (const kind of [
       'pinKeys',
       'unpinKeys',
@@ -135,7 +140,7 @@ describe('any sequence of metadata commands', () => {
           expect(JSON.stringify(one)).to.equal(JSON.stringify(two));
         },
       ),
-      { numRuns: 40 },
+      { numRuns: cases(40) },
     );
   });
 
@@ -158,7 +163,7 @@ describe('any sequence of metadata commands', () => {
         );
         expect(joinPieces(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(topology);
       }),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     );
   });
 });

@@ -15,6 +15,26 @@ export interface Ended {
   readonly err: string;
 }
 
+/** A text is split at its spaces. A command with a path needs an array of arguments, which `argv` makes. */
+export type CommandLine = string | readonly string[];
+
+/** Splits a template at its own spaces, and never at those of a value: argv`kv dump ${file}`. An array gives several arguments. */
+export function argv(
+  texts: TemplateStringsArray,
+  ...values: readonly (CommandLine | number | undefined)[]
+): readonly string[] {
+  // No argument can contain a zero byte, so it can mark the place of a value.
+  const marked = values.map((value) =>
+    [value]
+      .flat()
+      .map((each) => `\0${Buffer.from(String(each)).toString('hex')}\0`)
+      .join(' '),
+  );
+  return wordsOf(String.raw({ raw: texts }, ...marked)).map((word) =>
+    word.replace(/\0(\w*)\0/g, (_, hex: string) => Buffer.from(hex, 'hex').toString()),
+  );
+}
+
 export class QuorateCommand {
   private readonly env: Readonly<Record<string, string | undefined>>;
 
@@ -69,20 +89,22 @@ export class QuorateCommand {
   }
 
   /** Checks the exit code, and the text on either output. */
-  async expect(line: string, code: number, shown: RegExp, input?: string): Promise<Ended> {
-    const ended = await this.run(wordsOf(line), input);
-    expect(`${ended.out}${ended.err}`, line).to.match(shown);
-    expect(ended.code, `${line}\n${ended.out}${ended.err}`).to.equal(code);
+  async expect(line: CommandLine, code: number, shown: RegExp, input?: string): Promise<Ended> {
+    const args = wordsOf(line);
+    const ended = await this.run(args, input);
+    expect(`${ended.out}${ended.err}`, args.join(' ')).to.match(shown);
+    expect(ended.code, `${args.join(' ')}\n${ended.out}${ended.err}`).to.equal(code);
     return ended;
   }
 
-  async json(line: string): Promise<unknown> {
+  async json(line: CommandLine): Promise<unknown> {
     const { out } = await this.run([...wordsOf(line), '-o', 'json']);
     return JSON.parse(out);
   }
 }
 
 /** Splits a line at spaces, except within single quotes. */
-function wordsOf(line: string): readonly string[] {
+function wordsOf(line: CommandLine): readonly string[] {
+  if (typeof line !== 'string') return line;
   return [...line.matchAll(/'([^']*)'|(\S+)/g)].map((match) => match[1] ?? match[2] ?? '');
 }

@@ -25,7 +25,9 @@ const hasPython = (): boolean =>
 describe('the steps of docs/security.md', function () {
   this.timeout(180_000);
 
-  it('start a cluster with TLS and rights, and clients of all kinds read from it', async () => {
+  let stdout = '';
+
+  before('run the page, with every client that is installed', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-secure-'));
     const prefix = await freePortPrefix();
     const page = readFileSync(join(projectRoot, 'docs/security.md'), 'utf8')
@@ -34,8 +36,9 @@ describe('the steps of docs/security.md', function () {
       // Fewer are enough here.
       .replace('scrape_interval: 15s', 'scrape_interval: 1s')
       .replace('nodes="1 2 3 4 5"', 'nodes="1 2 3"')
-      .replace('quorate=node_modules/.bin/quorate', `quorate="${process.execPath} ${quorate}"`)
+      .replace('quorate=node_modules/.bin/quorate', 'quorate="node quorate.js"')
       .replace('node_modules/quorate/proto', protoFolder);
+    symlinkSync(quorate, join(directory, 'quorate.js'));
     const blocks = [...page.matchAll(/^```(sh|js|python|go|yaml)\n(.*?)^```/gms)];
     for (const [, , text = ''] of blocks) {
       const [, name] = /^(?:\/\/|#) ([a-z]+\.\w+)\n/.exec(text) ?? [];
@@ -43,7 +46,7 @@ describe('the steps of docs/security.md', function () {
     }
     symlinkSync(join(projectRoot, 'node_modules'), join(directory, 'node_modules'));
     const lines = blocks.flatMap(([, language, text]) => (language === 'sh' ? [text] : []));
-    const clients = [`${process.execPath} get.mjs`];
+    const clients = ['node get.mjs'];
     if (hasPython()) {
       const files = [...protoFiles, 'google/rpc/status.proto'];
       execFileSync('protoc', [`-I${protoFolder}`, `--python_out=${directory}`, ...files]);
@@ -68,18 +71,33 @@ describe('the steps of docs/security.md', function () {
     // Its output ends with the last node.
     const script = ["trap 'kill $(cat node-*.pid)' EXIT", 'trap exit TERM', ...lines, ...clients];
     try {
-      const { stdout } = await promisify(execFile)('sh', ['-ec', script.join('\n')], {
+      ({ stdout } = await promisify(execFile)('sh', ['-ec', script.join('\n')], {
         cwd: directory,
         timeout: 100_000,
-      });
-      expect(stdout)
-        .to.match(/^hello\n# HELP/m)
-        .and.to.match(/^Node got hello$/m);
-      if (clients.includes('./get-go')) expect(stdout).to.match(/^Go got hello$/m);
-      if (hasProgram('prometheus')) expect(stdout).to.match(/^Prometheus sees all$/m);
-      if (hasPython()) expect(stdout).to.match(/^Python got hello$/m);
+      }));
     } finally {
       rmSync(directory, { recursive: true });
     }
   });
+
+  it('start a cluster with TLS and rights, from which the command line and Node.js read', () => {
+    expect(stdout)
+      .to.match(/^hello\n# HELP/m)
+      .and.to.match(/^Node got hello$/m);
+  });
+
+  const clients = [
+    { name: 'Go', isInstalled: hasGo, printed: /^Go got hello$/m },
+    { name: 'Python', isInstalled: hasPython, printed: /^Python got hello$/m },
+    {
+      name: 'Prometheus',
+      isInstalled: () => hasProgram('prometheus'),
+      printed: /^Prometheus sees all$/m,
+    },
+  ];
+  for (const { name, isInstalled, printed } of clients)
+    it(`let ${name} read from it`, async function () {
+      if (!(await isInstalled())) this.skip();
+      expect(stdout).to.match(printed);
+    });
 });

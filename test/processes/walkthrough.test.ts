@@ -1,20 +1,17 @@
 /** The steps of docs/operations.md, as a newcomer would take them. */
 import { expect } from 'chai';
 import { spawn, type ChildProcess } from 'node:child_process';
-import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { projectRoot } from '../../scripts/project-root.js';
 import { freePortPrefix } from './page-ports.js';
 
-const here = import.meta.dirname;
-const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
-const root = join(here, extension === 'ts' ? '../..' : '../../..');
-const quorate = join(here, `../../src/cli/quorate.${extension}`);
 const section = '## Five nodes on one machine, step by step';
 
 /** All lines of the section that are to be typed. */
 function linesToType(): string {
-  const text = readFileSync(join(root, 'docs/operations.md'), 'utf8');
+  const text = readFileSync(join(projectRoot, 'docs/operations.md'), 'utf8');
   const from = text.indexOf(section);
   const end = text.indexOf('\n## ', from + section.length);
   const blocks = [...text.slice(from, end).matchAll(/```sh\n(.*?)```/gs)];
@@ -55,11 +52,10 @@ describe('the steps of docs/operations.md', function () {
 
   it('create five nodes with 16 shards, of which two die and one is replaced, without a lost record', async () => {
     const directory = mkdtempSync(join(tmpdir(), 'quorate-walk-'));
-    const command = [process.execPath, ...process.execArgv, quorate].join(' ');
-    const script = linesToType()
-      .replaceAll('node dist/src/cli/quorate.js', command)
-      .replaceAll('127.0.0.1:74', `127.0.0.1:${await freePortPrefix()}`)
-      .replaceAll('test/data/', join(root, 'test/data/'));
+    // The page's paths are relative to a checkout.
+    for (const name of ['dist', 'test'])
+      symlinkSync(join(projectRoot, name), join(directory, name));
+    const script = linesToType().replaceAll('127.0.0.1:74', `127.0.0.1:${await freePortPrefix()}`);
     expect(script).to.include('--shards 16').and.to.include('kill -9');
     const env = { ...process.env, NO_COLOR: '1' };
     const child = spawn('sh', ['-e', '-c', script], { cwd: directory, env });

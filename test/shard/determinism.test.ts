@@ -5,6 +5,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { MemoryEngine, RocksEngine } from '../../storage/index.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
+import { cases } from '../support/cases.js';
 import { plain } from './model.js';
 import { encode, Player } from './player.js';
 import { steps, type TimedStep } from './random-commands.js';
@@ -88,7 +89,7 @@ describe('the state machine of a shard', () => {
         expect(plain(otherResults)).to.deep.equal(plain(results));
         expect(await other.hash()).to.deep.equal(await one.hash());
       }),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     ));
 
   it('R41: produces the same bytes and results when old values are too large to be read at once', () =>
@@ -105,7 +106,7 @@ describe('the state machine of a shard', () => {
         expect(plain(await applySplit(other, log, otherSizes))).to.deep.equal(plain(results));
         expect(await other.hash()).to.deep.equal(await one.hash());
       }),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     ));
 
   it('R41: produces the same bytes whether or not a caller waits for old values', () =>
@@ -118,7 +119,7 @@ describe('the state machine of a shard', () => {
         await applySplit(follower, log, otherSizes);
         expect(await follower.hash()).to.deep.equal(await leader.hash());
       }),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     ));
 
   it('R41, R42: produces the same bytes in memory, in RocksDB, and after a snapshot', () =>
@@ -145,7 +146,7 @@ describe('the state machine of a shard', () => {
           expect(replica.machine.logTimeMs).to.equal(one.machine.logTimeMs);
         }
       }),
-      { numRuns: 12 },
+      { numRuns: cases(12) },
     ));
 
   it('R41: continues in the same way after a restart', () =>
@@ -159,6 +160,6 @@ describe('the state machine of a shard', () => {
         await applySplit(again, log.slice(cut), sizes);
         expect(await again.hash()).to.deep.equal(await steady.hash());
       }),
-      { numRuns: 20 },
+      { numRuns: cases(20) },
     ));
 });

@@ -4,6 +4,7 @@ import fc from 'fast-check';
 import { KeyKind, kindRange } from '../../storage/index.js';
 import type { Keyspace } from '../../src/shard/values/keyspace.js';
 import { slotOf } from '../../src/slots/slot.js';
+import { cases } from '../support/cases.js';
 import { bytes, put, remove, write } from './command-texts.js';
 import { Call, ServedShard } from './served-shard.js';
 
@@ -179,6 +180,6 @@ describe('large collections', () => {
           expect(await count(served, KeyKind.element)).to.equal(elements);
         },
       ),
-      { numRuns: 60 },
+      { numRuns: cases(60) },
     )).timeout(120_000);
 });

@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeExpire } from '../../src/shard/apply/command-codec.js';
+import { cases, isFullSize } from '../support/cases.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';
 import { kvOf, Model, plain, type Plain } from './model.js';
@@ -147,7 +148,8 @@ describe('the state machine of a shard and a plain model', () => {
     const played = fc.asyncProperty(steps(40), fc.integer({ min: 1, max: 6 }), (run, batchLength) =>
       expectRunLikeModel(run, batchLength, seen),
     );
-    await fc.assert(played, { numRuns: 125 });
+    await fc.assert(played, { numRuns: cases(125) });
+    if (!isFullSize) return;
     // The counts must not depend on chance.
     seen = new Seen();
     await fc.assert(played, { numRuns: 150, seed: 1 });

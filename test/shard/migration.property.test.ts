@@ -1,8 +1,9 @@
 import { expect } from 'chai';
+import { cases } from '../support/cases.js';
 import { MigrationRun } from './migration-run.js';
 
 /** `MIGRATION_RUNS=20000 npx mocha dist/test/shard/migration.property.test.js` for more. */
-const runs = Number(process.env['MIGRATION_RUNS'] ?? 40);
+const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 400;
 /** Lowest number of runs for which the counts of events are checked. */
@@ -20,7 +21,7 @@ const wanted = [
 
 describe('slots that migrate among three shards', () => {
   it('R70 R71 R72 R73 R75 R76 R78 D20 D26 D30 D32: are served by one shard each, with exactly what was written, whatever steps arrive in any order', async function () {
-    this.timeout(runs * 3000);
+    this.timeout(Math.max(runs, runsThatCount) * 3000);
     const seen = new Map<string, number>();
     const note = (what: string): void => {
       seen.set(what, (seen.get(what) ?? 0) + 1);

@@ -1,8 +1,9 @@
 import { expect } from 'chai';
+import { cases } from '../support/cases.js';
 import { PinRun } from './pin-run.js';
 
 /** `MIGRATION_RUNS=20000 npx mocha dist/test/shard/pins.property.test.js` for more. */
-const runs = Number(process.env['MIGRATION_RUNS'] ?? 40);
+const runs = Number(process.env['MIGRATION_RUNS'] ?? cases(40));
 const firstSeed = Number(process.env['SEED'] ?? 1);
 const length = 500;
 /** Lowest number of runs for which the counts of events are checked. */
@@ -28,7 +29,7 @@ const wanted = [
 
 describe('keys that are pinned and unpinned while slots migrate among three shards', () => {
   it('R71 R75 R76 R78 D20 D25 D30: are each served in one place, with their last write, and no write is applied twice, whatever steps arrive in any order', async function () {
-    this.timeout(runs * 3000);
+    this.timeout(Math.max(runs, runsThatCount) * 3000);
     const seen = new Map<string, number>();
     const note = (what: string): void => {
       seen.set(what, (seen.get(what) ?? 0) + 1);

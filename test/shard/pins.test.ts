@@ -8,6 +8,7 @@ import type { PinStep } from '../../src/shard/moving/pin-step.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import { mergePosition, type SlotPosition } from '../../src/shard/slot-position.js';
 import { encodeSlotState, SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { cases } from '../support/cases.js';
 import { bytes, get, increment, put, session, text, transaction, write } from './command-texts.js';
 import { HookedEngine } from './hooked-engine.js';
 import { Replica } from './replica.js';
@@ -115,7 +116,7 @@ describe('a scan over pinned keys', () => {
           expect(found).to.deep.equal(wanted);
         },
       ),
-      { numRuns: 30 },
+      { numRuns: cases(30) },
     ));
 
   it('D23: fails for a page whose keys were pinned or unpinned while it was read', async () => {

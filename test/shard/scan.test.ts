@@ -4,6 +4,7 @@ import { slot, slotCount, slotOf, type Slot } from '../../src/slots/slot.js';
 import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
 import type { ScanPage, ScanPageRequest } from '../../src/shard/shard.js';
 import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { cases } from '../support/cases.js';
 import { bytes, put, remove, text, write } from './command-texts.js';
 import { HookedEngine } from './hooked-engine.js';
 import { Replica } from './replica.js';
@@ -83,7 +84,7 @@ describe('scan of a shard', () => {
           }
         },
       ),
-      { numRuns: 40 },
+      { numRuns: cases(40) },
     ));
 
   it('covers all slots in order, a limited number in each page', async () => {

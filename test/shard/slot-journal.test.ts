@@ -3,6 +3,7 @@ import fc from 'fast-check';
 import { afterPrefix, machineKey, MemoryEngine, type Pair } from '../../storage/index.js';
 import { decodeCommand, encodeJournal, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
+import { cases } from '../support/cases.js';
 import { put, remove, write } from './command-texts.js';
 import { Replica } from './replica.js';
 import { ServedShard } from './served-shard.js';
@@ -53,7 +54,7 @@ describe('the slot journal', () => {
           expect(await shaken.hash()).to.deep.equal(await steady.hash());
         }
       }),
-      { numRuns: 30 },
+      { numRuns: cases(30) },
     ));
 
   it('takes one record for the slots of a command, and stays short', async () => {

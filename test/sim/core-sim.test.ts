@@ -3,7 +3,6 @@ import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { runCoreSim } from './core-sim.js';
-import { keptSeeds } from './kept-seeds.js';
 
 const run = promisify(execFile);
 
@@ -32,14 +31,6 @@ describe('the simulation of one group', () => {
     const there = stdout.split('\n').flatMap((line) => /^seed (\d+) (\w+)$/.exec(line)?.[2] ?? []);
     expect(there).to.deep.equal(here);
     expect(new Set(here).size).to.equal(100);
-  });
-
-  describe('a seed that once found a bug', () => {
-    for (const { seed, found } of keptSeeds('seeds.txt')) {
-      it(`${seed}: ${found}`, () => {
-        expect(runCoreSim({ seed, seconds: 20, traceLines: 0 }).failure).to.equal(undefined);
-      });
-    }
   });
 
   it('refuses invalid arguments with the reason and the usage', async () => {

@@ -9,6 +9,7 @@ import { basename } from 'node:path';
 import { expect } from 'chai';
 import { RecordKind } from '../../storage/raft-log/record.js';
 import { scanSegment } from '../../storage/raft-log/scan.js';
+import { cases, isFullSize } from '../support/cases.js';
 import { eventually, membership, openLog, texts } from './raft-log/fixture.js';
 import type { OpenLog } from './raft-log/fixture.js';
 import { Model, describeRecovered } from './raft-log/model.js';
@@ -18,7 +19,7 @@ import type { DiskOperation, RandomNumber } from './raft-log/simulated-disk.js';
 
 const groupCount = 3;
 const livesPerSeed = 8;
-const seeds = process.env['SEED'] === undefined ? 150 : 1;
+const seeds = process.env['SEED'] === undefined ? cases(150) : 1;
 const firstSeed = Number(process.env['SEED'] ?? 1);
 
 /** Counts of the events that the histories must survive. */
@@ -216,7 +217,7 @@ describe('the Raft log and its model', () => {
   });
 
   it('meet every kind of fault often', () => {
-    if (seeds === 1) return;
+    if (seeds === 1 || !isFullSize) return;
     for (const [what, times] of Object.entries(met)) expect(times, what).to.be.at.least(10);
   });
 });

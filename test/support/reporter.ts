@@ -1,18 +1,35 @@
 /**
- * Mocha's spec output, and a last line that any CI can read: `N passed, N failed`.
+ * Mocha's spec output (in parallel mode only the failures), and a last line that any CI can read: `N passed, N failed`.
+ * Where the variable CI is set, a skipped test counts as failed unless `allowed-skips.ts` lists it.
  */
 import Mocha from 'mocha';
+import { isAllowedSkip } from './allowed-skips.js';
 
-export default class Reporter extends Mocha.reporters.Spec {
-  constructor(runner: Mocha.Runner, options?: Mocha.MochaOptions) {
+export default class Reporter extends Mocha.reporters.Base {
+  private readonly forbiddenSkips: string[] = [];
+
+  constructor(runner: Mocha.Runner, options: Mocha.MochaOptions = {}) {
     super(runner, options);
-    runner.once('end', () => {
-      // After the parent's own 'end' listener has printed the failures.
-      setImmediate(() => {
-        const { passes, failures, pending } = this.stats;
-        const skipped = pending > 0 ? `, ${pending} skipped` : '';
-        console.log(`${passes} passed, ${failures} failed${skipped}`);
-      });
+    const spec = options.parallel === true ? undefined : new Mocha.reporters.Spec(runner, options);
+    runner.on('pending', (test) => {
+      const title = test.fullTitle();
+      if (spec === undefined) console.log(`skipped: ${title}`);
+      if (process.env['CI'] !== undefined && !isAllowedSkip(title)) this.forbiddenSkips.push(title);
     });
+    runner.once('end', () => {
+      if (spec === undefined) this.epilogue();
+    });
+  }
+
+  /** Mocha calls this last, and exits with the number of failures that it is given. */
+  override done(failures: number, exit?: (failures: number) => void): void {
+    for (const title of this.forbiddenSkips)
+      console.log(`skipped in CI, and not listed in test/support/allowed-skips.ts: ${title}`);
+    const failed = failures + this.forbiddenSkips.length;
+    const skipped = this.stats.pending - this.forbiddenSkips.length;
+    console.log(
+      `${this.stats.passes} passed, ${failed} failed${skipped > 0 ? `, ${skipped} skipped` : ''}`,
+    );
+    exit?.(failed);
   }
 }

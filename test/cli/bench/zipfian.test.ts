@@ -7,6 +7,7 @@ import {
   zeta,
   Zipfian,
 } from '../../../src/cli/bench/zipfian.js';
+import { cases } from '../../support/cases.js';
 
 /** Numbers that fill the interval evenly: what is drawn then has no noise of chance. */
 function evenly(count: number): () => number {
@@ -31,7 +32,7 @@ describe('the zipfian generator of quorate bench', () => {
         for (let k = 1; k <= items; k++) sum += k ** -theta;
         expect(zeta(items)).to.be.closeTo(sum, 1e-9);
       }),
-      { numRuns: 50 },
+      { numRuns: cases(50) },
     );
     // ScrambledZipfianGenerator.ZETAN.
     expect(zeta(1e10)).to.be.closeTo(26.46902820178302, 1e-6);
@@ -53,7 +54,7 @@ describe('the zipfian generator of quorate bench', () => {
         }
         for (const rank of counts.keys()) expect(rank).to.be.within(0, items - 1);
       }),
-      { numRuns: 8 },
+      { numRuns: cases(8) },
     );
   });
 

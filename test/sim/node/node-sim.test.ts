@@ -2,9 +2,6 @@ import { expect } from 'chai';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { keptSeeds } from '../kept-seeds.js';
-import { nodeKind } from '../kinds.js';
-import { runNodeSim } from './node-sim.js';
 
 const run = promisify(execFile);
 
@@ -16,7 +13,6 @@ const command = join(
 
 /** Fixed, so that a run of the tests on one machine is one on every machine. */
 const seeds = 36;
-const { seconds } = nodeKind;
 
 describe('the simulation of whole nodes', () => {
   it(`keeps every guarantee through faults in shards, metadata and migrations, and recovers: ${seeds} seeds`, async function () {
@@ -48,15 +44,5 @@ describe('the simulation of whole nodes', () => {
     expect(stdout).to.match(/: 4 passed, 0 failed/);
     const hashes = stdout.split('\n').flatMap((line) => /^seed \d+ (\w+)$/.exec(line)?.[1] ?? []);
     expect(new Set(hashes).size).to.equal(4);
-  });
-
-  describe('a seed that once found a bug', () => {
-    for (const { seed, found } of keptSeeds('node-seeds.txt')) {
-      it(`${seed}: ${found}`, async function () {
-        this.timeout(60_000);
-        const { failure } = await runNodeSim({ seed, seconds, traceLines: 0 });
-        expect(failure).to.equal(undefined);
-      });
-    }
   });
 });

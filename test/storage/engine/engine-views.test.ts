@@ -12,6 +12,7 @@ import {
   type Engine,
   type EngineIterator,
 } from '../../../storage/index.js';
+import { cases } from '../../support/cases.js';
 import { bytes, everything, list } from './engine-contract.js';
 
 /** Also keys of nothing but FF. */
@@ -146,8 +147,12 @@ describe('the views of a state engine', function () {
   const rocks = (): Promise<Engine> =>
     RocksEngine.open({ directory: join(base, String(opened++)), memoryBytesMax: 8 << 20 });
   const engines = [
-    { name: 'in memory', open: () => Promise.resolve<Engine>(new MemoryEngine()), numRuns: 300 },
-    { name: 'on RocksDB', open: rocks, numRuns: 50 },
+    {
+      name: 'in memory',
+      open: () => Promise.resolve<Engine>(new MemoryEngine()),
+      numRuns: cases(300),
+    },
+    { name: 'on RocksDB', open: rocks, numRuns: cases(50) },
   ];
 
   for (const { name, open, numRuns } of engines) {
@@ -207,6 +212,6 @@ describe('a simulated power cut of the engine in memory', () => {
         // What was found after one cut is there after the next.
         expect(await list(after.crash(), whole)).to.deep.equal(sorted(model));
       }),
-      { numRuns: 300 },
+      { numRuns: cases(300) },
     ));
 });

@@ -1,0 +1,115 @@
+/** Assigns every test file to a tier. test/README.md describes the tiers. */
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { projectRoot } from './project-root.js';
+
+export type FileTier = 'quick' | 'full' | 'integration' | 'compat';
+
+/**
+ * Names of test files, without `test/` and `.test.ts`; a name that ends with a slash is a directory. The first match
+ * decides. The files of a tier start in this order, so the slowest come first.
+ */
+const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
+  ['quick', ['processes/smoke', 'release/codes']],
+  [
+    'compat',
+    [
+      'release/',
+      'processes/installed',
+      'processes/stock-clients',
+      'processes/other-language',
+      'processes/security-page',
+      'processes/redis-import',
+      'processes/redis-libraries',
+    ],
+  ],
+  [
+    'integration',
+    [
+      'processes/',
+      'client/quorate-level',
+      'client/quorate-level-space',
+      'cli/cert-commands',
+      'cli/backup/commands',
+    ],
+  ],
+  [
+    'full',
+    [
+      'sim/node/node-sim',
+      'sim/node/step-kills',
+      'sim/node/backups',
+      'sim/core-sim',
+      'cluster/replacement',
+      'mutants/',
+      'jepsen/checkers',
+      'jepsen/linearizability',
+    ],
+  ],
+  [
+    'quick',
+    [
+      'shard/',
+      'sim/',
+      'cluster/',
+      'storage/',
+      'api/',
+      'client/',
+      'resp/',
+      'cli/',
+      'group/',
+      'raft/',
+      'meta/',
+      'auth/',
+      'transport/',
+      'config/',
+      'instances/',
+      'jepsen/',
+      'node/',
+      'observe/',
+      'proto/',
+      'router/',
+      'scripts/',
+      'slots/',
+      'soak/',
+      'wire/',
+    ],
+  ],
+];
+
+const patterns = assignments.flatMap(([tier, names]) => names.map((name) => ({ tier, name })));
+
+const matches = (pattern: string, file: string): boolean =>
+  pattern.endsWith('/') ? file.startsWith(pattern) : file === pattern;
+
+const rankOf = (file: string): number => patterns.findIndex(({ name }) => matches(name, file));
+
+/** Lists the sources, because `dist/` keeps the output of deleted files. */
+export function listTestFiles(): readonly string[] {
+  return readdirSync(join(projectRoot, 'test'), { recursive: true, encoding: 'utf8' })
+    .filter((path) => path.endsWith('.test.ts'))
+    .map((path) => path.slice(0, -'.test.ts'.length))
+    .sort((one, other) => rankOf(one) - rankOf(other) || one.localeCompare(other));
+}
+
+export function listTier(tier: FileTier): readonly string[] {
+  return listTestFiles().filter((file) => patterns[rankOf(file)]?.tier === tier);
+}
+
+/** Names each file that has no tier, and each pattern that matches no file. */
+export function findTierProblems(files: readonly string[]): readonly string[] {
+  const unused = patterns.filter(({ name }) => !files.some((file) => matches(name, file)));
+  return [
+    ...files.filter((file) => rankOf(file) < 0).map((file) => `${file} has no tier`),
+    ...unused.map(({ name }) => `${name} matches no test file`),
+  ];
+}
+
+/** Keeps the files whose source matches, for example those that import a certain module. */
+export function filterBySource(files: readonly string[], text: RegExp): readonly string[] {
+  return files.filter((file) =>
+    text.test(readFileSync(join(projectRoot, `test/${file}.test.ts`), 'utf8')),
+  );
+}
+
+export const compiledPath = (file: string): string => `dist/test/${file}.test.js`;

@@ -1,0 +1,110 @@
+/** The parts of each test tier, and which of them may run side by side. test/README.md describes the tiers. */
+import { compiledPath, filterBySource, listTier } from './test-files.js';
+
+export interface Part {
+  readonly name: string;
+  readonly command: readonly [string, ...string[]];
+  readonly environment?: Readonly<Record<string, string>>;
+}
+
+/** The rows of a stage run side by side, and the parts of a row one after the other. */
+export type Stage = readonly (readonly Part[])[];
+
+const script = (name: string, file: string, ...args: readonly string[]): Part => ({
+  name,
+  command: ['node', `dist/${file}.js`, ...args],
+});
+
+/** A check has no time limit, so it leaves the cores to the tests that run beside it. */
+const check = (name: string): Part => ({
+  name,
+  command: ['nice', '-n', '10', 'npm', 'run', '--silent', name],
+});
+
+/** Runs test files in two worker processes, and prints a line with the seconds of each file. */
+function mocha(name: string, files: readonly string[], ...flags: readonly string[]): Part {
+  const parallel = ['--parallel', '--jobs', '2', '--require', './dist/test/support/file-times.js'];
+  return {
+    name,
+    command: [
+      'node',
+      'node_modules/mocha/bin/mocha.js',
+      ...parallel,
+      ...flags,
+      ...files.map(compiledPath),
+    ],
+  };
+}
+
+/** Tests with this word in their title start redis-server, and belong to the tier `compat` whatever their file. */
+const withRedisServer = ['--fgrep', 'redis-server'];
+const withoutRedisServer = [...withRedisServer, '--invert'];
+
+const quickFiles = listTier('quick');
+const reducedFiles = filterBySource(quickFiles, /\/support\/cases\.js/);
+const commandFiles = filterBySource(quickFiles, /\/(expect-replies|random-commands)\.js/).filter(
+  (file) => file.startsWith('resp/'),
+);
+const comparedFiles = filterBySource([...quickFiles, ...listTier('full')], /redis-server/);
+
+export const tiers = {
+  quick: [
+    [
+      [
+        {
+          ...mocha('tests', quickFiles, ...withoutRedisServer),
+          environment: { TEST_CASES: 'tenth' },
+        },
+      ],
+      [check('check:quick')],
+    ],
+  ],
+  full: [
+    [
+      [check('check')],
+      [mocha('all-cases', [...listTier('full'), ...reducedFiles], ...withoutRedisServer)],
+    ],
+  ],
+  integration: [[[mocha('integration', listTier('integration'))]]],
+  compat: [
+    [[mocha('compat', listTier('compat'))]],
+    [
+      [
+        mocha('redis-server', comparedFiles, ...withRedisServer),
+        {
+          name: 'redis-follower',
+          command: [
+            'node',
+            'node_modules/mocha/bin/mocha.js',
+            '--require',
+            './dist/test/resp/through-follower.js',
+            ...commandFiles.map(compiledPath),
+          ],
+        },
+      ],
+      [script('redis-suite', 'scripts/redis-suite', '--only', 'protocol,incr,keyspace,quit,hash')],
+    ],
+    [[script('node-versions', 'scripts/node-versions')]],
+  ],
+  faults: [
+    // The fault injection mostly waits, and the soak has a fixed rate.
+    [
+      [script('jepsen', 'jepsen/jepsen', '--smoke')],
+      [script('soak', 'scripts/soak', '--minutes', '3')],
+    ],
+    // The mutants run alone: a check that starves and times out would count as a caught mutant.
+    [[script('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
+  ],
+} satisfies Readonly<Record<string, readonly Stage[]>>;
+
+const simulation = (name: string, flags: string): Part => ({
+  name,
+  command: ['nice', '-n', '19', 'node', 'dist/scripts/sim.js', ...flags.split(' ')],
+});
+
+/** Simulations use a virtual clock, so they run beside all tiers at the lowest priority. */
+export const simulations: readonly Part[] = [
+  simulation('simulation', '--seeds 5000 --workers 2'),
+  simulation('nodes', '--kind node --seed-from 101 --seeds 800 --workers 2'),
+  simulation('determinism', '--kind node --seed-from 1 --seeds 100 --twice'),
+];

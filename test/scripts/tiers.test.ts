@@ -1,0 +1,40 @@
+import { expect } from 'chai';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { runProgram, type Ended } from '../../scripts/run-program.js';
+import { compiledPath, findTierProblems, listTestFiles } from '../../scripts/test-files.js';
+import { tiers } from '../../scripts/tiers.js';
+
+describe('the test tiers', () => {
+  it('run every test file', () => {
+    const files = listTestFiles();
+    expect(findTierProblems(files)).to.deep.equal([]);
+    const words = Object.values(tiers)
+      .flat(3)
+      .flatMap(({ command }) => command);
+    expect(words).to.include.members(files.map(compiledPath));
+  });
+
+  it('name a file in a directory that has no tier', () => {
+    const files = [...listTestFiles(), 'novel/thing'];
+    expect(findTierProblems(files)).to.deep.equal(['novel/thing has no tier']);
+  });
+
+  it('fail in CI for a skipped test that is not listed', async () => {
+    const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+    const file = join(directory, 'skips.test.mjs');
+    writeFileSync(file, "it('needs a program', function () { this.skip(); });");
+    const run = (ci: string | undefined): Promise<Ended> =>
+      runProgram([process.execPath, 'node_modules/mocha/bin/mocha.js', file], { CI: ci });
+    try {
+      const [local, inCi] = await Promise.all([run(undefined), run('true')]);
+      expect(local).to.include({ code: 0 });
+      expect(local.output).to.match(/0 passed, 0 failed, 1 skipped\n$/);
+      expect(inCi).to.include({ code: 1 });
+      expect(inCi.output).to.match(/allowed-skips.ts: needs a program\n0 passed, 1 failed\n$/);
+    } finally {
+      rmSync(directory, { recursive: true });
+    }
+  });
+});
