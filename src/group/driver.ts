@@ -509,7 +509,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.held?.end();
     if (leading) this.proposals.leading();
     else this.proposals.steppedDown(this.pace.ticks + this.raft.electionTicks * 2);
-    const { logLine, clockMedianMs } = this.dependencies;
+    const { logLine, readClocks } = this.dependencies;
     logLine(
       'info',
       { group: this.id, term: this.node.term, leading },
@@ -517,7 +517,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     );
     this.machine.onLeadership({
       leading,
-      clockMedianMs: clockMedianMs(this.memberNodes()),
+      readClocks: () => readClocks(this.places.voters()),
       open: (command) => {
         const verdict = this.node.propose(command);
         if (verdict.kind === 'appended') this.node.serveReadsFrom(verdict.index);

@@ -17,6 +17,7 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Transport } from '../transport/transport.js';
 import type { CatchUps } from './catch-ups.js';
+import type { ClockRange } from './clock-range.js';
 import type { Places } from './replica-nodes.js';
 import type { ResultRoom, StateMachine } from './state-machine.js';
 import type { WriteThrottle } from './write-throttle.js';
@@ -41,8 +42,8 @@ export interface DriverDependencies {
   readonly wake: () => void;
   /** Nothing may be acknowledged any more: the node stops. */
   readonly onFatal: (error: Error) => void;
-  /** Median of the wall clocks of these nodes, this one included, ms since 1970. */
-  readonly clockMedianMs: (nodes: readonly NodeId[]) => number;
+  /** Reads the wall clocks of these nodes, which may include this one. */
+  readonly readClocks: (nodes: readonly NodeId[]) => ClockRange;
 }
 
 export interface GroupLimits {

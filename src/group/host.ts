@@ -20,6 +20,7 @@ import { replicaPrefix, replicaRange, type Engine, type RaftLog } from '../../st
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { GroupMessage, IncomingSnapshot, Transport } from '../transport/transport.js';
+import { findClockRange, type ClockRange } from './clock-range.js';
 import { Driver } from './driver.js';
 import type { DriverDependencies, GroupLimits } from './group-context.js';
 import type { Group } from './group.js';
@@ -336,21 +337,15 @@ export class Host {
       },
       readContexts: this.readContexts,
       isConnected: (node) => node === this.options.node || this.connected.has(node),
-      clockMedianMs: (nodes) => this.clockMedianMs(nodes),
+      readClocks: (nodes) => this.readClocks(nodes),
     };
   }
 
-  private clockMedianMs(nodes: readonly NodeId[]): number {
+  private readClocks(nodes: readonly NodeId[]): ClockRange {
     const { clock, transport, node } = this.options;
-    const now = clock.wallMs();
-    const offsets = new Map(transport.peers().map((peer) => [peer.node, peer.clockOffsetMs]));
-    const known = nodes
-      .map((each) => (each === node ? 0 : offsets.get(each)))
-      .filter((offset) => offset !== undefined);
-    known.sort((a, b) => a - b);
-    // Takes the lower median of an even number: with one of three voters away, a clock that is ahead must
-    // not advance log time, which never goes back. A clock that is behind does no harm.
-    return now + (known[(known.length - 1) >> 1] ?? 0);
+    const readings = new Map(transport.peers().map((peer) => [peer.node, peer.wallMs]));
+    readings.set(node, clock.wallMs());
+    return findClockRange(nodes.map((each) => readings.get(each)));
   }
 
   private wake(driver: HostedGroup): void {

@@ -25,6 +25,12 @@ export class Places {
     return this.node.membership.membership.members.map(({ node }) => node);
   }
 
+  /** Nodes of all members but the learners. */
+  voters(): readonly NodeId[] {
+    const { members, learners } = this.node.membership.membership;
+    return members.filter(({ id }) => !learners.includes(id)).map(({ node }) => node);
+  }
+
   /** Looks at the membership in force; cheap when it is the one of the last time. */
   follow(): void {
     const { index, membership } = this.node.membership;

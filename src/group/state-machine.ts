@@ -8,6 +8,7 @@
  */
 import type { Entry } from '../../raft/index.js';
 import type { EngineBatch, KeyRange } from '../../storage/index.js';
+import type { ClockRange } from './clock-range.js';
 
 export interface Applied<R> {
   /** One result per entry, in order. */
@@ -51,11 +52,8 @@ export interface StateMachine<R> {
 
 export interface Leadership {
   readonly leading: boolean;
-  /**
-   * Median of the voters' wall clocks as this node estimates them, ms since 1970 (rule D22); only
-   * meaningful while leading.
-   */
-  readonly clockMedianMs: number;
+  /** Reads the wall clocks of the group's current voters (rule D70). */
+  readonly readClocks: () => ClockRange;
   /** Proposes the first command of a new leader, which answers no read before that is applied. */
   readonly open?: (command: Uint8Array) => void;
 }

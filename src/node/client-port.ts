@@ -144,7 +144,13 @@ export class ClientPort {
           { queue: 'unfinished_request_bytes', length: bytes, limit: bytesMax },
         ];
       },
+      shardTimes: () => status.shardTimes,
       gauges: [
+        [
+          'clock_offset_seconds',
+          "This node's clock minus the time of a majority of the nodes",
+          () => status.clockOffsetMs / 1000,
+        ],
         ['client_connections', 'Open client connections', () => this.listener?.connections ?? 0],
         ['redis_connections', 'Open connections of Redis clients', () => this.redis.connections],
         ['client_requests_waiting', 'Calls without an answer yet', () => services.deadlines.size],

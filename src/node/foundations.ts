@@ -268,7 +268,7 @@ function raftSettings(config: Config): RaftSettings {
 /** Where the figures of `/metrics` come from; `rest`: those of the services above. */
 export function metricsSource(
   { host, transport, raftLog, engine, forwarder, budget }: Foundations,
-  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues'>,
+  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
 ): MetricsSource {
   return {
     ...rest,

@@ -10,9 +10,12 @@ import type { MigrationFigures } from '../cluster/migration/order.js';
 import { formatAddress } from '../config/address.js';
 import { bulkWarnings } from './bulk-warnings.js';
 import { peerAddresses } from './foundations.js';
+import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
 import { programLevel } from '../config/level.js';
 import { metadataGroup, shardRecordOf } from '../meta/topology.js';
+import type { ShardTimeSample } from '../observe/metrics.js';
+import { reportedMs } from '../shard/log-time.js';
 import type { NodeParts } from './node-parts.js';
 import { packageVersion } from '../config/package-version.js';
 
@@ -51,6 +54,37 @@ export class NodeStatus {
 
   get slotsInMigration(): number {
     return this.parts.shards.all().reduce((sum, { shard }) => sum + shard.slotsInMigration.size, 0);
+  }
+
+  get shardTimes(): readonly ShardTimeSample[] {
+    return this.parts.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
+  }
+
+  /** How far this node's clock is from those of the nodes that it reaches, by majority; 0 if they do not contradict it. */
+  get clockOffsetMs(): number {
+    const { clock, foundations } = this.parts;
+    const ownMs = clock.wallMs();
+    const others = foundations.transport.peers().flatMap(({ wallMs }) => wallMs ?? []);
+    const { earliestMs, latestMs } = findClockRange([ownMs, ...others]);
+    return ownMs - Math.min(Math.max(ownMs, earliestMs), latestMs);
+  }
+
+  private timeWarnings(): string[] {
+    const { clockOffsetMs: offsetMs } = this;
+    const seconds = (ms: number): number => Math.round(Math.abs(ms) / 1000);
+    const warnings = this.shardTimes
+      .filter(({ aheadMs }) => aheadMs > reportedMs)
+      .map(
+        ({ shard, aheadMs }) =>
+          `the log time of shard ${shard} is ${seconds(aheadMs)} s ahead of the clocks, and runs 5 % slower until ` +
+          'they meet: check that the clocks are right',
+      );
+    if (Math.abs(offsetMs) <= reportedMs) return warnings;
+    const direction = offsetMs > 0 ? 'ahead of' : 'behind';
+    return [
+      `its clock is ${seconds(offsetMs)} s ${direction} the other nodes: run NTP`,
+      ...warnings,
+    ];
   }
 
   *knownLeaders(): Iterable<KnownLeader> {
@@ -118,6 +152,7 @@ export class NodeStatus {
         ...tls.warnings,
         ...(isOpen ? [openWarning] : []),
         ...bulkWarnings(foundations.host),
+        ...this.timeWarnings(),
       ],
     };
   }

@@ -21,6 +21,14 @@ export interface ShardSample {
   readonly figures: Readonly<Record<string, number>>;
 }
 
+/** What only the leader of a shard knows. */
+export interface ShardTimeSample {
+  readonly shard: number;
+  /** Log time minus the time that the voters' clocks agree on. */
+  readonly aheadMs: number;
+  readonly expiryLagMs: number;
+}
+
 export interface PeerSample {
   readonly node: number;
   readonly connected: boolean;
@@ -36,6 +44,7 @@ export interface QueueSample {
 /** Where the figures come from; every function is called once on each scrape. */
 export interface MetricsSource {
   readonly shards: () => readonly ShardSample[];
+  readonly shardTimes: () => readonly ShardTimeSample[];
   readonly peers: () => readonly PeerSample[];
   readonly queues: () => readonly QueueSample[];
   /** By the name that the transport, the Raft log and the engine give them. */
@@ -148,6 +157,7 @@ export class Metrics {
       if (name.startsWith('nodejs_eventloop_lag')) registry.removeSingleMetric(name);
     for (const meter of meters.all) registry.registerMetric(meter);
     this.addShards();
+    this.addShardTimes();
     this.addPeers();
     this.addDisk();
     this.addQueues();
@@ -286,6 +296,22 @@ export class Metrics {
           add({ ...labels, outcome }, figures[figure] ?? 0);
       }),
     });
+  }
+
+  private addShardTimes(): void {
+    const gauge = (name: string, help: string, figure: 'aheadMs' | 'expiryLagMs'): void => {
+      this.gauges({
+        name: `shard_${name}_seconds`,
+        help: `${help}; only the leader reports it`,
+        labels: ['shard'],
+        read: (add) => {
+          for (const each of this.source.shardTimes())
+            add({ shard: String(each.shard) }, each[figure] / 1000);
+        },
+      });
+    };
+    gauge('log_time_ahead', "How far log time is ahead of the voters' clocks", 'aheadMs');
+    gauge('expiry_lag', 'Age of the oldest expired record that is still stored', 'expiryLagMs');
   }
 
   private addPeers(): void {

@@ -377,8 +377,12 @@ export class Dispatch {
           (result) => {
             answer(undefined, result);
           },
-          (error: unknown) => {
-            answer(toKvError(error), undefined);
+          (thrown: unknown) => {
+            const error = toKvError(thrown);
+            // A follower has found that the read uses the time, which only the leader knows.
+            if (isRead && error.code === 'KV_NOT_LEADER' && !shard.isLeader)
+              this.passOnBy(route, request, onward, answer);
+            else answer(error, undefined);
           },
         );
       }

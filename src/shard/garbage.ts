@@ -12,6 +12,11 @@ import { nameOf } from './values/packed.js';
 
 const rememberedMax = 1000;
 
+interface Room {
+  readonly count: number;
+  readonly bytes: number;
+}
+
 export class GarbageElements {
   private readonly source: { readonly engine: Engine; readonly prefix: Uint8Array };
   /** The last element of each that was named: a look from the first one on would pass all that were removed. */
@@ -22,17 +27,14 @@ export class GarbageElements {
   }
 
   /**
-   * Names up to `count` elements of a collection, and behind the last one the collection itself. No other can come:
+   * Names the elements of a collection that fit into `room`, and behind the last one the collection itself. No other can come:
    * nothing adds to a collection that is gone.
    */
-  async remainsOf(
-    garbage: Due,
-    { place, count }: { readonly place: SlotInstance; readonly count: number },
-  ): Promise<readonly Due[]> {
+  async remainsOf(garbage: Due, place: SlotInstance, room: Room): Promise<readonly Due[]> {
     const name = nameOf(garbage.key);
     const behind = this.last.get(name);
     this.last.delete(name);
-    const { elements, isWhole } = await this.look(garbage, place, { behind, count });
+    const { elements, isWhole } = await this.look(garbage, place, { behind, ...room });
     const last = elements.at(-1);
     if (!isWhole && last !== undefined) {
       if (this.last.size < rememberedMax) this.last.set(name, last.key);
@@ -53,13 +55,13 @@ export class GarbageElements {
   private async look(
     garbage: Due,
     place: SlotInstance,
-    { behind, count }: { readonly behind: Uint8Array | undefined; readonly count: number },
+    { behind, count, bytes }: Room & { readonly behind: Uint8Array | undefined },
   ): Promise<{ readonly elements: readonly Due[]; readonly isWhole: boolean }> {
     const { engine, prefix } = this.source;
     const { start, end } = kindRange(prefix, place, KeyKind.element, garbage.key);
     const view = engine.iterate({
       start: behind === undefined ? start : slotKey(prefix, place, KeyKind.element, behind),
-      ...{ end, pageBytesMax: 1024 * 1024, pageLengthMax: count, keysOnly: true },
+      ...{ end, pageBytesMax: bytes, pageLengthMax: count, keysOnly: true },
     });
     try {
       const found = await view.next();

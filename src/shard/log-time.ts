@@ -1,38 +1,128 @@
 /**
- * The leader's time (rule D22): the maximum of the log's time and the median of the voters' clocks
- * at its election, and from there on its own monotonic clock. A jump of the wall clock does nothing.
+ * The time with which a leader stamps its commands (rules D22, D70).
+ *
+ * The leader estimates the wall-clock time with its monotonic clock, and corrects the estimate only when a majority of the
+ * voters' clocks contradicts it. So one wrong clock changes nothing. Log time is that estimate, except that it never goes
+ * back: where it is ahead, `TimeScale` lets the wall clock catch up.
  */
-import type { Clock } from '../observe/clock.js';
+import type { ClockRange } from '../group/clock-range.js';
+import type { Cancel, Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+import { slew, TimeScale, type ShardTime } from './time-scale.js';
 
-/** A clock that is this far ahead of the log is reported; time continues all the same. */
-const jumpMsMax = 24 * 3_600_000;
+/** How often a leader checks the voters' clocks. */
+const checkEveryMs = 1000;
+/** Smaller differences are within the error of the readings, which cross the network. */
+const toleranceMs = 250;
+/** A step forward expires keys and cannot be undone, so the clocks must be ahead in so many checks in a row. */
+const checksBeforeStep = 3;
+/** Operators are told of larger differences. */
+export const reportedMs = 2000;
+/** An election that advances log time by more is logged. Less may be the time for which all nodes were stopped. */
+const downtimeMsMax = 24 * 3_600_000;
 
 export class LogTime {
   private readonly clock: Clock;
+  private readonly log: Log;
+  private cancelChecks: Cancel = () => undefined;
+  /** The estimate of the wall clock was `baseMs` at the monotonic time `sinceMs`. */
   private baseMs = 0;
   private sinceMs = 0;
-  private readonly onJump: (jumpMs: number) => void;
+  private scale = TimeScale.identity;
+  /** The newest log time that this replica has applied, and the monotonic time at which it did. */
+  private appliedMs = 0;
+  private appliedAtMs = 0;
+  /** By how much the clocks were ahead in the latest checks. */
+  private leadsMs: number[] = [];
 
-  constructor(clock: Clock, onJump: (jumpMs: number) => void) {
+  constructor(clock: Clock, log: Log) {
     this.clock = clock;
-    this.onJump = onJump;
+    this.log = log;
   }
 
-  /** At election. `logTimeMs` is 0 in a log without commands. */
-  begin(logTimeMs: number, clockMedianMs: number): void {
-    const jumpMs = clockMedianMs - logTimeMs;
-    if (logTimeMs > 0 && Math.abs(jumpMs) > jumpMsMax) this.onJump(jumpMs);
-    this.baseMs = Math.max(logTimeMs, Math.floor(clockMedianMs));
-    this.sinceMs = this.clock.monotonicMs();
+  /** Called on every replica after it has applied commands, so that a new leader knows how long the shard was idle. */
+  observe(appliedMs: number): void {
+    if (appliedMs === this.appliedMs) return;
+    this.appliedMs = appliedMs;
+    this.appliedAtMs = this.clock.monotonicMs();
   }
 
-  /** Whole milliseconds since 1970; never below `appliedMs`. */
+  /** Called at an election. `appliedMs` is 0 in a log without commands. */
+  lead(appliedMs: number, readClocks: () => ClockRange): void {
+    const { earliestMs, latestMs } = readClocks();
+    this.observe(appliedMs);
+    const idleMs = appliedMs === 0 ? 0 : Math.floor(this.clock.monotonicMs() - this.appliedAtMs);
+    const isUnknown = appliedMs === 0 && !Number.isFinite(earliestMs);
+    const expectedMs = isUnknown ? this.clock.wallMs() : appliedMs + idleMs;
+    if (appliedMs > 0 && earliestMs - expectedMs > downtimeMsMax)
+      this.reportStep(earliestMs - expectedMs);
+    this.set(Math.min(Math.max(expectedMs, earliestMs), latestMs), appliedMs + slew(idleMs));
+    this.stop();
+    this.cancelChecks = this.clock.every(checkEveryMs, () => {
+      this.check(readClocks());
+    });
+  }
+
+  /** Called when the leadership ends. */
+  stop(): void {
+    this.cancelChecks();
+  }
+
+  /** Returns the log time in whole ms since 1970; never below `appliedMs`. */
   now(appliedMs: number): number {
-    const nowMs = this.baseMs + Math.floor(this.clock.monotonicMs() - this.sinceMs);
-    if (nowMs >= appliedMs) return nowMs;
-    // A slot that came brought the later time of the shard that it left: it continues from there.
-    this.baseMs = appliedMs;
-    this.sinceMs = this.clock.monotonicMs();
+    return this.logTimeAt(this.wallMs(), appliedMs);
+  }
+
+  /** As `now`, with the wall-clock time of the same moment. */
+  read(appliedMs: number): ShardTime {
+    const wallMs = this.wallMs();
+    const logMs = this.logTimeAt(wallMs, appliedMs);
+    return { wallMs, logMs, scale: this.scale };
+  }
+
+  private check({ earliestMs, latestMs }: ClockRange): void {
+    const { wallMs, logMs } = this.read(this.appliedMs);
+    const leadMs = earliestMs - wallMs;
+    this.leadsMs = leadMs > toleranceMs ? [...this.leadsMs, leadMs] : [];
+    if (wallMs - latestMs > toleranceMs) this.set(latestMs, logMs);
+    else if (this.leadsMs.length >= checksBeforeStep) {
+      const correctedMs = wallMs + Math.min(...this.leadsMs);
+      if (correctedMs - logMs > reportedMs) this.reportStep(correctedMs - logMs);
+      this.set(correctedMs, logMs);
+    }
+  }
+
+  private reportStep(stepMs: number): void {
+    this.log(
+      'warn',
+      { stepMs: Math.floor(stepMs) },
+      'log time steps forward to the clocks of the nodes, which shortens running TTLs: check that the clocks are right',
+    );
+  }
+
+  private wallMs(): number {
+    return this.baseMs + Math.floor(this.clock.monotonicMs() - this.sinceMs);
+  }
+
+  private logTimeAt(wallMs: number, appliedMs: number): number {
+    const logMs = this.scale.toLogTime(wallMs);
+    if (logMs >= appliedMs) return logMs;
+    // An earlier leader's entry, or a slot that came from another shard, brought a later time.
+    this.scale = new TimeScale(wallMs, appliedMs);
     return appliedMs;
+  }
+
+  private set(wallMs: number, logMsMin: number): void {
+    this.baseMs = Math.floor(wallMs);
+    this.sinceMs = this.clock.monotonicMs();
+    this.scale = new TimeScale(this.baseMs, logMsMin);
+    this.leadsMs = [];
+    const aheadMs = logMsMin - this.baseMs;
+    if (aheadMs > reportedMs)
+      this.log(
+        'warn',
+        { aheadMs },
+        'log time is ahead of the clocks of the nodes, and runs 5 % slower until they meet: check that the clocks are right',
+      );
   }
 }

@@ -1,13 +1,17 @@
-/** Values of the keys that a piece of work has named, all from one moment. */
+/**
+ * Values of the keys that a piece of work has named, all from one moment. The work sees wall-clock time, as Redis clients
+ * do, and records hold log time: expiries are converted here, in both directions (rule D71).
+ */
 import { KvError } from '../errors.js';
 import { instanceRange } from '../../storage/index.js';
 import { MiB } from '../bytes.js';
 import { noKey, type Slot } from '../slots/slot.js';
 import { isExpired } from './apply/stored-values.js';
-import type { Run } from './apply/run.js';
+import type { Effect, Run } from './apply/run.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { decodeValue, type StoredValue } from './apply/value-codec.js';
 import { checkSize, effectsOf } from './planned-effects.js';
+import type { ShardTime, TimeScale } from './time-scale.js';
 import { decodeCollection, openCollection } from './values/collections.js';
 import { Keyspace, type Held } from './values/keyspace.js';
 import { nameOf } from './values/packed.js';
@@ -24,18 +28,18 @@ interface NamedValue {
 
 export class NamedValues {
   /** When expiry was looked at. */
-  readonly nowMs: number;
+  private readonly now: ShardTime;
   /** The latest expiry that has hidden a value; 0: none has. */
   readonly expiredAtMs: number;
   private readonly values: readonly NamedValue[];
   /** Undefined: no collection among them has records for its elements. */
   private readonly source: ElementSource | undefined;
 
-  private constructor(nowMs: number, found: readonly NamedValue[], source?: ElementSource) {
-    this.nowMs = nowMs;
+  private constructor(now: ShardTime, found: readonly NamedValue[], source?: ElementSource) {
+    this.now = now;
     this.source = source;
     const isHidden = ({ stored }: NamedValue): boolean =>
-      stored !== undefined && isExpired(stored, nowMs);
+      stored !== undefined && isExpired(stored, now.logMs);
     this.values = found.map((each) =>
       isHidden(each) ? { key: each.key, stored: undefined } : each,
     );
@@ -51,8 +55,8 @@ export class NamedValues {
     {
       slot,
       keys,
-      nowMs,
-    }: { readonly slot: Slot; readonly keys: readonly Uint8Array[]; readonly nowMs: number },
+      now,
+    }: { readonly slot: Slot; readonly keys: readonly Uint8Array[]; readonly now: ShardTime },
   ): Promise<NamedValues> {
     const wanted = [...new Map(keys.map((key) => [nameOf(key), key])).values()];
     const state = machine.slotState(slot);
@@ -65,12 +69,12 @@ export class NamedValues {
       });
     const values = await look();
     if (!values.some(({ stored }) => stored?.isExpanded === true))
-      return new NamedValues(nowMs, values);
+      return new NamedValues(now, values);
     const place = { slot, instance: state.instance };
     const view = engine.view(instanceRange(prefix, place));
     try {
       // Once more, in the turn that shows their elements, too.
-      return new NamedValues(nowMs, await look(), { view, prefix, place, endOfTurn });
+      return new NamedValues(now, await look(), { view, prefix, place, endOfTurn });
     } catch (error) {
       view.close();
       throw error;
@@ -85,10 +89,11 @@ export class NamedValues {
   /** The values for work that may change them; anew with each call. */
   keyspace(random: () => number): Keyspace {
     const reader = this.source && new ElementReader(this.source);
+    const { wallMs, scale } = this.now;
     const found = this.values.map(
-      ({ key, stored }) => [key, stored && held(stored, reader)] as const,
+      ({ key, stored }) => [key, stored && held(stored, reader, scale)] as const,
     );
-    return new Keyspace({ nowMs: this.nowMs, found, random, reading: reader });
+    return new Keyspace({ nowMs: wallMs, found, random, reading: reader });
   }
 
   /** What the work has done, for the log. Throws KvError when it changes too much at once. */
@@ -97,7 +102,7 @@ export class NamedValues {
     // Apply finds the slot by a key.
     const named = touched.length > 0 ? touched : this.values.slice(0, 1);
     const read = named.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
-    const effects = effectsOf(keyspace);
+    const effects = effectsOf(keyspace).map((effect) => withLogExpiry(effect, this.now.scale));
     const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
     const kept = this.values.filter(({ key }) => expiring.has(key));
     checkSize(
@@ -108,8 +113,15 @@ export class NamedValues {
   }
 }
 
-function held(stored: StoredValue, reader: ElementReader | undefined): Held {
-  const { type, isExpanded, bytes, expiresAtMs, revision } = stored;
+function withLogExpiry(effect: Effect, scale: TimeScale): Effect {
+  if (effect.kind !== 'store' && effect.kind !== 'expiry') return effect;
+  const expiresAtMs = scale.toLogExpiry(effect.expiresAtMs);
+  return expiresAtMs === effect.expiresAtMs ? effect : { ...effect, expiresAtMs };
+}
+
+function held(stored: StoredValue, reader: ElementReader | undefined, scale: TimeScale): Held {
+  const { type, isExpanded, bytes, revision } = stored;
+  const expiresAtMs = scale.toWallExpiry(stored.expiresAtMs);
   if (type === undefined) {
     const value = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
     return { value, expiresAtMs, revision };

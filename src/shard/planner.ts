@@ -15,6 +15,7 @@ import type { Run } from './apply/run.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { NamedValues } from './named-values.js';
 import { acrossSlots, notServed, writeError } from './shard-errors.js';
+import type { ShardTime } from './time-scale.js';
 import type { RunOutcome } from './turn-runs.js';
 import type { Keyspace } from './values/keyspace.js';
 import { typeOf } from './values/value.js';
@@ -78,8 +79,7 @@ export interface PlannerOptions {
   readonly clock: Clock;
   readonly machine: ShardMachine;
   readonly log: (run: Run) => Promise<RunOutcome>;
-  /** The leader's log time. */
-  readonly nowMs: () => number;
+  readonly now: () => ShardTime;
   readonly random: () => number;
 }
 
@@ -270,12 +270,12 @@ export class Planner {
 
   /** Undefined: there is nothing to log. */
   private async plan(slot: Slot, jobs: readonly Job[]): Promise<Planned | undefined> {
-    const { machine, nowMs, random } = this.options;
+    const { machine, now, random } = this.options;
     const named = jobs.flatMap((job) => job.keys);
     await pause(machine, named);
     const waiting = firstOf(this.waiting.behind(named)).filter((job) => this.isIn(slot, job));
     const read = (keys: readonly Uint8Array[]): Promise<NamedValues> =>
-      NamedValues.read(machine, { slot, keys, nowMs: nowMs() });
+      NamedValues.read(machine, { slot, keys, now: now() });
     // Who waits may have named more than can be read: that must not stop the work itself.
     const values = await read([...named, ...waiting.flatMap((job) => job.keys)]).catch(
       (error: unknown) => {

@@ -7,8 +7,10 @@ import { toKvError } from '../wire/status.js';
 import { belowLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
+import type { Leadership } from '../group/state-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
+import type { ShardTimeSample } from '../observe/metrics.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
@@ -132,17 +134,15 @@ export class Shard {
     this.reads = new ShardReads(sources);
     this.scans = new ShardScans(sources, clock);
     this.exportPause = timeSlice(clock);
-    this.time = new LogTime(clock, (jumpMs) => {
-      log(
-        'error',
-        { group: group.id, jumpMs },
-        "the median of the voters' clocks differs much from log time: check the clocks of the nodes",
-      );
-    });
+    const logOfShard: Log = (severity, fields, message) => {
+      log(severity, { group: group.id, ...fields }, message);
+    };
+    this.time = new LogTime(clock, logOfShard);
     this.expiry = new ExpirySweep({
       group,
       machine,
       clock,
+      log: logOfShard,
       onFatal,
       nowMs: () => this.time.now(machine.logTimeMs),
       found: () => {
@@ -153,30 +153,40 @@ export class Shard {
     this.planner = new Planner({
       ...{ machine, random, clock },
       log: (run) => runs.log(run),
-      nowMs: () => this.time.now(machine.logTimeMs),
+      now: () => this.time.read(machine.logTimeMs),
     });
     this.plannedReads = new PlannedReads({
       ...{ machine, random, gate: this.gate },
-      nowMs: () => this.nowMs,
+      now: () => (this.leading ? this.time.read(machine.logTimeMs) : undefined),
       logTime: () => this.control(encodeTime).then(() => undefined),
     });
     machine.onMoves = () => {
       this.planner.letGoOfGone();
     };
-    machine.onLeading = ({ leading, clockMedianMs, open }) => {
-      if (leading) {
-        this.time.begin(machine.logTimeMs, clockMedianMs);
-        // Keys that expired without a leader are hidden from the first read on (D22).
-        open?.(encodeTime(this.time.now(machine.logTimeMs)));
-      }
-      this.leading = leading;
-      if (leading) this.leaderships++;
-      else {
-        this.turnWrites.letGo();
-        this.planner.letGo();
-      }
-      this.expiry.lead(leading);
+    machine.onLogTime = (logTimeMs) => {
+      this.time.observe(logTimeMs);
     };
+    this.time.observe(machine.logTimeMs);
+    machine.onLeading = (leadership) => {
+      this.onLeading(leadership);
+    };
+  }
+
+  private onLeading({ leading, readClocks, open }: Leadership): void {
+    const { machine } = this;
+    if (leading) {
+      this.time.lead(machine.logTimeMs, readClocks);
+      // Keys that expired without a leader are hidden from the first read on (D22).
+      open?.(encodeTime(this.time.now(machine.logTimeMs)));
+    }
+    this.leading = leading;
+    if (leading) this.leaderships++;
+    else {
+      this.time.stop();
+      this.turnWrites.letGo();
+      this.planner.letGo();
+    }
+    this.expiry.lead(leading);
   }
 
   get id(): GroupId {
@@ -213,7 +223,15 @@ export class Shard {
     return this.leading ? this.time.now(this.machine.logTimeMs) : 0;
   }
 
+  /** What operators see of the shard's time; undefined unless this replica leads. */
+  get timeSample(): ShardTimeSample | undefined {
+    if (!this.leading) return undefined;
+    const { logMs, wallMs } = this.time.read(this.machine.logTimeMs);
+    return { shard: this.id, aheadMs: logMs - wallMs, expiryLagMs: this.expiry.lagMs };
+  }
+
   close(): void {
+    this.time.stop();
     this.expiry.close();
   }
 

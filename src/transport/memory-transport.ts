@@ -202,7 +202,7 @@ export class MemoryTransport implements Transport {
         node,
         connected: this.network.isUp(this.node, node),
         roundTripUs: 0,
-        clockOffsetMs: 0,
+        wallMs: this.network.isUp(this.node, node) ? this.clock.wallMs() : undefined,
         level: this.network.isUp(this.node, node) ? programLevel : undefined,
         redisAddress: undefined,
         ledShards: [],

@@ -92,7 +92,6 @@ export function helloFrame(
 export class OutgoingConnection {
   connected = false;
   roundTripUs = 0;
-  clockOffsetMs: number | undefined;
   /** The peer's, as it said last. */
   isDiskFull = false;
   /** Cluster level that the peer's program knows; undefined without a connection. */
@@ -104,6 +103,8 @@ export class OutgoingConnection {
   private readonly frame = new FrameWriter();
   private messages = 0;
   private pauseMs: number;
+  /** The peer's wall clock minus our monotonic clock. Our wall clock may jump, and the peer must not seem to jump with it. */
+  private clockBaseMs: number | undefined;
   /** Probes sent since the peer was last heard of. */
   private silentProbes = 0;
   private atLastProbe = { queued: 0, taken: 0 };
@@ -174,6 +175,12 @@ export class OutgoingConnection {
     const writer = new ByteWriter();
     writer.u64(Math.floor(clock.monotonicMs() * 1000));
     this.socket.write(frameOf(FrameKind.ping, writer.view()));
+  }
+
+  /** What the peer's wall clock shows now; undefined without a connection. */
+  get wallMs(): number | undefined {
+    const { clockBaseMs, options } = this;
+    return clockBaseMs === undefined ? undefined : clockBaseMs + options.clock.monotonicMs();
   }
 
   /** The cluster has this level from now on: ends the connection if the peer does not know it. */
@@ -268,6 +275,7 @@ export class OutgoingConnection {
     }
     this.connected = true;
     this.level = levelSaid(reply.level);
+    this.clockBaseMs = reply.clockMs - this.options.clock.monotonicMs();
     this.lastRefusal = '';
     this.pauseMs = this.options.limits.reconnectMsMin;
     this.atLastProbe = { queued: 0, taken: 0 };
@@ -288,7 +296,10 @@ export class OutgoingConnection {
     while (reader.left > 0) ledShards.push(wellFormed('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
-    this.clockOffsetMs = peerMs - (clock.wallMs() - this.roundTripUs / 2000);
+    // The peer read its clock between ping and pong. An estimate that fits into this period stays, so that a pong that was
+    // held up does not look like a step of the clock.
+    const [leastMs, mostMs] = [peerMs - clock.monotonicMs(), peerMs - sentUs / 1000];
+    this.clockBaseMs = Math.min(Math.max(this.clockBaseMs ?? leastMs, leastMs), mostMs);
   }
 
   private onClose(): void {
@@ -296,6 +307,7 @@ export class OutgoingConnection {
     const was = this.connected;
     this.connected = false;
     this.level = undefined;
+    this.clockBaseMs = undefined;
     this.redisAddress = undefined;
     this.ledShards = [];
     this.socket = undefined;

@@ -183,8 +183,8 @@ export class TcpTransport implements Transport {
 
   peers(): readonly PeerState[] {
     return [...this.outgoing].map(([node, connection]) => {
-      const { connected, roundTripUs, clockOffsetMs, level, redisAddress, ledShards } = connection;
-      return { node, connected, roundTripUs, clockOffsetMs, level, redisAddress, ledShards };
+      const { connected, roundTripUs, wallMs, level, redisAddress, ledShards } = connection;
+      return { node, connected, roundTripUs, wallMs, level, redisAddress, ledShards };
     });
   }
 

@@ -60,8 +60,8 @@ export interface PeerState {
   readonly node: NodeId;
   readonly connected: boolean;
   readonly roundTripUs: number;
-  /** The peer's wall clock minus ours in ms, estimated from the last probe; undefined: unknown. */
-  readonly clockOffsetMs: number | undefined;
+  /** What the peer's wall clock shows now in ms, estimated from the last probe; undefined while it is not connected. */
+  readonly wallMs: number | undefined;
   /** The highest cluster level that the peer's program knows; undefined while it is not connected. */
   readonly level: number | undefined;
   /** Where Redis clients reach the peer; undefined: nowhere, or not known yet. */

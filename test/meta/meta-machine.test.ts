@@ -290,8 +290,8 @@ describe('state machine of the metadata group', () => {
     const machine = await open(new MemoryEngine());
     const seen: boolean[] = [];
     machine.onLeading = ({ leading }) => seen.push(leading);
-    machine.onLeadership({ leading: true, clockMedianMs: 1 });
-    machine.onLeadership({ leading: false, clockMedianMs: 1 });
+    machine.onLeadership({ leading: true, readClocks: () => ({ earliestMs: 1, latestMs: 1 }) });
+    machine.onLeadership({ leading: false, readClocks: () => ({ earliestMs: 1, latestMs: 1 }) });
     expect(seen).to.deep.equal([true, false]);
   });
 });

@@ -29,6 +29,7 @@ async function withMetrics(run: (stage: Stage) => Promise<void>): Promise<void> 
   const meters = new Meters(clock);
   const source: MetricsSource = {
     shards: () => stage.shards,
+    shardTimes: () => stage.shards.map(({ shard }) => ({ shard, aheadMs: 8000, expiryLagMs: 250 })),
     peers: () => [{ node: 2, connected: true, roundTripUs: 1500 }],
     queues: () => [{ queue: 'shard_reads', length: 3, limit: 100 }],
     transport: () => ({ framesOut: 9 }),
@@ -72,6 +73,8 @@ describe('metrics', () => {
     withMetrics(async ({ scrape }) => {
       const families = await scrape();
       const shard = { shard: '1' };
+      expect(valueOf(families, 'quorate_shard_log_time_ahead_seconds', shard)).to.equal(8);
+      expect(valueOf(families, 'quorate_shard_expiry_lag_seconds', shard)).to.equal(0.25);
       expect(valueOf(families, 'quorate_shard_apply_lag_entries', shard)).to.equal(10);
       expect(valueOf(families, 'quorate_shard_role', { ...shard, role: 'follower' })).to.equal(1);
       expect(families.get('quorate_shard_log_lag_entries')?.samples).to.deep.equal([

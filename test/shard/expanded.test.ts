@@ -102,7 +102,7 @@ describe('collections with a record for each element', () => {
     const due = (await two.source.dueOf(slot)).find(({ kind }) => kind === 'garbage');
     if (due === undefined) throw new Error('no garbage');
     const remains = (): Promise<readonly Due[]> =>
-      new GarbageElements(two.source).remainsOf(due, { place, count: 100 });
+      new GarbageElements(two.source).remainsOf(due, place, { count: 100, bytes: 1 << 20 });
     expect(await remains()).to.have.length(members.length + 1);
     await two.migrate();
     // Who still holds the note would otherwise say that it is all that there is, and the slot may come back.

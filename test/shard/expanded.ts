@@ -104,7 +104,7 @@ export async function sweptFrom(
   const garbage = new GarbageElements({ engine, prefix });
   for (const each of await replica.dueOf(slot)) {
     if (each.kind !== 'garbage') due.push(each);
-    else due.push(...(await garbage.remainsOf(each, { place, count })));
+    else due.push(...(await garbage.remainsOf(each, place, { count, bytes: 1 << 20 })));
   }
   return due;
 }

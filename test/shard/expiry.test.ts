@@ -142,7 +142,7 @@ describe('expiry by the leader of a shard', () => {
     const opened: Uint8Array[] = [];
     const { machine } = served.replica;
     const open = (command: Uint8Array): void => void opened.push(command);
-    machine.onLeadership({ leading: true, clockMedianMs: served.clock.wallMs(), open });
+    machine.onLeadership({ leading: true, readClocks: served.group.readClocks, open });
     expect(opened).to.have.length(1);
     // The group applies it before any read of this office.
     await served.replica.apply(opened);
@@ -150,7 +150,7 @@ describe('expiry by the leader of a shard', () => {
     expect(await served.values(['k'])).to.deep.equal([undefined]);
   });
 
-  it('D22: ignores jumps of the wall clock', async () => {
+  it("D22: ignores jumps of the leader's own wall clock", async () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'v', { ttlMs: 10_000 })));
     served.clock.wallOffsetMs += 365 * 86_400_000;
@@ -176,7 +176,7 @@ describe('expiry by the leader of a shard', () => {
     served.group.atOnce = true;
     await served.group.applyWaiting();
     for (let n = 0; n < 4; n++) await served.pass(100);
-    expect(expires(served).map(({ due }) => due.length)).to.deep.equal([500, 500, 200]);
+    expect(expires(served).map(({ due }) => due.length)).to.deep.equal([500, 700]);
     expect(served.replica.machine.keys).to.equal(0);
   }).timeout(5000);
 

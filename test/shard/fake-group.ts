@@ -3,6 +3,7 @@
  * outcome and every kind of read can be had on demand.
  */
 import { groupId, noReplica, nodeId, replicaId, type RaftStatus } from '../../raft/index.js';
+import { findClockRange, type ClockRange } from '../../src/group/clock-range.js';
 import type {
   Group,
   GroupFigures,
@@ -42,6 +43,7 @@ export class FakeGroup implements Group<CommandResult> {
   waiting: Waiting[] = [];
   waitingReads: ReadDone[] = [];
   private leading = false;
+  private clocksBaseMs = 0;
   private readonly lastOfTurn: (() => void)[] = [];
   private readonly state: Replica;
   private readonly clock: Clock;
@@ -74,14 +76,24 @@ export class FakeGroup implements Group<CommandResult> {
     this.term++;
   }
 
-  lead(clockMedianMs = this.clock.wallMs()): void {
+  lead(clocksMs = this.clock.wallMs()): void {
     this.elect();
-    this.noticed(clockMedianMs);
+    this.noticed(clocksMs);
   }
 
-  noticed(clockMedianMs = this.clock.wallMs()): void {
-    this.state.machine.onLeadership({ leading: this.leading, clockMedianMs });
+  /** `clocksMs`: what the clocks of all voters show now. */
+  noticed(clocksMs = this.clock.wallMs()): void {
+    this.setClocks(clocksMs);
+    this.state.machine.onLeadership({ leading: this.leading, readClocks: this.readClocks });
   }
+
+  /** Sets the clocks of all voters, which run on from there. */
+  setClocks(clocksMs: number): void {
+    this.clocksBaseMs = clocksMs - this.clock.monotonicMs();
+  }
+
+  readonly readClocks = (): ClockRange =>
+    findClockRange([this.clocksBaseMs + this.clock.monotonicMs()]);
 
   /** Ends the leadership, and gives waiting proposals this outcome. */
   stepDown(outcome: Exclude<ProposeOutcome<CommandResult>, { kind: 'applied' }>): void {

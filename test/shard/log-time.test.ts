@@ -1,72 +1,173 @@
 import { expect } from 'chai';
+import { findClockRange } from '../../src/group/clock-range.js';
 import { LogTime } from '../../src/shard/log-time.js';
+import { TimeScale } from '../../src/shard/time-scale.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-const dayMs = 24 * 3_600_000;
+const hourMs = 3_600_000;
 
-function begun(
-  logTimeMs: number,
-  clockMedianMs: number,
-): {
-  clock: ManualClock;
-  time: LogTime;
-  jumps: number[];
-} {
-  const clock = new ManualClock();
-  const jumps: number[] = [];
-  const time = new LogTime(clock, (jumpMs) => jumps.push(jumpMs));
-  time.begin(logTimeMs, clockMedianMs);
-  return { clock, time, jumps };
+/** A replica of a shard with three voters. Its manual clock shows the right time. */
+class Voter {
+  readonly clock = new ManualClock();
+  readonly logged: string[] = [];
+  readonly time = new LogTime(this.clock, (_level, _fields, message) => this.logged.push(message));
+  /** The error of each voter's clock; undefined: the voter is down. */
+  offsetsMs: (number | undefined)[] = [0, 0, 0];
+
+  lead(appliedMs = 0): void {
+    this.time.lead(appliedMs, () =>
+      findClockRange(
+        this.offsetsMs.map((ms) => (ms === undefined ? ms : this.clock.wallMs() + ms)),
+      ),
+    );
+  }
+
+  pass(seconds: number): void {
+    for (let n = 0; n < seconds; n++) this.clock.jump(1000);
+  }
+
+  /** How far the log time and the estimate of the wall clock are from the right time. */
+  get errors(): { logMs: number; wallMs: number } {
+    const { logMs, wallMs } = this.time.read(0);
+    return { logMs: logMs - this.clock.wallMs(), wallMs: wallMs - this.clock.wallMs() };
+  }
 }
 
+const none = { logMs: 0, wallMs: 0 };
+
+describe('the clocks of the voters', () => {
+  it('D70: bound the time by a majority of all voters, also of those that are down', () => {
+    const down = undefined;
+    for (const [readings, earliestMs, latestMs] of [
+      [[7], 7, 7],
+      [[9, 1, 5], 5, 5],
+      [[9, down, 5], 5, 9],
+      [[9, 9, 5, down, down], 5, 9],
+      [[9, down, down], -Infinity, Infinity],
+    ] as const)
+      expect(findClockRange(readings), readings.join()).to.deep.equal({ earliestMs, latestMs });
+  });
+});
+
 describe('log time of a leader', () => {
-  it("D22: begins at the log's time or the median of the clocks, whichever is later", () => {
-    expect(begun(5000, 7000).time.now(5000)).to.equal(7000);
-    expect(begun(7000, 5000).time.now(7000)).to.equal(7000);
-    expect(begun(0, 1234.9).time.now(0), 'whole milliseconds').to.equal(1234);
-  });
-
-  it('D22: follows the monotonic clock and ignores jumps of the wall clock', () => {
-    const { clock, time } = begun(0, 1000);
-    clock.jump(10.7);
-    expect(time.now(0)).to.equal(1010);
-    clock.wallOffsetMs += dayMs;
-    expect(time.now(0)).to.equal(1010);
-    clock.wallOffsetMs -= 5 * dayMs;
-    clock.jump(1);
-    expect(time.now(0)).to.equal(1011);
-  });
-
-  it('D22: is never below applied times, and never goes back after elections', () => {
-    const { clock, time } = begun(0, 1000);
-    expect(time.now(9000)).to.equal(9000);
-    let last = 9000;
-    for (const median of [20_000, 100, 15_000, 0]) {
-      time.begin(last, median);
-      clock.jump(5);
-      const now = time.now(last);
-      expect(now).to.be.at.least(last);
-      last = now;
+  it("D22: begins at the log's time or the time of the clocks, whichever is later", () => {
+    for (const aheadMs of [-5000, 5000]) {
+      const voter = new Voter();
+      voter.lead(voter.clock.wallMs() + aheadMs);
+      expect(voter.errors).to.deep.equal({ logMs: Math.max(0, aheadMs), wallMs: 0 });
     }
-    expect(last).to.equal(20_020);
   });
 
   it('D22: continues from a later time that arrived with a slot', () => {
-    const { time, clock } = begun(1000, 1000);
-    expect(time.now(1000)).to.equal(1000);
-    expect(time.now(90_000)).to.equal(90_000);
-    clock.jump(5);
-    expect(time.now(90_000)).to.equal(90_005);
+    const voter = new Voter();
+    voter.lead();
+    const laterMs = voter.clock.wallMs() + 90_000;
+    expect(voter.time.now(laterMs)).to.equal(laterMs);
+    voter.clock.jump(100.7);
+    expect(voter.time.now(laterMs)).to.equal(laterMs + 95);
   });
 
-  it('D22: reports a median that is more than a day off, and limits steps to that median', () => {
-    expect(begun(10 * dayMs, 11 * dayMs).jumps).to.deep.equal([]);
-    const ahead = begun(10 * dayMs, 11 * dayMs + 1);
-    expect(ahead.jumps).to.deep.equal([dayMs + 1]);
-    expect(ahead.time.now(0)).to.equal(11 * dayMs + 1);
-    const behind = begun(10 * dayMs, 9 * dayMs - 1);
-    expect(behind.jumps).to.deep.equal([-dayMs - 1]);
-    expect(behind.time.now(10 * dayMs)).to.equal(10 * dayMs);
-    expect(begun(0, 50 * dayMs).jumps, 'a log without commands has no time yet').to.deep.equal([]);
+  for (const wrongMs of [hourMs, -hourMs])
+    it(`D70: ignores one clock that is off by ${wrongMs} ms while another voter is down`, () => {
+      const voter = new Voter();
+      const appliedMs = voter.clock.wallMs();
+      voter.time.observe(appliedMs);
+      voter.pass(600);
+      voter.offsetsMs = [wrongMs, 0, undefined];
+      voter.lead(appliedMs);
+      expect(voter.errors, 'at the election').to.deep.equal(none);
+      voter.pass(10);
+      expect(voter.errors, 'while it leads').to.deep.equal(none);
+    });
+
+  it('D70: does not trust its own clock alone, unless the log has no time yet', () => {
+    const voter = new Voter();
+    voter.offsetsMs = [hourMs, undefined, undefined];
+    voter.lead(voter.clock.wallMs() - 500);
+    expect(voter.errors.logMs).to.equal(-500);
+    voter.lead(0);
+    expect(voter.errors).to.deep.equal(none);
+  });
+
+  it('D70: follows corrected clocks while it leads, so that the next election changes nothing', () => {
+    const voter = new Voter();
+    voter.offsetsMs = [-120_000, -120_000, -120_000];
+    voter.lead();
+    voter.offsetsMs = [0, 0, -120_000];
+    voter.pass(3);
+    expect(voter.errors).to.deep.equal(none);
+    expect(voter.logged).to.have.length(1);
+    expect(voter.logged[0]).to.include('log time steps forward');
+  });
+
+  it('D70: ignores clocks that are ahead for two checks at a time', () => {
+    const voter = new Voter();
+    voter.lead();
+    for (const ms of [hourMs, 0, hourMs, 0]) {
+      voter.offsetsMs = [ms, ms, ms];
+      voter.pass(2);
+    }
+    expect(voter.errors).to.deep.equal(none);
+  });
+
+  it('D71: runs 5 % slower once clocks that were ahead are right, until it meets them', () => {
+    const voter = new Voter();
+    voter.offsetsMs = [60_000, 60_000, 0];
+    voter.lead();
+    voter.offsetsMs = [0, 0, 0];
+    voter.pass(1);
+    expect(voter.errors).to.deep.equal({ logMs: 60_000, wallMs: 0 });
+    expect(voter.logged[0]).to.include('log time is ahead');
+    voter.pass(600);
+    expect(voter.errors.logMs).to.equal(30_000);
+    voter.pass(700);
+    expect(voter.errors).to.deep.equal(none);
+  });
+
+  it('D71: counts the time for which the shard was idle before an election', () => {
+    const voter = new Voter();
+    const appliedMs = voter.clock.wallMs() + hourMs;
+    voter.time.observe(appliedMs);
+    voter.pass(600);
+    voter.lead(appliedMs);
+    expect(voter.errors).to.deep.equal({ logMs: hourMs - 30_000, wallMs: 0 });
+  });
+
+  it('reports an election that advances it by more than a day', () => {
+    for (const [hours, lines] of [
+      [24, 0],
+      [25, 1],
+    ] as const) {
+      const voter = new Voter();
+      voter.lead(voter.clock.wallMs() - hours * hourMs);
+      expect(voter.logged).to.have.length(lines);
+    }
+  });
+
+  it('keeps no timer after the leadership', () => {
+    const voter = new Voter();
+    voter.lead();
+    voter.lead();
+    voter.time.stop();
+    expect(voter.clock.timersSet).to.equal(0);
+  });
+});
+
+describe('the conversion between wall-clock time and log time', () => {
+  const scale = new TimeScale(1000, 1050);
+
+  it('D71: gives an expiry that is reached at most 1 ms late, never early, and converts it back', () => {
+    for (let wallMs = 1001; wallMs < 3000; wallMs++) {
+      const logMs = scale.toLogExpiry(wallMs);
+      expect(scale.toLogTime(wallMs - 1)).to.be.below(logMs);
+      expect(scale.toLogTime(wallMs + 1)).to.be.at.least(logMs);
+      expect(scale.toWallExpiry(logMs)).to.be.within(wallMs, wallMs + 1);
+      expect(scale.toLogExpiry(scale.toWallExpiry(logMs))).to.equal(logMs);
+    }
+  });
+
+  it('keeps "never" and the latest expiry', () => {
+    for (const ms of [0, Number.MAX_SAFE_INTEGER])
+      expect([scale.toLogExpiry(ms), scale.toWallExpiry(ms)]).to.deep.equal([ms, ms]);
   });
 });

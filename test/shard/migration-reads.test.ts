@@ -119,6 +119,23 @@ describe('reads while a slot moves', () => {
     });
   }
 
+  it('D23: are not answered for a Redis command whose slot moves while the engine is read', async () => {
+    for (const move of [frozen, given]) {
+      const { two, source } = await served();
+      const { engine } = two.source;
+      const getSome = engine.getSome.bind(engine);
+      engine.getSome = async (keys, bytesMax): ReturnType<typeof getSome> => {
+        engine.getSome = getSome;
+        const values = await getSome(keys, bytesMax);
+        await move(two);
+        return values;
+      };
+      const work = { keys: [Buffer.from('{s}a')], act: () => Promise.resolve('answered') };
+      const answer = await source.shard.look(work).catch((error: unknown) => error);
+      expect(answer).to.have.property('code', move === frozen ? 'KV_MOVING' : 'KV_WRONG_SHARD');
+    }
+  });
+
   it('R35: are refused only for the keys whose slot has moved', async () => {
     const { two, source } = await served();
     await given(two);

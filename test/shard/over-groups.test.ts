@@ -153,11 +153,17 @@ describe('shard over real groups', () => {
         if (transport === undefined) throw new Error('no transport');
         const peers = transport.peers.bind(transport);
         transport.peers = () =>
-          peers().map((peer, n) => ({ ...peer, clockOffsetMs: n === 0 ? yearMs : undefined }));
+          peers().map((peer, n) => ({
+            ...peer,
+            wallMs: n === 0 ? cluster.clock.wallMs() + yearMs : undefined,
+          }));
       }
       const leader = await cluster.leader();
       const leaderships = leader.ledger().leaderships.filter(({ leading }) => leading);
-      const [{ clockMedianMs } = { clockMedianMs: Number.NaN }] = leaderships;
-      expect(clockMedianMs).to.be.within(cluster.clock.wallMs() - 60_000, cluster.clock.wallMs());
+      const nowMs = cluster.clock.wallMs();
+      expect(leaderships[0]?.readClocks()).to.deep.equal({
+        earliestMs: nowMs,
+        latestMs: nowMs + yearMs,
+      });
     }));
 });

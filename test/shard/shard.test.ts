@@ -263,8 +263,8 @@ describe('writes of a shard', () => {
     served.group.lead(before - 3_600_000);
     const { logTimeMs } = await served.written(write(put('k', '2')));
     expect(logTimeMs).to.equal(before);
-    await served.pass(250);
-    expect((await served.written(write(put('k', '3')))).logTimeMs).to.equal(before + 250);
+    await served.pass(200);
+    expect((await served.written(write(put('k', '3')))).logTimeMs, 'slewed').to.equal(before + 190);
   });
 });
 
@@ -465,7 +465,7 @@ describe('reads of a shard', () => {
     expect(followed.result.logTimeMs).to.equal(0);
     expect((await served.page()).logTimeMs).to.equal(0);
     served.group.lead();
-    await served.pass(70);
-    expect(served.shard.nowMs).to.equal(served.clock.wallMs() + hourMs);
+    await served.pass(60);
+    expect(served.shard.nowMs, 'slewed').to.equal(served.clock.wallMs() + hourMs - 3);
   });
 });

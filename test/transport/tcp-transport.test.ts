@@ -108,9 +108,22 @@ describe('the transport over TCP', () => {
       const one = await stage.node(1, { peers: { 2: two.port } });
       const state = (): ReturnType<typeof one.transport.peers>[number] | undefined =>
         one.transport.peers()[0];
-      await until('it was probed', () => state()?.clockOffsetMs !== undefined);
-      expect(state()?.clockOffsetMs).to.be.within(4500, 5500);
+      await until('it was probed', () => (state()?.roundTripUs ?? 0) > 0);
+      expect((state()?.wallMs ?? 0) - Date.now()).to.be.within(4500, 5500);
       expect(state()?.roundTripUs).to.be.within(1, 1_000_000);
+    });
+
+    it("D70: tell a peer's clock whatever the own one shows, and only while it is connected", async () => {
+      let offsetMs = 0;
+      const clock: Clock = { ...systemClock, wallMs: () => Date.now() + offsetMs };
+      const two = await stage.node(2, { peers: { 1: 1 } });
+      const one = await stage.node(1, { clock, peers: { 2: two.port } });
+      await until('it is connected', () => one.isConnected(2));
+      offsetMs = 3_600_000;
+      expect(one.transport.peers()[0]?.wallMs).to.be.closeTo(Date.now(), 10_000);
+      await two.transport.close();
+      await until('it is gone', () => !one.isConnected(2));
+      expect(one.transport.peers()[0]?.wallMs).to.equal(undefined);
     });
   });
 
@@ -122,7 +135,7 @@ describe('the transport over TCP', () => {
     two.transport.isDiskFull = false;
     await until('node 1 knows better', () => !one.transport.isDiskFullAt(two.id));
     const [other] = await withFakePeer();
-    await until('it was answered', () => other.transport.peers()[0]?.clockOffsetMs !== undefined);
+    await until('it was answered', () => (other.transport.peers()[0]?.roundTripUs ?? 0) > 0);
     expect(other.transport.isDiskFullAt(two.id)).to.equal(false);
   });
 

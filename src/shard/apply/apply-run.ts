@@ -95,7 +95,11 @@ export class ApplyRun {
         return { logTimeMs, results };
       }
       case 'expire':
-        for (const due of command.due) this.expire(due);
+        for (const [n, due] of command.due.entries()) {
+          // Steps let others take turns during a long command. The first record is always loaded.
+          if (n > 0) yield due.key;
+          this.expire(due);
+        }
         return { logTimeMs, results: [] };
       case 'time':
       case 'hash':

@@ -59,17 +59,23 @@ export function garbageDue(birth: Uint8Array, { dueMs }: Garbage): Omit<Due, 'sl
   return { dueMs, kind: 'garbage', revision: 0, key: birth };
 }
 
-/** The first entries of a slot's index, in order of time. */
+/**
+ * The first entries of a slot's index, in order of time. A caller that knows of none before `fromMs` says so: the engine
+ * would step over every entry that was deleted since its last compaction.
+ */
 export async function firstDue(
   engine: Engine,
   prefix: Uint8Array,
   place: SlotInstance,
   count: number,
+  fromMs = 0,
 ): Promise<readonly Due[]> {
-  const range = kindRange(prefix, place, KeyKind.expiry);
+  const from = Buffer.alloc(8);
+  from.writeBigUInt64BE(BigInt(fromMs));
   const view = engine.iterate({
-    ...range,
-    pageBytesMax: 256 * 1024,
+    start: kindRange(prefix, place, KeyKind.expiry, from).start,
+    end: kindRange(prefix, place, KeyKind.expiry).end,
+    pageBytesMax: 1024 * 1024,
     pageLengthMax: count,
     keysOnly: true,
   });
@@ -101,8 +107,11 @@ export class DueTimes {
     for (const [slot, dueMs] of other.times) this.note(slot, dueMs);
   }
 
-  take(slot: Slot): void {
+  /** Forgets the time of a slot, and returns it. */
+  take(slot: Slot): number {
+    const dueMs = this.times.get(slot) ?? 0;
     this.times.delete(slot);
+    return dueMs;
   }
 
   /** Slots in which something may be due. */

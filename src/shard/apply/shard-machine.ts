@@ -80,6 +80,8 @@ export class ShardMachine implements StateMachine<CommandResult> {
   onOwnership: (slot: Slot, state: SlotState) => void = () => undefined;
   /** Told behind that, once for all slots of a batch. */
   onMoves: () => void = () => undefined;
+  /** Told after each batch, and after the state was read anew. */
+  onLogTime: (logTimeMs: number) => void = () => undefined;
   /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
   protected readonly oldBytesMax: number = 8 * 1024 * 1024;
   private readonly clock: MachineClock;
@@ -195,6 +197,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     ]);
     this.founding = founding === undefined ? undefined : decodeFounding(founding);
     this.visible = summary === undefined ? nothing : decodeSummary(summary);
+    this.onLogTime(this.logTimeMs);
     this.journal = new SlotJournal(this.prefix);
     const pause = timeSlice(this.clock);
     const states = await this.journal.load(this.engine, pause);
@@ -257,6 +260,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     const { logTimeMs, keys, isNew, hasJournal, founding, changed, due } = this.working;
     this.working = undefined;
     this.visible = { logTimeMs, keys, isNew, hasJournal };
+    this.onLogTime(logTimeMs);
     this.founding = founding;
     let hasMoved = false;
     for (const [slot, state] of changed) {

@@ -53,7 +53,7 @@ interface Place {
 const storedBytesMax = 128 * MiB;
 
 export interface KeyspaceOptions {
-  /** Log time: expiry counts against it. */
+  /** Wall-clock time: expiry counts against it. */
   readonly nowMs: number;
   /** Keys that the work has named. Others must not be asked for. */
   readonly found: Iterable<readonly [key: Uint8Array, held: Held | undefined]>;
@@ -72,20 +72,27 @@ export interface Reading {
 }
 
 export class Keyspace {
-  readonly nowMs: number;
+  /** The work has asked for the time or for an expiry, which only the leader can tell. */
+  hasUsedTime = false;
+  private readonly timeMs: number;
   readonly random: () => number;
   private readonly reading: Reading | undefined;
   private readonly places = new Map<string, Place>();
   private storedBytes = 0;
 
   constructor({ nowMs, found, random, reading }: KeyspaceOptions) {
-    this.nowMs = nowMs;
+    this.timeMs = nowMs;
     this.random = random;
     this.reading = reading;
     for (const [key, held] of found) {
       const changesBefore = held === undefined ? 0 : changesOf(held.value);
       this.places.set(nameOf(key), { key, before: held, changesBefore, held, isTouched: false });
     }
+  }
+
+  get nowMs(): number {
+    this.hasUsedTime = true;
+    return this.timeMs;
   }
 
   /** Called before each piece of work that shares the keyspace. */
@@ -154,7 +161,9 @@ export class Keyspace {
 
   /** When the key expires, in ms since 1970; 0: it does not, or there is none. */
   expiryOf(key: Uint8Array): number {
-    return this.get(key) === undefined ? 0 : (this.place(key).held?.expiresAtMs ?? 0);
+    const expiresAtMs = this.get(key) === undefined ? 0 : (this.place(key).held?.expiresAtMs ?? 0);
+    this.hasUsedTime ||= expiresAtMs !== 0;
+    return expiresAtMs;
   }
 
   /** A moment that has passed deletes the key. 0: the key stays. */

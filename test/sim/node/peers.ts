@@ -212,11 +212,10 @@ class SimTransport implements PeerTransport {
       .map((node) => {
         const connected = this.heardMs.has(node);
         const theirs = this.peersOf.open.get(node)?.life.wallMs();
-        const clockOffsetMs =
-          connected && theirs !== undefined ? theirs - this.life.wallMs() : undefined;
+        const wallMs = connected ? theirs : undefined;
         const level = connected ? programLevel : undefined;
         return {
-          ...{ node, connected, roundTripUs: 0, clockOffsetMs, level },
+          ...{ node, connected, roundTripUs: 0, wallMs, level },
           ...{ redisAddress: undefined, ledShards: [] },
         };
       });

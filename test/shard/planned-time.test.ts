@@ -1,0 +1,75 @@
+import { expect } from 'chai';
+import { defaultLimits } from '../../src/config/limits.js';
+import { KvError } from '../../src/errors.js';
+import { encodeReply } from '../../src/resp/reply.js';
+import { workRequest } from '../../src/resp/slot-work.js';
+import { put, write } from './command-texts.js';
+import { Call, ServedShard } from './served-shard.js';
+
+const hourMs = 3_600_000;
+
+/** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */
+async function run(served: ServedShard, line: string): Promise<string> {
+  const commands = [line.split(' ').map((word) => Buffer.from(word))];
+  const { work, isRead } = workRequest({ commands, version: 2 }, defaultLimits);
+  try {
+    const [reply] = await (isRead
+      ? served.shard.look(work)
+      : served.shard.perform(work, new Call()));
+    return (reply && encodeReply(reply, 2).toString().trim().split('\r\n').at(-1)) ?? '';
+  } catch (error) {
+    if (error instanceof KvError) return error.code;
+    throw error;
+  }
+}
+
+describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
+  async function ahead(): Promise<ServedShard> {
+    const served = new ServedShard();
+    served.group.lead(served.clock.wallMs() + 8 * hourMs);
+    await served.written(write(put('old', 'v', { ttlMs: hourMs })));
+    served.group.setClocks(served.clock.wallMs());
+    await served.pass(1000);
+    expect(served.shard.timeSample?.aheadMs).to.equal(8 * hourMs);
+    return served;
+  }
+
+  it('D71: take and tell wall-clock times, and keys expire at them', async () => {
+    const served = await ahead();
+    const atMs = served.clock.wallMs() + 600_000;
+    await run(served, `set a v pxat ${atMs - 1}`);
+    await run(served, 'set b v px 599999');
+    await run(served, 'set c v');
+    await run(served, `pexpireat c ${atMs - 1}`);
+    await served.pass(300_000);
+    await run(served, 'append a w');
+    for (const key of ['a', 'b', 'c']) {
+      expect(await run(served, `pexpiretime ${key}`)).to.equal(`:${atMs - 1}`);
+      expect(await run(served, `ttl ${key}`)).to.equal(':300');
+    }
+    await served.pass(299_998);
+    for (const key of ['a', 'b', 'c']) expect(await run(served, `exists ${key}`)).to.equal(':1');
+    await served.pass(1);
+    for (const key of ['a', 'b', 'c']) expect(await run(served, `exists ${key}`)).to.equal(':0');
+  });
+
+  it('D71: end no TTL early that began while the clocks were wrong', async () => {
+    const served = await ahead();
+    await served.pass(hourMs - 1000);
+    expect(await run(served, 'get old')).to.equal('v');
+    await served.pass(hourMs / 19);
+    expect(await run(served, 'get old')).to.equal('$-1');
+  });
+});
+
+describe('Redis reads on a follower', () => {
+  it('D72: are left to the leader if they use the time, and only then', async () => {
+    const served = ServedShard.leading();
+    await served.written(write(put('k', 'v', { ttlMs: 60_000 })), write(put('lasting', 'v')));
+    served.group.stepDown({ kind: 'unknown', reason: 'steppedDown' });
+    for (const name of ['ttl', 'pttl', 'expiretime', 'pexpiretime'])
+      expect(await run(served, `${name} k`), name).to.equal('KV_NOT_LEADER');
+    expect(await run(served, 'get k')).to.equal('v');
+    expect(await run(served, 'ttl lasting')).to.equal(':-1');
+  });
+});
