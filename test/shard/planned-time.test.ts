@@ -1,27 +1,9 @@
 import { expect } from 'chai';
-import { defaultLimits } from '../../src/config/limits.js';
-import { KvError } from '../../src/errors.js';
-import { encodeReply } from '../../src/resp/reply.js';
-import { workRequest } from '../../src/resp/slot-work.js';
 import { put, write } from './command-texts.js';
-import { Call, ServedShard } from './served-shard.js';
+import { run } from './redis-commands.js';
+import { ServedShard } from './served-shard.js';
 
 const hourMs = 3_600_000;
-
-/** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */
-async function run(served: ServedShard, line: string): Promise<string> {
-  const commands = [line.split(' ').map((word) => Buffer.from(word))];
-  const { work, isRead } = workRequest({ commands, version: 2 }, defaultLimits);
-  try {
-    const [reply] = await (isRead
-      ? served.shard.look(work)
-      : served.shard.perform(work, new Call()));
-    return (reply && encodeReply(reply, 2).toString().trim().split('\r\n').at(-1)) ?? '';
-  } catch (error) {
-    if (error instanceof KvError) return error.code;
-    throw error;
-  }
-}
 
 describe('Redis commands in a shard whose log time is 8 hours ahead', () => {
   async function ahead(): Promise<ServedShard> {

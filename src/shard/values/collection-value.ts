@@ -16,6 +16,8 @@ export interface CollectionValue {
   readonly changes: number;
   /** Number of the first element in a list, where they are numbered; otherwise 0. */
   readonly first: number;
+  /** Only a sorted set has it. */
+  findEdges?(): ScoreEdges | undefined;
   /** Undefined: there are none, and all elements are in memory. */
   readonly stored: StoredElements | undefined;
   /** All elements as one record. Only where none are stored. */
@@ -47,4 +49,12 @@ export interface StoredHead {
   readonly byteLength: number;
   /** Place of a list's first element; otherwise 0. */
   readonly first: number;
+  /** Of a sorted set; undefined if the head does not have them. */
+  readonly edges?: ScoreEdges | undefined;
+}
+
+/** The first and the last id in the score index of a sorted set, or prefixes of them. */
+export interface ScoreEdges {
+  readonly first: ElementId;
+  readonly last: ElementId;
 }

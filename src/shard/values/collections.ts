@@ -2,7 +2,11 @@
  * Collections by their type: new ones, those that one record holds, and those whose elements have records of their own.
  *
  *   head of such a collection = birth (element-codec.ts), elements u64, their bytes u64, first place u64 (of a list)
+ *   a sorted set's may go on with its edges (stored-scores.ts) = length of the first u8, first, last
+ *
+ * A program that does not know the edges ignores them, and leaves them out when it changes the set.
  */
+import type { ScoreEdges } from './collection-value.js';
 import { birthBytes } from './element-codec.js';
 import { HashValue } from './hash-value.js';
 import { ListValue } from './list-value.js';
@@ -10,6 +14,8 @@ import { SetValue } from './set-value.js';
 import { SortedSetValue } from './sorted-set-value.js';
 import { StoredElements, type ElementReader } from './stored-elements.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
+
+const headBytes = birthBytes + 24;
 
 const classes = {
   hash: HashValue,
@@ -44,7 +50,13 @@ export function openCollection(
     size: size ?? 0,
     byteLength: byteLength ?? 0,
     first: first ?? 0,
+    edges: head.length > headBytes ? decodeEdges(head.subarray(headBytes)) : undefined,
   });
+}
+
+function decodeEdges(bytes: Buffer): ScoreEdges {
+  const end = 1 + bytes.readUInt8();
+  return { first: bytes.subarray(1, end), last: bytes.subarray(end) };
 }
 
 /** The same collection with all elements in memory. Rejects with KvError if they are too many. */
@@ -81,10 +93,13 @@ export function sizeInHead(head: Uint8Array): number {
 }
 
 export function encodeHead(birth: Uint8Array, collection: CollectionValue): Buffer {
-  const head = Buffer.alloc(birthBytes + 24);
+  const head = Buffer.alloc(headBytes);
   head.set(birth);
   const { size, byteLength, first } = collection;
   for (const [n, number] of [size, byteLength, first].entries())
     head.writeBigUInt64BE(BigInt(number), birthBytes + 8 * n);
-  return head;
+  const edges = collection.findEdges?.();
+  return edges
+    ? Buffer.concat([head, Buffer.of(edges.first.length), edges.first, edges.last])
+    : head;
 }

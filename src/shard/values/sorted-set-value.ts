@@ -12,11 +12,12 @@ import {
   type ScoreRange,
   type Selection,
 } from './score-order.js';
-import { StoredScores } from './stored-scores.js';
+import { encodeEdge, StoredScores } from './stored-scores.js';
 import {
   changedElementsMax,
   tooMuch,
   type CollectionValue,
+  type ScoreEdges,
   type StoredHead,
 } from './collection-value.js';
 
@@ -33,10 +34,14 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
     super(head);
     this.index =
       head &&
-      new StoredScores(head.elements, {
-        has: (member) => this.hasChanged(member),
-        select: (selection) => this.selectInMemory(selection),
-      });
+      new StoredScores(
+        head.elements,
+        {
+          has: (member) => this.hasChanged(member),
+          select: (selection) => this.selectInMemory(selection),
+        },
+        head.edges,
+      );
   }
 
   static decode(bytes: Uint8Array): SortedSetValue {
@@ -60,6 +65,16 @@ export class SortedSetValue extends NamedElements implements CollectionValue {
       writer.element(member);
     }
     return writer.take();
+  }
+
+  /** Returns the edges for the head, with all changes of the work; undefined for an empty set. */
+  findEdges(): ScoreEdges | undefined {
+    const changed = [this.sorted[0], this.sorted.at(-1)].map((each) => each && encodeEdge(each));
+    const ids = [this.index?.findEdge('first'), this.index?.findEdge('last'), ...changed]
+      .filter((id) => id !== undefined)
+      .sort((left, right) => Buffer.compare(left, right));
+    const [first, last] = [ids[0], ids.at(-1)];
+    return first && last && { first, last };
   }
 
   async score(member: Buffer): Promise<number | undefined> {

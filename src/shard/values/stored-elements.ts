@@ -121,15 +121,16 @@ export class StoredElements {
   }
 
   /** The first elements of a range in the order of their ids, with `reverse` the last ones. Empty: there are none. */
-  page(range: ElementRange): Promise<readonly StoredElement[]> {
+  async page(range: ElementRange): Promise<readonly StoredElement[]> {
+    await this.turn();
     return this.read(KeyKind.element, range);
   }
 
   /**
    * The same of the score index: here ids are the score in 8 sortable bytes, then the member. Many are only passed over,
-   * so the caller says what it keeps.
+   * so the caller says what it keeps. A caller that reads many waits for `turn` before each page.
    */
-  scores(range: ElementRange): Promise<readonly StoredElement[]> {
+  scores(range: ElementRange): readonly StoredElement[] {
     return this.read(KeyKind.score, range);
   }
 
@@ -138,11 +139,10 @@ export class StoredElements {
     this.reader.count(0, bytes);
   }
 
-  private async read(
+  private read(
     kind: typeof KeyKind.element | typeof KeyKind.score,
     { from, to, reverse = false, lengthMax }: ElementRange,
-  ): Promise<readonly StoredElement[]> {
-    await this.reader.turn();
+  ): readonly StoredElement[] {
     const { view, prefix, place } = this.reader.source;
     const rangeOf = (id: Uint8Array): ReturnType<typeof kindRange> =>
       kindRange(prefix, place, kind, Buffer.concat([this.birth, id]));

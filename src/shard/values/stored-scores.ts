@@ -1,4 +1,10 @@
-/** Reads a sorted set by score whose members have records of their own: its index, and what the work has changed. */
+/**
+ * Reads a sorted set by score whose members have records of their own: its index, and what the work has changed.
+ *
+ * The engine steps over each deleted entry until it is compacted away, and a queue leaves all of them at one end. So the
+ * head of the set keeps its first and last id, its *edges*, and no read goes beyond them.
+ */
+import { afterPrefix } from '../../../storage/index.js';
 import {
   beforeAll,
   behindAll,
@@ -10,6 +16,7 @@ import {
   type ScoreRange,
   type Selection,
 } from './score-order.js';
+import type { ScoreEdges } from './collection-value.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 
 /** The members that the work has set or removed. */
@@ -31,6 +38,8 @@ const pageLengthMin = 8;
 const pageLengthMax = 512;
 /** What a member takes beside its bytes until the reply is sent. */
 const memberBytes = 64;
+/** A longer edge is cut off. It then stands for all ids with that prefix. */
+const edgeBytesMax = 128;
 
 export class StoredScores {
   private readonly elements: StoredElements;
@@ -39,11 +48,26 @@ export class StoredScores {
    * All members before this range, and all behind it, have changed. So work that takes members from one end, one after
    * the other, does not read those again that it has taken.
    */
-  private readonly rest = { from: idOfCut(beforeAll), to: idOfCut(behindAll) };
+  private readonly rest: { from: ElementId; to: ElementId };
+  private readonly edges: ScoreEdges | undefined;
 
-  constructor(elements: StoredElements, changed: ChangedScores) {
+  constructor(elements: StoredElements, changed: ChangedScores, edges: ScoreEdges | undefined) {
     this.elements = elements;
     this.changed = changed;
+    this.edges = edges;
+    this.rest = edges
+      ? { from: edges.first, to: Buffer.from(afterPrefix(edges.last)) }
+      : { from: idOfCut(beforeAll), to: idOfCut(behindAll) };
+  }
+
+  /** Returns the first or last id in the index that the work has not changed, cut off as an edge; undefined: none. */
+  findEdge(side: keyof ScoreEdges): ElementId | undefined {
+    const edge = this.edges?.[side];
+    const isWhole = edge !== undefined && edge.length < edgeBytesMax;
+    if (isWhole && !this.changed.has(scoredOfId(edge).member)) return edge;
+    const walk = { from: beforeAll, to: behindAll, isReversed: side === 'last', length: 1 };
+    for (const [next] of this.unchanged(walk)) if (next !== undefined) return encodeEdge(next);
+    return undefined;
   }
 
   async select(selection: Selection): Promise<readonly Scored[]> {
@@ -64,8 +88,10 @@ export class StoredScores {
 
   async count({ from = beforeAll, to = behindAll }: ScoreRange): Promise<number> {
     let count = this.changed.select({ from, to }).length;
-    for await (const page of this.unchanged({ from, to, isReversed: false, length: Infinity }))
+    for (const page of this.unchanged({ from, to, isReversed: false, length: Infinity })) {
       count += page.length;
+      await this.elements.turn();
+    }
     return count;
   }
 
@@ -74,7 +100,8 @@ export class StoredScores {
     const { from, to, isReversed } = walk;
     const [near, far] = isReversed ? (['to', 'from'] as const) : (['from', 'to'] as const);
     const rest = { from, to };
-    for await (const page of this.unchanged(walk)) {
+    for (const page of this.unchanged(walk)) {
+      await this.elements.turn();
       const last = page.at(-1);
       if (last === undefined) continue;
       const cut = { ...last, isBehind: !isReversed };
@@ -86,7 +113,7 @@ export class StoredScores {
   }
 
   /** The members of the index that the work has not changed. */
-  private async *unchanged(walk: Walk): AsyncGenerator<readonly Scored[]> {
+  private *unchanged(walk: Walk): Generator<readonly Scored[]> {
     const { isReversed } = walk;
     const near = isReversed ? 'to' : 'from';
     const range = {
@@ -96,7 +123,7 @@ export class StoredScores {
     let isAtEdge = range[near] === this.rest[near];
     for (let length = Math.max(walk.length, pageLengthMin); ; length *= 2) {
       const lengthMax = Math.min(length, pageLengthMax);
-      const entries = await this.elements.scores({ ...range, reverse: isReversed, lengthMax });
+      const entries = this.elements.scores({ ...range, reverse: isReversed, lengthMax });
       const page = entries.map(({ id }) => scoredOfId(id));
       const last = page.at(-1);
       if (last === undefined) return;
@@ -109,6 +136,10 @@ export class StoredScores {
       yield left;
     }
   }
+}
+
+export function encodeEdge(scored: Scored): ElementId {
+  return idOfCut({ ...scored, isBehind: false }).subarray(0, edgeBytesMax);
 }
 
 /** The first one if they are equal. */

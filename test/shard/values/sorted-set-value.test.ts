@@ -9,7 +9,8 @@ const scores = fc.constantFrom(-Infinity, -1.5, -0, 0, 0.1, 2, Infinity);
 /** Some 80 names: several pages. */
 const members = fc
   .string({ maxLength: 3, unit: fc.constantFrom('a', 'b', '\0', '\xff') })
-  .map((name) => Buffer.from(name, 'latin1'));
+  // Those that begin with b are longer than an edge, and differ only behind it.
+  .map((name) => Buffer.from(name.replace(/^b/, 'b'.repeat(130)), 'latin1'));
 const cuts = fc.record(
   { score: scores, member: members, isBehind: fc.boolean() },
   { requiredKeys: ['score', 'isBehind'] },
@@ -92,8 +93,8 @@ function countEntries({
   if (stored === undefined) throw new Error('nothing is stored');
   const read = stored.scores.bind(stored);
   let entries = 0;
-  stored.scores = async (range) => {
-    const page = await read(range);
+  stored.scores = (range) => {
+    const page = read(range);
     entries += page.length;
     return page;
   };

@@ -53,6 +53,7 @@ export class StoredCollection<T extends CollectionValue> {
   async store(): Promise<number> {
     const { type, size, byteLength, first, stored } = this.value;
     const changes = size === 0 ? [] : [...this.value.elementChanges()];
+    const edges = this.value.findEdges?.();
     this.view.close();
     const birth = stored?.birth ?? this.newBirth();
     await this.write(type, birth, changes);
@@ -65,7 +66,7 @@ export class StoredCollection<T extends CollectionValue> {
     expect(this.count(KeyKind.element, birth), 'one record for each element').to.equal(size);
     expect(this.count(KeyKind.score, birth)).to.equal(type === 'zset' ? size : 0);
     const reader = new ElementReader({ view: this.view, prefix, place, endOfTurn: setImmediate });
-    this.head = { elements: new StoredElements(reader, birth), size, byteLength, first };
+    this.head = { elements: new StoredElements(reader, birth), size, byteLength, first, edges };
     this.reopen();
     return changes.length;
   }

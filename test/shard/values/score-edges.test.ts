@@ -1,0 +1,60 @@
+import { expect } from 'chai';
+import { decodeValue } from '../../../src/shard/apply/value-codec.js';
+import { idOfCut } from '../../../src/shard/values/score-order.js';
+import { KeyKind, kindRange, MemoryEngine, type KeyRange } from '../../../storage/index.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { birthBytes } from '../../../src/shard/values/element-codec.js';
+import { bytes } from '../command-texts.js';
+import { perform } from '../expanded.js';
+import { run } from '../redis-commands.js';
+import { Replica } from '../replica.js';
+import { ServedShard } from '../served-shard.js';
+
+const key = bytes('z');
+const slot = slotOf(key);
+
+describe('a sorted set that serves as a queue', () => {
+  it('is read only between its first and last member, also if its head had no edges', async () => {
+    const engine = new MemoryEngine();
+    const replica = Replica.fresh(engine);
+    const served = new ServedShard(replica);
+    served.group.lead();
+    await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
+    // The head is stored again as a program without edges writes it.
+    const [stored = bytes('')] = await engine.getMany([replica.machine.valueKey(slot, key)]);
+    const value = decodeValue(stored).bytes.subarray(0, birthBytes + 24);
+    await perform(
+      replica,
+      ['z'],
+      [{ kind: 'store', key, type: 'zset', isExpanded: true, value, expiresAtMs: 0 }],
+    );
+    for (const line of ['zpopmin z 50', 'zpopmax z 20', 'zrem z m50', 'zadd z 60.5 new'])
+      await run(served, line);
+
+    const ranges: KeyRange[] = [];
+    const view = engine.view.bind(engine);
+    engine.view = (whole) => {
+      const opened = view(whole);
+      const page = opened.page.bind(opened);
+      opened.page = (range) => {
+        ranges.push(range);
+        return page(range);
+      };
+      return opened;
+    };
+    expect(await run(served, 'zrange z 0 0')).to.equal('m51');
+    expect(await run(served, 'zrevrangebyscore z +inf -inf limit 0 1')).to.equal('m179');
+    const keyOf = (score: number, member: string): Uint8Array => {
+      const id = Buffer.concat([
+        value.subarray(0, birthBytes),
+        idOfCut({ score, member: Buffer.from(member), isBehind: false }),
+      ]);
+      return kindRange(replica.prefix, { slot, instance: 0 }, KeyKind.score, id).start;
+    };
+    expect(ranges).to.have.length(2);
+    for (const { start, end } of ranges) {
+      expect(Buffer.compare(start, keyOf(51, 'm51'))).to.equal(0);
+      expect(Buffer.compare(end, keyOf(180, 'm180'))).to.equal(-1);
+    }
+  });
+});
