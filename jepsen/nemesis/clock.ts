@@ -7,6 +7,7 @@ import { readdirSync, writeFileSync } from 'node:fs';
 import { get } from 'node:http';
 import { join } from 'node:path';
 import {
+  attempt,
   giveBack,
   namesOf,
   someLeader,
@@ -17,6 +18,7 @@ import {
 } from './nemesis.js';
 import type { Random } from '../random.js';
 import { sleep, within } from '../shell.js';
+import { bytes } from '../workloads/workload.js';
 
 const steps = ['+7200', '-7200', '+45', '-45', '+2', '-2'] as const;
 /**
@@ -47,18 +49,95 @@ const base = {
 
 export const clockStep: Nemesis = { ...base, name: 'clock-step', inject: step };
 export const clockRate: Nemesis = { ...base, name: 'clock-rate', inject: skew };
+/** It is alone, because another fault could make a second clock wrong, or leave no majority. */
+export const clockMinority: Nemesis = {
+  ...base,
+  name: 'clock-minority',
+  isAlone: true,
+  inject: outvote,
+};
 
-async function step(field: Field, random: Random): Promise<Fault | undefined> {
+const aheadSeconds = 7200;
+/** Longer than the fault lasts, and shorter than the error of the clock. */
+const ttlMs = 1_800_000;
+
+/** One voter of a shard is down, and another one becomes its leader with a clock that is ahead. No key may expire early. */
+async function outvote(field: Field, random: Random): Promise<Fault | undefined> {
   const { cluster, folder } = field;
-  const [node] = take(field, await candidates(field, random), 1);
-  if (node === undefined) return undefined;
-  const by = random.pick(steps);
+  const { admin } = cluster;
+  const topology = await attempt(() => admin.topology());
+  const shards = topology?.shards.filter(({ nodes }) => nodes.length >= 3) ?? [];
+  if (shards.length === 0) return undefined;
+  const { shardId, nodes } = random.pick(shards);
+  const leader = (await cluster.leaders()).get(shardId);
+  const followers = nodes.filter((node) => node !== leader && cluster.isRunning(node));
+  const taken = take(field, random.shuffled(followers), 2);
+  const [wrong, down] = taken;
+  if (wrong === undefined || down === undefined) {
+    giveBack(field, taken);
+    return undefined;
+  }
+  // So many keys that every shard has some.
+  const keys = Array.from({ length: 64 }, (_, n) => `ttl-${n}`);
+  const puts = keys.map((key) =>
+    attempt(() => admin.put({ key: bytes(key), value: bytes(''), ttlMs })),
+  );
+  const stored = (await Promise.all(puts)).flatMap((reply, n) => (reply ? (keys[n] ?? []) : []));
+  await cluster.kill(down);
+  const wasOff = await stepClock(field, wrong, `+${aheadSeconds}`);
+  const groups = (await cluster.status(wrong))?.groups;
+  const toReplica = groups?.find(({ groupId }) => groupId === shardId)?.replicaId ?? 0;
+  const moved = await attempt(() =>
+    admin.transferLeader({ groupId: shardId, toReplica }, { timeoutMs: 5000 }),
+  );
+  return {
+    what: `wall clock of the new leader of shard ${shardId} is ${aheadSeconds} s ahead, node ${down} is down:`,
+    target: namesOf([wrong]),
+    heal: () => {
+      setClock(folder, wrong, '+0');
+      cluster.startNode(down);
+      giveBack(field, taken);
+      return Promise.resolve();
+    },
+    verifyEffect: async () => {
+      const wasRead = await checkKeys(field, stored);
+      return wasRead && wasOff && moved?.leaderNode === wrong;
+    },
+  };
+}
+
+/** Notes a violation if a key is gone. Returns whether there were keys, and all could be read. */
+async function checkKeys(
+  { cluster, violations }: Field,
+  keys: readonly string[],
+): Promise<boolean> {
+  const replies = await Promise.all(
+    keys.map((key) => attempt(() => cluster.admin.get({ key: bytes(key) }))),
+  );
+  const gone = replies.filter((reply) => reply !== undefined && reply.kv === undefined).length;
+  if (gone > 0)
+    violations.push(
+      `${gone} of ${keys.length} keys with a TTL of ${ttlMs} ms expired early, with one wrong clock`,
+    );
+  return keys.length > 0 && !replies.includes(undefined);
+}
+
+/** Sets the error of a node's clock in seconds, and returns whether the node shows it. */
+function stepClock({ cluster, folder }: Field, node: number, by: string): Promise<boolean> {
   setClock(folder, node, by);
   const isOff = async (): Promise<boolean> => {
     const shown = await wallClockOf(cluster.network.addressesOf(node).http);
     return shown !== undefined && Math.abs(shown - Date.now()) > (Math.abs(Number(by)) * 1000) / 2;
   };
-  const wasOff = await within(4000, isOff, 200);
+  return within(4000, isOff, 200);
+}
+
+async function step(field: Field, random: Random): Promise<Fault | undefined> {
+  const { folder } = field;
+  const [node] = take(field, await candidates(field, random), 1);
+  if (node === undefined) return undefined;
+  const by = random.pick(steps);
+  const wasOff = await stepClock(field, node, by);
   return {
     what: `wall clock steps by ${by} s`,
     target: namesOf([node]),
