@@ -78,7 +78,10 @@ describe('a shard on a slow disk', () => {
       () => 'exported',
       (error: { code: string }) => error.code,
     );
-    served.replica.machine.onLeadership({ leading: false, clockMedianMs: 0 });
+    served.replica.machine.onLeadership({
+      leading: false,
+      readClocks: () => ({ earliestMs: 0, latestMs: 0 }),
+    });
     expect(await outcome).to.equal('KV_UNAVAILABLE');
   });
 });
