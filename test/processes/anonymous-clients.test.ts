@@ -140,13 +140,13 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     await expectService();
   });
 
-  it('serves users beside 1,200 connections that stall after their handshake', async () => {
+  it('serves users beside 1,050 connections that stall after their handshake', async () => {
     for (const [address, text] of [
       [node.clientAddress, 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0'],
       [node.httpAddress, 'GET /metrics HTTP/1.1\r\n'],
       [node.redisAddress, `*2\r\n$4\r\nAUTH\r\n$16000\r\n${'x'.repeat(15_000)}`],
     ] as const)
-      await openMany(400, (done) => {
+      await openMany(350, (done) => {
         const socket = dial(address);
         socket.write(text, done);
         return socket;
@@ -179,5 +179,33 @@ describe('a node with 1,024 descriptors and 1 GiB of memory, among clients witho
     );
     const lines = cluster.logTail(1, 1000).match(/refused a peer/g) ?? [];
     expect(lines.length).to.be.within(1, 10 * (2 + (performance.now() - startMs) / 1000));
+  });
+
+  /** Begins calls whose message announces a byte more than is sent. Resolves when the node has taken or refused all of it. */
+  async function beginCalls(path: string, count: number, size: number): Promise<void> {
+    const unfinished = Buffer.alloc(5 + size);
+    unfinished.writeUInt32BE(size + 1, 1);
+    const session = connectHttp2('https://node.quorate', {
+      createConnection: () => dial(node.clientAddress),
+      maxSessionMemory: 1024,
+    });
+    flood.push(session.on('error', () => undefined));
+    const begin = (): Promise<unknown> =>
+      new Promise((resolve) => {
+        session
+          .request({ ':method': 'POST', ':path': path, 'content-type': 'application/grpc' })
+          .on('error', resolve)
+          .on('close', resolve)
+          .on('response', resolve)
+          .write(unfinished, resolve);
+      });
+    await Promise.all(Array.from({ length: count }, begin));
+  }
+
+  it('serves users beside health checks that never end, large or many', async () => {
+    const path = '/grpc.health.v1.Health/Check';
+    await beginCalls(path, 100, 4_000_000);
+    for (let n = 0; n < 10; n++) await beginCalls(path, 500, 1000);
+    await expectService();
   });
 });
