@@ -1,5 +1,5 @@
 /** Every nemesis by name. */
-import { clockRate, clockStep } from './clock.js';
+import { clockMinority, clockRate, clockStep } from './clock.js';
 import { damage } from './damage.js';
 import { diskError, diskFull, slowDisk } from './disk.js';
 import { kill } from './kill.js';
@@ -34,6 +34,7 @@ const all: readonly Nemesis[] = [
   damage,
   clockStep,
   clockRate,
+  clockMinority,
 ];
 
 export const nemeses: ReadonlyMap<string, Nemesis> = new Map(
