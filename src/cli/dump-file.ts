@@ -9,9 +9,11 @@ export class DumpFile {
 
   constructor(path: string) {
     const stats = statSync(path, { throwIfNoEntry: false });
+    // /dev/stdout leads to a file when it is redirected, and the shell keeps that file open.
+    const isStream = stats?.isFile() === false || /^\/dev\/(std|fd\/)/.test(path);
     // Renaming onto a symbolic link would replace the link, and not its target.
-    this.path = stats?.isFile() === true ? realpathSync(path) : path;
-    this.partialPath = stats?.isFile() === false ? path : `${this.path}.partial`;
+    this.path = isStream || stats === undefined ? path : realpathSync(path);
+    this.partialPath = isStream ? path : `${this.path}.partial`;
   }
 
   get isResumable(): boolean {
