@@ -229,6 +229,8 @@ export interface ErrorDetail {
   shardId?: number;
   slotEpoch?: number;
   pinSlot?: number;
+  succeeded?: Optional<boolean>;
+  revision?: number;
 }
 
 export interface StatusRequest {

@@ -58,6 +58,10 @@ export interface KvErrorFields {
   readonly retryAfterMs?: number;
   readonly limit?: number;
   readonly size?: number;
+  /** KV_SESSION_FORGOTTEN for a result that was too large to store: whether the conditions of the write held. */
+  readonly succeeded?: boolean;
+  /** Comes with `succeeded`, and is the revision that the reply had. */
+  readonly revision?: number;
   /** No node said this: the client could not connect, or the connection broke, or stayed silent. */
   readonly unreachable?: boolean;
   /** The client and the node do not agree on TLS: someone must change an option or a certificate. */

@@ -1,5 +1,6 @@
 import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
+import { clientMutants } from './client-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
 import { largeDataMutants } from './large-data-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
@@ -19,6 +20,7 @@ export const allMutants: readonly Mutant[] = [
   ...storageMutants.map((bug) => ({ ...bug, section: 'storage' }) as const),
   ...serviceMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...topologyMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...clientMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -78,6 +78,8 @@ export class Attempts {
 
   /** What the caller gets for good. */
   conclude(error: KvError): KvError {
+    // An error that comes from the session's record speaks for all attempts.
+    if (error.fields.succeeded !== undefined) this.unknown = false;
     const outcome = this.isRead ? 'notApplied' : this.unknown ? 'unknown' : error.outcome;
     // A later refusal does not undo what an earlier attempt may have done.
     const hint =

@@ -73,7 +73,7 @@ export function checkOperation(access: Access, { kind, request }: OperationBody)
 
 /**
  * Checks the call Get, and returns whether its reply may describe the key. A client needs the log time before its first
- * write, so a user who may only write the key can ask for that time, and learns nothing else. Throws KvError.
+ * write, so a user who may only write the key can ask for that time, and learns nothing else (D63). Throws KvError.
  */
 export function checkGet(access: Access, { key, header, withoutValue }: GetRequest): boolean {
   if (access.covers('read', key)) return true;

@@ -299,7 +299,7 @@ export class Dispatch {
     const { results, logTimeMs, positionsOf } = written;
     const outcomes = results.map((result, n): WriteOutcome => {
       if (result.kind !== 'refused') return outcomeOfResult(result, call.room);
-      const { refusal, pin } = result;
+      const { refusal, pin, remembered } = result;
       const operation = writes[n]?.operation;
       const error =
         refusal === 'tooManySlots' && pin !== undefined && operation?.kind === 'transaction'
@@ -307,7 +307,7 @@ export class Dispatch {
               pin,
               transactionKeys(operation).find((key) => this.slotOf(key) === pin),
             )
-          : refusalError(refusal, pin);
+          : refusalError(refusal, pin, remembered);
       return { kind: 'failed', error };
     });
     return { results: outcomes, logTimeMs, positionsOf };

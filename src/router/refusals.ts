@@ -1,4 +1,4 @@
-import type { Refusal } from '../shard/apply/command.js';
+import type { Refusal, Remembered } from '../shard/apply/command.js';
 import { KvError } from '../errors.js';
 import { resultBytesMax } from '../shard/apply/sessions.js';
 import type { Slot } from '../slots/slot.js';
@@ -65,17 +65,31 @@ const refusals: Readonly<
 };
 
 /** What apply refused, as the error the client sees. */
-export function refusalError(refusal: Refusal, pin?: Slot): KvError {
+export function refusalError(refusal: Refusal, pin?: Slot, remembered?: Remembered): KvError {
+  if (remembered !== undefined) return forgottenError(remembered);
   const { code, outcome, message } = refusals[refusal];
   const retry = refusal === 'moving' ? { retryAfterMs: movingRetryMs } : {};
-  const limit = refusal === 'resultForgotten' ? { limit: resultBytesMax } : {};
   return new KvError(message, {
     code,
     outcome,
     ...retry,
-    ...limit,
     ...(pin === undefined ? {} : { pinSlot: pin }),
   });
+}
+
+/** Clients take a `limit` in this error to mean "applied", so only a write that succeeded has one (D62). */
+function forgottenError({ succeeded, hasWritten, revision }: Remembered): KvError {
+  const { code, outcome, message } = refusals.resultForgotten;
+  if (succeeded)
+    return new KvError(message, { code, outcome, succeeded, revision, limit: resultBytesMax });
+  const effect = hasWritten
+    ? 'and an earlier attempt has run its else branch, which wrote'
+    : 'so nothing was written';
+  return new KvError(
+    `the condition of this write did not hold, ${effect}; its result is not stored, because it has over ` +
+      `${resultBytesMax} bytes: read the key to see its value`,
+    { code, outcome: hasWritten ? outcome : 'notApplied', succeeded, revision },
+  );
 }
 
 /** `key`: one that this node knows to belong to the pin; undefined: it has not heard of it yet. */

@@ -104,7 +104,7 @@ export function shortMessage(message: string): string {
 /** The ErrorDetail of an error, as it stands in trailers and in the results of a batch. */
 export function errorDetail(error: KvError): ErrorDetail {
   const { leaderNode, leaderAddress, mapVersion, retryAfterMs, limit, size } = error.fields;
-  const { shardId, slotEpoch, pinSlot } = error.fields;
+  const { shardId, slotEpoch, pinSlot, succeeded, revision = 0 } = error.fields;
   return {
     code: error.code,
     outcome: error.outcome === 'unknown' ? OutcomeCode.UNKNOWN : OutcomeCode.NOT_APPLIED,
@@ -118,6 +118,7 @@ export function errorDetail(error: KvError): ErrorDetail {
     shardId: shardId ?? 0,
     slotEpoch: slotEpoch ?? 0,
     pinSlot: pinSlot ?? 0,
+    ...(succeeded === undefined ? {} : { succeeded, revision }),
   };
 }
 
@@ -160,7 +161,7 @@ export function errorOfStatus(status: IncomingHttpHeaders, endpoint: string): Kv
 
 /** An ErrorDetail, from trailers or from the result of a batch, as the error it stands for. */
 export function errorOfDetail(detail: ErrorDetail): KvError {
-  const { pinSlot = 0 } = detail;
+  const { pinSlot = 0, succeeded, revision = 0 } = detail;
   return new KvError(detail.message, {
     // A newer node may know more codes: they reach the caller as they are.
     code: detail.code as ErrorCode,
@@ -175,6 +176,7 @@ export function errorOfDetail(detail: ErrorDetail): KvError {
     slotEpoch: detail.slotEpoch ?? 0,
     // Without it the error would speak of the key's hash slot, whose owner is another.
     ...(pinSlot > 0 ? { pinSlot } : {}),
+    ...(typeof succeeded === 'boolean' ? { succeeded, revision } : {}),
   });
 }
 

@@ -5,10 +5,13 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { freePorts } from '../../src/cli/local/ports.js';
-import { attemptMsMax } from '../../src/client/attempts.js';
+import { Attempts, attemptMsMax } from '../../src/client/attempts.js';
 import { Connections } from '../../src/client/connections.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { PipelineSender, UnarySender, type Sender } from '../../src/client/senders.js';
+import { silentError } from '../../src/client/wire.js';
+import { rpc } from '../../src/wire/rpc.js';
+import { errorOf } from '../client/fake-cluster.js';
 import { isInstalled, RealRedis } from '../resp/real-redis.js';
 import { Line } from '../support/line.js';
 import { RedisClient } from '../support/redis-client.js';
@@ -44,6 +47,24 @@ describe('a client of three nodes', function () {
     for await (const { kvs = [] } of client.scan({ prefix: 'üser:' }))
       keys.push(...kvs.map(({ key }) => text(key)));
     expect(keys).to.have.members(['üser:1', 'üser:2']);
+  });
+
+  it('is told by every node that the retry of a lost compare-and-set wrote nothing', async () => {
+    const key = bytes('document');
+    const { revision } = await client.put({ key, value: Buffer.alloc(5000) });
+    const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
+    const request = { session, key, value: bytes('mine'), ifAbsent: true };
+    const first = await client.at(cluster.node(1).clientAddress, rpc.put, request, {});
+    expect(first.applied).to.equal(false);
+    for (const endpoint of cluster.endpoints) {
+      const error = await errorOf(client.at(endpoint, rpc.put, request, {}));
+      const attempts = new Attempts(false);
+      attempts.next(endpoint, silentError(endpoint), Infinity);
+      expect(attempts.conclude(error).fields).to.include({
+        ...{ code: 'KV_SESSION_FORGOTTEN', outcome: 'notApplied', limit: 0 },
+        ...{ succeeded: false, revision },
+      });
+    }
   });
 
   it('uploads for longer than an attempt may take, in a stream and in a single call', async () => {

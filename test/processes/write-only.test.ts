@@ -60,7 +60,7 @@ describe('a user who may only write', function () {
     rmSync(directory, { recursive: true, force: true });
   });
 
-  it('gets the log time from every node, and learns nothing of the key', async () => {
+  it('D63: gets the log time from every node, and learns nothing of the key', async () => {
     const request = { key, withoutValue: true, header: { wantLogTime: true } };
     for (const endpoint of cluster.endpoints) {
       const { header, found, kv } = await writer.at(endpoint, rpc.get, request, {});

@@ -66,6 +66,12 @@ function isUncertain(operation: Write['operation'], result: Plain): boolean {
   return operation.returnPrevious && result['previous'] === undefined;
 }
 
+/** The refusal of such a put still says that it was applied, and at which revision. */
+function forgotten(result: Plain): Plain {
+  const remembered = { succeeded: true, hasWritten: true, revision: result['revision'] };
+  return { kind: 'refused', refusal: 'resultForgotten', remembered };
+}
+
 export class Model {
   logTimeMs = 0;
   stored = new Map<string, Stored>();
@@ -126,7 +132,7 @@ export class Model {
     const finished = client?.finished.get(session.sequence);
     if (finished !== undefined) {
       if (finished.operation !== printOf(operation)) return refused('sessionMismatch');
-      return isUncertain(operation, finished.result) ? refused('resultForgotten') : finished.result;
+      return isUncertain(operation, finished.result) ? forgotten(finished.result) : finished.result;
     }
     if (session.notAfterMs < this.logTimeMs) return refused('sessionExpired');
     if (session.sequence < (client?.floor ?? 0)) return refused('sessionForgotten');

@@ -3,7 +3,7 @@ import { KeyKind, slotKey } from '../../storage/index.js';
 import { sessionOf } from '../../src/router/convert.js';
 import { KvError } from '../../src/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
-import type { Write } from '../../src/shard/apply/command.js';
+import type { Write, WriteResult } from '../../src/shard/apply/command.js';
 import { encodeExpire, encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import { firstSlotState, SlotOwnership } from '../../src/shard/moving/slot-state.js';
 import {
@@ -28,6 +28,11 @@ const valueOf = async (replica: Replica, key: string): Promise<string | undefine
   const kv = await replica.get(key);
   return kv === undefined ? undefined : text(kv.value);
 };
+
+function errorOfRetry(result: WriteResult): KvError {
+  if (result.kind !== 'refused') throw new Error(`the retry was answered with ${result.kind}`);
+  return refusalError(result.refusal, result.pin, result.remembered);
+}
 
 describe('sessions', () => {
   it('R50: a retry gets its first result in a session, and is applied twice without one', async () => {
@@ -243,10 +248,35 @@ describe('sessions', () => {
         await large.one(write(operation, session(1, 1)));
         const before = await large.get('k');
         const refused = { kind: 'refused', refusal: 'resultForgotten' };
-        expect(await large.one(write(operation, session(1, 1)))).to.deep.equal(refused);
+        expect(await large.one(write(operation, session(1, 1)))).to.include(refused);
         expect(await large.get('k'), 'nothing is carried out twice').to.deep.equal(before);
       });
     }
+
+    it('D62: is told whether its condition held, and the revision', async () => {
+      const absent = [{ kind: 'exists', key: bytes('k'), exists: false }] as const;
+      const stale = { condition: ifRevision(99) };
+      for (const [operation, succeeded, outcome] of [
+        [put('k', 'v', { condition: ifAbsent }), false, 'notApplied'],
+        [put('k', 'v', stale), false, 'notApplied'],
+        [remove('k', stale), false, 'notApplied'],
+        [transaction(absent, [put('k', 'v')], [get('k')]), false, 'notApplied'],
+        [transaction(absent, [], [get('k'), put('k', 'v')]), false, 'unknown'],
+        [transaction([], [get('k'), put('k', 'v')]), true, 'unknown'],
+        [remove('k', { returnPrevious: true }), true, 'unknown'],
+      ] as const) {
+        const replica = Replica.fresh();
+        await replica.one(write(put('k', value.large)));
+        const first = await replica.one(write(operation, session(1, 1)));
+        const { fields, message } = errorOfRetry(
+          await replica.one(write(operation, session(1, 1))),
+        );
+        expect(fields).to.include({ code: 'KV_SESSION_FORGOTTEN', succeeded, outcome });
+        expect(first).to.have.property('revision', fields.revision);
+        expect(fields.limit).to.equal(succeeded ? 4096 : undefined);
+        expect(message).to.match(succeeded ? /has applied/ : /^the condition .* did not hold/);
+      }
+    });
 
     it('gets the results of all puts of a transaction again, if they had revisions alone', async () => {
       const puts = Array.from({ length: 1000 }, (_, n) => put(`{s}${n}`, 'v'));
@@ -260,7 +290,7 @@ describe('sessions', () => {
         const mixed = write(transaction([], [...puts, other]), session(1, 2 + n));
         await replica.one(mixed);
         const refused = { kind: 'refused', refusal: 'resultForgotten' };
-        expect(await replica.one(mixed), other.kind).to.deep.equal(refused);
+        expect(await replica.one(mixed), other.kind).to.include(refused);
       }
     });
 
@@ -277,8 +307,8 @@ describe('sessions', () => {
       if (swap === undefined) throw new Error('no put');
       await replica.one(write(swap, session(1, 1)));
       const again = await replica.one(write(swap, session(1, 1)));
-      expect(again).to.deep.equal({ kind: 'refused', refusal: 'resultForgotten' });
-      expect(refusalError('resultForgotten'))
+      expect(again).to.include({ kind: 'refused', refusal: 'resultForgotten' });
+      expect(errorOfRetry(again))
         .to.include({ code: 'KV_SESSION_FORGOTTEN', outcome: 'unknown' })
         .and.to.have.nested.property('fields.limit', 4096);
     });

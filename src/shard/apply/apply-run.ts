@@ -27,6 +27,7 @@ import { birthBytes, encodeElement } from '../values/element-codec.js';
 import { sessionDue } from './expiry-index.js';
 import {
   fingerprint,
+  forgottenResult,
   judgeSession,
   rememberResult,
   resultBytesMax,
@@ -154,7 +155,7 @@ export class ApplyRun {
     const verdict = judgeSession(record, session, print, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
     if (verdict.kind === 'repeated')
-      return wholeResult(write.operation, verdict.result) ?? refused('resultForgotten');
+      return wholeResult(write.operation, verdict.result) ?? forgottenResult(verdict.result);
     // Not before its session was asked: it may have been applied before some of its keys were pinned.
     if (misplaced !== undefined) return misplaced;
     const slotWrite = new SlotWrite(this.values, slot);

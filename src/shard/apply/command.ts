@@ -112,7 +112,7 @@ export type Refusal =
   | 'wrongType' // increment of a collection
   | 'sessionExpired' // later than not_after: the first attempt's outcome is no longer known
   | 'sessionForgotten' // below the client's first_unacknowledged: its record was dropped
-  | 'resultForgotten' // a repetition: it was carried out, and its result is not remembered in full
+  | 'resultForgotten' // a repetition whose result is not remembered in full: see `remembered`
   | 'sessionMismatch' // the same sequence with another command
   | 'tooManySlots'; // a transaction over more than one slot
 
@@ -129,7 +129,18 @@ export type WriteResult =
       readonly refusal: Refusal;
       /** Pin that a key of the write belongs to; with wrongShard, moving and tooManySlots. */
       readonly pin?: Slot;
+      /** Comes with resultForgotten. */
+      readonly remembered?: Remembered;
     };
+
+/** What a session record still says of a write whose values it could not keep. */
+export interface Remembered {
+  /** The conditions held: `applied` of a put or delete, `succeeded` of a transaction. */
+  readonly succeeded: boolean;
+  /** False if the write changed nothing. The `else` branch of a transaction may have. */
+  readonly hasWritten: boolean;
+  readonly revision: number;
+}
 
 /** What became of a run: `changed`: a key that its work has read is another one by now. */
 export type RunResult = 'applied' | 'changed' | 'wrongShard' | 'moving';

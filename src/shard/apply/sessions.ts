@@ -115,6 +115,22 @@ export function wholeResult(
   return saysAll(operation, result) ? result : undefined;
 }
 
+/** Answers a repetition that `wholeResult` cannot answer. It still tells whether the conditions held (D62). */
+export function forgottenResult(result: WriteResult): WriteResult {
+  const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
+  if (result.kind === 'transaction') {
+    const { succeeded, revision } = result;
+    return {
+      ...refusal,
+      remembered: { succeeded, hasWritten: succeeded || revision > 0, revision },
+    };
+  }
+  if (result.kind !== 'put' && result.kind !== 'delete')
+    throw new TypeError(`a result of kind ${result.kind} is always remembered in full`);
+  const { applied, revision } = result;
+  return { ...refusal, remembered: { succeeded: applied, hasWritten: applied, revision } };
+}
+
 /** Large ones are remembered without their results, and those of plain puts are known without. */
 function wholeTransaction(
   operation: Transaction,
