@@ -1,5 +1,5 @@
 /** Small programs in C, compiled for the machine they run on, into the folder of the run. */
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { findUp } from '../src/config/find-up.js';
 import { missing, run } from './shell.js';
 
@@ -8,6 +8,11 @@ type Source = 'power-cut' | 'bad-disk' | 'suspend';
 /** Where the compiled program is to be found. */
 export function nativePath(folder: string, source: Source): string {
   return join(folder, isPreloaded(source) ? `${source}.so` : source);
+}
+
+/** The variables that load a compiled shim into a process. LD_PRELOAD cannot hold a path with a space. */
+export function preloading(folder: string, source: Source): Readonly<Record<string, string>> {
+  return { LD_PRELOAD: basename(nativePath(folder, source)), LD_LIBRARY_PATH: folder };
 }
 
 function isPreloaded(source: Source): boolean {

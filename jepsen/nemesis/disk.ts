@@ -5,7 +5,7 @@
 import { closeSync, existsSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { constants } from 'node:os';
 import { join } from 'node:path';
-import { compile, nativePath } from '../native.js';
+import { compile, preloading } from '../native.js';
 import {
   giveBack,
   namesOf,
@@ -42,7 +42,7 @@ export const badDisk = {
   environmentOf: (folder: string, node: number, data: string) => {
     steer(folder, node, well);
     return {
-      LD_PRELOAD: nativePath(folder, 'bad-disk'),
+      ...preloading(folder, 'bad-disk'),
       BAD_DISK_CONTROL: controlFile(folder, node),
       BAD_DISK_DATA: data,
       BAD_DISK_DIARY: diaryFile(folder, node),

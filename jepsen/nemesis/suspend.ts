@@ -4,7 +4,7 @@
  */
 import { closeSync, openSync, readFileSync, writeFileSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
-import { compile, nativePath } from '../native.js';
+import { compile, preloading } from '../native.js';
 import {
   giveBack,
   namesOf,
@@ -27,7 +27,7 @@ export const suspend: Nemesis = {
     // Two fields, as native/suspend.c has them.
     writeFileSync(controlFile(folder, node), Buffer.alloc(16));
     return {
-      LD_PRELOAD: nativePath(folder, 'suspend'),
+      ...preloading(folder, 'suspend'),
       SUSPENDED_CONTROL: controlFile(folder, node),
     };
   },

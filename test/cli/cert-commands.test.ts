@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createCa, createNode } from '../../src/auth/issue.js';
-import { QuorateCommand } from '../processes/quorate-command.js';
+import { argv, QuorateCommand } from '../processes/quorate-command.js';
 
 describe('quorate cert', function () {
   this.timeout(60_000);
@@ -14,7 +14,11 @@ describe('quorate cert', function () {
   before(async () => {
     directory = mkdtempSync(join(tmpdir(), 'quorate-cert-'));
     ca = join(directory, 'ca');
-    await command.expect(`cert ca ${ca}`, 0, /valid until .*\nnext: quorate cert node .* --ca /s);
+    await command.expect(
+      argv`cert ca ${ca}`,
+      0,
+      /valid until .*\nnext: quorate cert node .* --ca /s,
+    );
   });
 
   after(() => {
@@ -23,22 +27,30 @@ describe('quorate cert', function () {
 
   it('makes certificates and says what comes next', async () => {
     const node = join(directory, 'node-1');
-    await command.expect(`cert node ${node} --ca ${ca}`, 0, /node\.quorate, .* --tls .*node-1\n/s);
-    await command.expect(`cert user ann ${directory}/ann --ca ${ca}`, 0, /ann\.user\.quorate/);
-    await command.expect(`cert show ${node}`, 0, /node\.quorate +Quorate CA \w+ +\d{4}-.* 365 d/);
-    expect(await command.json(`cert show ${directory}/ann`)).to.include({
+    await command.expect(
+      argv`cert node ${node} --ca ${ca}`,
+      0,
+      /node\.quorate, .* --tls .*node-1\n/s,
+    );
+    await command.expect(argv`cert user ann ${directory}/ann --ca ${ca}`, 0, /ann\.user\.quorate/);
+    await command.expect(
+      argv`cert show ${node}`,
+      0,
+      /node\.quorate +Quorate CA \w+ +\d{4}-.* 365 d/,
+    );
+    expect(await command.json(argv`cert show ${directory}/ann`)).to.include({
       identity: 'ann.user.quorate',
     });
   });
 
   it('refuses wrong input with the limit and the remedy', async () => {
-    const at = `${directory}/none --ca ${ca}`;
-    await command.expect(`cert user Ann ${at}`, 2, /letters \(a to z\).*got 'Ann'/);
-    await command.expect(`cert node ${at} --host a..b`, 2, /--host must be .*got 'a\.\.b'/);
-    await command.expect(`cert node ${at} --days 0`, 2, /--days must be .* from 1 to/);
-    await command.expect(`cert ca ${ca}`, 1, /ca\.crt exists: .*--force/);
-    await command.expect(`cert node ${at}-here`, 1, /ca\.crt is missing: .*--ca/);
-    await command.expect(`cert show ${directory}`, 1, /neither tls\.crt nor ca\.crt/);
+    const at = argv`${directory}/none --ca ${ca}`;
+    await command.expect(argv`cert user Ann ${at}`, 2, /letters \(a to z\).*got 'Ann'/);
+    await command.expect(argv`cert node ${at} --host a..b`, 2, /--host must be .*got 'a\.\.b'/);
+    await command.expect(argv`cert node ${at} --days 0`, 2, /--days must be .* from 1 to/);
+    await command.expect(argv`cert ca ${ca}`, 1, /ca\.crt exists: .*--force/);
+    await command.expect(argv`cert node ${at}-here`, 1, /ca\.crt is missing: .*--ca/);
+    await command.expect(argv`cert show ${directory}`, 1, /neither tls\.crt nor ca\.crt/);
   });
 
   it('tells of an expired certificate', async () => {
@@ -46,6 +58,6 @@ describe('quorate cert', function () {
     const old = join(directory, 'old');
     await createCa({ directory: `${old}-ca`, fromMs });
     await createNode({ directory: old, ca: `${old}-ca`, fromMs, days: 5 });
-    await command.expect(`cert show ${old}`, 3, /expired on .*--force/);
+    await command.expect(argv`cert show ${old}`, 3, /expired on .*--force/);
   });
 });

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { bytes, withCluster } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 /** Writes one key after the other, to different slots, until it is told to stop. Returns how many. */
 async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<number> {
@@ -19,12 +19,12 @@ async function restoreAfterKill(folder: string, directory: string): Promise<read
   const flags = { 'cluster-id': 'new' };
   const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
   const quorate = new QuorateCommand(cluster.endpoints);
-  const restore = `backup restore ${folder} --shards 1 --replicas 1`;
+  const restore = argv`backup restore ${folder} --shards 1 --replicas 1`;
   try {
     cluster.startNode(1);
     await cluster.waitFor('the node answers', 30_000, async () => !!(await cluster.status(1)));
     let process: ChildProcess | undefined;
-    const killed = quorate.run(restore.split(' '), '', (_, child) => (process = child));
+    const killed = quorate.run(restore, '', (_, child) => (process = child));
     await cluster.waitFor('some slots serve', 30_000, async () => {
       const { groups = [] } = (await cluster.status(1)) ?? {};
       return groups.some(({ slots }) => slots > 0);
@@ -51,7 +51,7 @@ describe('quorate backup create', function () {
       await client.command(bytes('list'), ['RPUSH', 'list', 'a', 'b']);
       const stop = new AbortController();
       const writing = writeChain(client, stop.signal);
-      await quorate.expect(`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
+      await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
       stop.abort();
       const written = await writing;
       const { out } = await quorate.run(['backup', 'cat', folder]);
@@ -63,12 +63,12 @@ describe('quorate backup create', function () {
         .to.match(/"key":"large"/)
         .and.match(/"key":"list"/);
 
-      await quorate.expect(`backup create ${folder}`, 0, /is complete/);
+      await quorate.expect(argv`backup create ${folder}`, 0, /is complete/);
       await client.put({ key: bytes('new'), value: bytes('x') });
-      const last = `backup create ${folder} --since latest --per-shard`;
+      const last = argv`backup create ${folder} --since latest --per-shard`;
       await quorate.expect(last, 0, /complete: .*; 1 of [\d,]+ slots were copied/);
-      await quorate.expect(`backup list ${folder}`, 0, /one per shard/);
-      await quorate.expect(`backup create ${folder} --rate fast`, 2, /--rate must be a number/);
+      await quorate.expect(argv`backup list ${folder}`, 0, /one per shard/);
+      await quorate.expect(argv`backup create ${folder} --rate fast`, 2, /--rate must be a number/);
       const { out: all } = await quorate.run(['kv', 'dump']);
       await cluster.stop();
       const restored = await restoreAfterKill(folder, join(directory, 'new'));

@@ -7,7 +7,7 @@ import { FolderStore } from '../../src/cli/backup/store.js';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { bytes, text, withCluster } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 const count = 300;
 const large = Array.from({ length: 1000 }, (_, n) => String(n));
@@ -49,7 +49,7 @@ describe('a backup', function () {
       await quorate.expect('slot pin key-1 --shard 2 --wait', 0, /pin/);
       const folder = new BackupFolder(new FolderStore(join(directory, 'backup')));
       const metrics = join(directory, 'backup.prom');
-      const create = `backup create ${folder.store.name} --since latest --metrics-file ${metrics}`;
+      const create = argv`backup create ${folder.store.name} --since latest --metrics-file ${metrics}`;
       await quorate.expect(create, 0, /is complete: 310 keys/);
       await client.put({ key: bytes('key-2'), value: bytes('of key-2') });
       await quorate.expect(create, 0, /: 310 keys, .*; 1 of \d+ slots were copied/);
@@ -87,17 +87,17 @@ describe('a backup', function () {
         // Attempts last until the deadline, so the error itself may be that of the deadline.
         expect(refusal).to.have.nested.property('fields.attempts.0.code', 'KV_WRONG_SHARD');
         const again = new QuorateCommand(fresh.endpoints);
-        const half = `backup create ${join(directory, 'half')}`;
+        const half = argv`backup create ${join(directory, 'half')}`;
         await again.expect(
           half,
           3,
           / [1-9]\d* slots are in no shard yet, because a restore has not ended/,
         );
-        const restore = `backup restore ${folder.store.name} --shards 3 --replicas 1`;
+        const restore = argv`backup restore ${folder.store.name} --shards 3 --replicas 1`;
         await again.expect(restore, 0, /cluster 'new' has backup \S+: 310 keys/);
         await again.expect(restore, 0, /cluster 'new' has backup/);
         await again.expect(half, 0, /is complete: 310 keys/);
-        const other = restore.replace('--shards 3', '--shards 2');
+        const other = restore.with(restore.indexOf('--shards') + 1, '2');
         await again.expect(other, 2, /was not created by this restore: .* the same backup/);
         const found = await Promise.all(keys.map((key) => second.get({ key: bytes(key) })));
         expect(found.map(({ kv }) => text(kv?.value))).to.deep.equal(

@@ -9,7 +9,7 @@ import { freeBase } from '../../src/cli/local/demo-stage.js';
 import { freePorts } from '../../src/cli/local/ports.js';
 import { isSecure } from '../../src/cli/local/secure.js';
 import { RedisClient } from '../support/redis-client.js';
-import { quorate, QuorateCommand } from './quorate-command.js';
+import { argv, quorate, QuorateCommand } from './quorate-command.js';
 
 describe('quorate dev', function () {
   this.timeout(180_000);
@@ -24,8 +24,8 @@ describe('quorate dev', function () {
 
   it('reports that its data or ports are in use, and that a node has died', async () => {
     const port = await freeBase(2);
-    const dev = (data: string, at: number): string =>
-      `dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
+    const dev = (data: string, at: number): readonly string[] =>
+      argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
     let isServing = false;
     const whileServing = async (child: ChildProcess): Promise<void> => {
       try {
@@ -42,7 +42,7 @@ describe('quorate dev', function () {
       }
     };
     let tried: Promise<void> | undefined;
-    const { code, err } = await command.run(dev('a', port).split(' '), '', (out, child) => {
+    const { code, err } = await command.run(dev('a', port), '', (out, child) => {
       if (isServing || !out.includes('serving until Ctrl-C')) return;
       isServing = true;
       tried = whileServing(child);
@@ -56,11 +56,11 @@ describe('quorate dev', function () {
     const port = await freeBase(3);
     const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
       let tried: Promise<unknown> | undefined;
-      const dev = `dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
-      const { code, err } = await command.run(dev.split(' '), '', (out, child) => {
+      const dev = argv`dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
+      const { code, err } = await command.run(dev, '', (out, child) => {
         if (tried !== undefined || !out.includes('serving until Ctrl-C')) return;
         tried = command
-          .expect(`kv ${kv} -e 127.0.0.1:${at}`, 0, shown)
+          .expect([...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
           .finally(() => child.kill('SIGINT'));
       });
       await tried;
@@ -72,10 +72,10 @@ describe('quorate dev', function () {
 
   it('runs a cluster with TLS and rights, in which the printed commands work', async () => {
     const port = await freeBase(1);
-    const dev = `dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
+    const dev = argv`dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
     const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
     let tried: Promise<{ readonly stdout: string }> | undefined;
-    const { code, err, out } = await command.run(dev.split(' '), '', (text, child) => {
+    const { code, err, out } = await command.run(dev, '', (text, child) => {
       const [, commands] = /try: ([^]*)serving until Ctrl-C/.exec(text) ?? [];
       if (tried !== undefined || commands === undefined) return;
       const script = commands.replaceAll('npx quorate', '"$NODE" "$QUORATE"');
@@ -121,7 +121,7 @@ describe('quorate dev', function () {
   it('names an unusable data directory in one line', async () => {
     const file = join(directory, 'file');
     writeFileSync(file, '');
-    const { err } = await command.expect(`dev --data ${file}/data`, 1, /^error: ENOTDIR/);
+    const { err } = await command.expect(argv`dev --data ${file}/data`, 1, /^error: ENOTDIR/);
     expect(err).to.match(/^[^\n]*\n$/);
   });
 });

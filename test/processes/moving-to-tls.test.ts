@@ -7,7 +7,7 @@ import { QuorateClient } from '../../src/client/index.js';
 import { programLevel } from '../../src/config/level.js';
 import { Certificates } from '../auth/certificates.js';
 import { bytes, text, withCluster } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 /** Counts with whatever client there is, until it is stopped. */
 class Load {
@@ -101,7 +101,7 @@ describe('a running cluster without TLS', function () {
       try {
         await goesOn();
         const quorate = new QuorateCommand(endpoints);
-        const backup = `backup create ${join(directory, 'backup')}`;
+        const backup = argv`backup create ${join(directory, 'backup')}`;
         if (program !== ownProgram)
           await quorate.expect(backup, 3, /a program that knows no backups/);
         cluster.program = ownProgram;
@@ -117,10 +117,14 @@ describe('a running cluster without TLS', function () {
         });
         await restartAll({ tls: next.anyNode });
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('require'));
-        const tls = `--tls ${next.anyNode}`;
-        await quorate.expect(`${backup} ${tls}`, 0, /is complete/);
+        const tls = argv`--tls ${next.anyNode}`;
+        await quorate.expect(argv`${backup} ${tls}`, 0, /is complete/);
         if (program !== ownProgram)
-          await quorate.expect(`auth role set all --read '' ${tls}`, 1, /quorate cluster upgrade/);
+          await quorate.expect(
+            argv`auth role set all --read '' ${tls}`,
+            1,
+            /quorate cluster upgrade/,
+          );
         await client.changeCluster({ kind: 'setLevel', level: programLevel });
         await client.changeCluster({ kind: 'enableRights', enabled: true });
         await goesOn();

@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { makeCertificates } from '../../src/cli/local/secure.js';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 describe('an import from a Redis server', function () {
   this.timeout(60_000);
@@ -30,14 +30,14 @@ describe('an import from a Redis server', function () {
       const [from, to] = clusters.map((cluster) => cluster.node(1));
       const command = new QuorateCommand();
       await command.expect(`kv put a 1 -e ${from?.clientAddress}`, 0, /^ok/);
-      const target = `-e ${to?.clientAddress} --tls ${certificates.user}`;
+      const target = argv`-e ${to?.clientAddress} --tls ${certificates.user}`;
       const url = `redis://${from?.redisPlainAddress}`;
       await command.expect(
-        `redis import ${url} --to ${to?.redisAddress} ${target}`,
+        argv`redis import ${url} --to ${to?.redisAddress} ${target}`,
         0,
         /1 key copied/,
       );
-      await command.expect(`kv get a ${target}`, 0, /^1\n$/);
+      await command.expect(argv`kv get a ${target}`, 0, /^1\n$/);
     } finally {
       for (const cluster of clusters) await cluster.stop();
       rmSync(directory, { recursive: true });

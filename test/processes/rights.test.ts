@@ -9,7 +9,7 @@ import { toKvError } from '../../src/wire/status.js';
 import { Certificates } from '../auth/certificates.js';
 import { RedisClient } from '../support/redis-client.js';
 import { bytes, text, withCluster } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 const codeOf = (work: Promise<unknown>): Promise<string> =>
   work.then(
@@ -140,14 +140,14 @@ describe('a cluster with rights', function () {
     });
     cluster.startNode(1);
     const quorate = new QuorateCommand(cluster.endpoints);
-    const init = `cluster init --shards 1 --replicas 1 --timeout 40000 --tls ${ann}`;
+    const init = argv`cluster init --shards 1 --replicas 1 --timeout 40000 --tls ${ann}`;
     try {
       const token = /'ann' may do everything.*\n(qt-\w{12}-\w{64})\n$/;
       const [, first = ''] = token.exec((await quorate.expect(init, 0, token)).out) ?? [];
       // A token is not shown twice.
       expect((await quorate.expect(init, 0, /map version/)).out).not.to.match(/qt-/);
       const byAnn = (line: string, code: number, shown: RegExp): Promise<unknown> =>
-        quorate.expect(`auth ${line} --tls ${ann}`, code, shown);
+        quorate.expect(['auth', ...line.split(' '), '--tls', ann], code, shown);
       await byAnn('role set shop --read shop/ --write shop/cart/', 0, /^ok, map version/);
       await byAnn('user add eve --role none', 1, /there is no role 'none'/);
       await byAnn('user add eve --role shop', 0, /^ok/);
@@ -155,10 +155,10 @@ describe('a cluster with rights', function () {
       await byAnn('test eve read shop/1', 0, /^user 'eve' may read shop\/1\n/);
       await byAnn('test eve write shop/1', 3, /may not write 'shop\/1'/);
       await byAnn('list', 0, /rights are on[^]*shop +shop\/ +shop\/cart\/[^]*eve +shop/);
-      await quorate.expect(`kv get shop/1 --tls ${eve}`, 1, /no such key/);
+      await quorate.expect(argv`kv get shop/1 --tls ${eve}`, 1, /no such key/);
       // The token comes before the certificate.
-      await quorate.expect(`kv put x 1 --tls ${eve} --auth-token ${first}`, 0, /./);
-      await quorate.expect(`kv get x --tls ${eve}`, 1, /may not read 'x'.*KV_FORBIDDEN/);
+      await quorate.expect(argv`kv put x 1 --tls ${eve} --auth-token ${first}`, 0, /./);
+      await quorate.expect(argv`kv get x --tls ${eve}`, 1, /may not read 'x'.*KV_FORBIDDEN/);
     } finally {
       await cluster.stop();
       certificates.remove();

@@ -7,7 +7,7 @@ import { createWriteStream, readFileSync, writeFileSync } from 'node:fs';
 import { connect, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { bytes, text, withCluster, type Fixture } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { argv, QuorateCommand } from './quorate-command.js';
 
 const lineOf = (fields: object): string => `${JSON.stringify(fields)}\n`;
 
@@ -26,7 +26,7 @@ describe('the input of users', function () {
       const file = join(directory, 'in.jsonl');
       const load = async (content: Buffer | string, code: number, shown: RegExp): Promise<void> => {
         writeFileSync(file, content);
-        await command.expect(`kv load ${file}`, code, shown);
+        await command.expect(argv`kv load ${file}`, code, shown);
       };
       const good = lineOf({ key: 'good', value: 'ü' });
       const latin = Buffer.from(lineOf({ key: 'straße', value: 'x' }), 'latin1');
@@ -53,12 +53,12 @@ describe('the input of users', function () {
       const expiry = async (): Promise<number> =>
         (await client.get({ key: bytes('session') })).kv?.expiresAtMs ?? 0;
       const before = await expiry();
-      await command.expect(`kv dump ${file}`, 0, /1 records dumped/);
+      await command.expect(argv`kv dump ${file}`, 0, /1 records dumped/);
       await command.expect('kv del session', 0, /ok/);
       const old = lineOf({ key: 'old', value: 'x', expires_at_ms: 1_000_000_000_000 });
       writeFileSync(file, `${readFileSync(file, 'utf8')}${old}`);
       await command.expect(
-        `kv load ${file}`,
+        argv`kv load ${file}`,
         0,
         /^1 records loaded\n1 expired records were skipped/,
       );
@@ -71,7 +71,7 @@ describe('the input of users', function () {
     withCommand(async (command, { cluster, directory }) => {
       const given = join(directory, 'given');
       writeFileSync(given, randomBytes(100_000));
-      await command.expect(`kv put b --file ${given}`, 0, /ok/);
+      await command.expect(argv`kv put b --file ${given}`, 0, /ok/);
       const program = join(import.meta.dirname, '../../src/cli/quorate.js');
       const get = ['kv', 'get', 'b', '--raw', '-e', cluster.endpoints.join(',')];
       const got = execFileSync(process.execPath, [program, ...get]);
@@ -88,12 +88,12 @@ describe('the input of users', function () {
   it('gets a one-line error for a path that cannot be written', () =>
     withCommand(async (command, { directory }) => {
       for (const path of ['/no/such/x.jsonl', directory]) {
-        const { err } = await command.expect(`kv dump ${path}`, 1, /^error: E\w+: /);
+        const { err } = await command.expect(argv`kv dump ${path}`, 1, /^error: E\w+: /);
         expect(err)
           .to.include(path)
           .and.to.match(/^[^\n]*\n$/);
       }
-      await command.expect(`kv load ${directory}`, 2, /is a directory/);
+      await command.expect(argv`kv load ${directory}`, 2, /is a directory/);
       await command.expect('kv dump --resume', 2, /--resume needs the file/);
     }));
 

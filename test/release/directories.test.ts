@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
-import { QuorateCommand } from '../processes/quorate-command.js';
+import { argv, QuorateCommand } from '../processes/quorate-command.js';
 import {
   clockFrom,
   readRecord,
@@ -42,7 +42,7 @@ function fieldsOf(value: unknown, path = ''): readonly string[] {
 /** Runs `quorate kv dump`, and compares its file with the recorded keys and values. */
 async function expectDump({ recorded, cluster, directory }: Opened): Promise<void> {
   const file = join(directory, 'dump.jsonl');
-  await new QuorateCommand(cluster.endpoints).expect(`kv dump '${file}'`, 0, /records/);
+  await new QuorateCommand(cluster.endpoints).expect(argv`kv dump ${file}`, 0, /records/);
   const lines = readFileSync(file, 'utf8').trimEnd().split('\n');
   const items = lines.map((line) => JSON.parse(line) as Readonly<Record<string, string>>);
   const field = (item: Readonly<Record<string, string>>, name: string): string => {
@@ -78,10 +78,10 @@ async function expectRestore({ recorded, directory }: Opened): Promise<void> {
       async () => (await cluster.status(1)) !== undefined,
     );
     const command = new QuorateCommand(cluster.endpoints);
-    const backups = `'${join(directory, 'backup')}'`;
-    expect(await command.json(`backup list ${backups}`)).to.have.length(2);
-    await command.expect(`backup verify ${backups}`, 0, /complete/);
-    await command.expect(`backup restore ${backups} --shards 3 --replicas 1`, 0, /restored/);
+    const backups = join(directory, 'backup');
+    expect(await command.json(argv`backup list ${backups}`)).to.have.length(2);
+    await command.expect(argv`backup verify ${backups}`, 0, /complete/);
+    await command.expect(argv`backup restore ${backups} --shards 3 --replicas 1`, 0, /restored/);
     expect(await withRedis(cluster, readRedisEntries)).to.deep.equal(recorded.redis);
   } finally {
     await cluster.stop();

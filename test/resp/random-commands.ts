@@ -33,8 +33,11 @@ export async function expectSameReplies(
   if (real === undefined) throw new Error('redis-server does not run');
   const { version = 2 } = commands;
   const follower = await connectToFollower(version);
-  if (follower !== undefined)
-    return compare(real, (all) => sendPipelined(follower, all), commands, false);
+  if (follower !== undefined) {
+    // Redis promises no order for ZSCAN, and within a pipeline ours is the order of insertion.
+    const unordered = [...(commands.unordered ?? []), 'ZSCAN'];
+    return compare(real, (all) => sendPipelined(follower, all), { ...commands, unordered }, false);
+  }
   for (const hasRecords of [false, true]) {
     const memory = new MemoryRedis(hasRecords);
     memory.version = version;

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { BackupFolder } from '../../../src/cli/backup/folder.js';
 import { FolderStore } from '../../../src/cli/backup/store.js';
-import { QuorateCommand } from '../../processes/quorate-command.js';
+import { argv, QuorateCommand } from '../../processes/quorate-command.js';
 
 /** One backup of each format, and the keys and values that it has. */
 const records = join(projectRoot, 'test/data/backups');
@@ -23,9 +23,9 @@ describe('the commands for backups', function () {
       const folder = join(records, format);
       const [{ out }] = await Promise.all([
         quorate.run(['backup', 'cat', folder]),
-        quorate.expect(`backup verify ${folder}`, 0, /is complete: 13 keys/),
-        quorate.expect(`backup list ${folder}`, 0, /2023-11-14T22:13:20.000Z +fixture +13/),
-        quorate.expect(`backup show ${folder}`, 0, /slot pin '\{t\}pinned' --shard ID/),
+        quorate.expect(argv`backup verify ${folder}`, 0, /is complete: 13 keys/),
+        quorate.expect(argv`backup list ${folder}`, 0, /2023-11-14T22:13:20.000Z +fixture +13/),
+        quorate.expect(argv`backup show ${folder}`, 0, /slot pin '\{t\}pinned' --shard ID/),
       ]);
       expect(out).to.equal(readFileSync(`${folder}.jsonl`, 'utf8'));
       const { out: some } = await quorate.run(['backup', 'cat', folder, '--prefix', '{t}']);
@@ -36,16 +36,16 @@ describe('the commands for backups', function () {
     const folder = join(directory, 'copy');
     cpSync(join(records, 'format-1'), folder, { recursive: true });
     await Promise.all([
-      quorate.expect(`backup prune ${folder} --keep 1`, 0, /^0 backups and 0 files removed/),
-      quorate.expect(`backup prune ${folder} --keep 0`, 2, /--keep must be an integer from 1/),
-      quorate.expect(`backup show ${folder} x`, 2, /no backup 'x': see quorate backup list/),
-      quorate.expect(`backup list ${directory}`, 2, /no complete backup: write one with/),
+      quorate.expect(argv`backup prune ${folder} --keep 1`, 0, /^0 backups and 0 files removed/),
+      quorate.expect(argv`backup prune ${folder} --keep 0`, 2, /--keep must be an integer from 1/),
+      quorate.expect(argv`backup show ${folder} x`, 2, /no backup 'x': see quorate backup list/),
+      quorate.expect(argv`backup list ${directory}`, 2, /no complete backup: write one with/),
     ]);
     const killed = await new BackupFolder(new FolderStore(folder)).begin();
     const remedy = new RegExp(`if no backup is running, remove backups/${killed}.begun first`);
-    await quorate.expect(`backup prune ${folder} --keep 1`, 0, remedy);
+    await quorate.expect(argv`backup prune ${folder} --keep 1`, 0, remedy);
     const [pack = ''] = readdirSync(join(folder, 'data'));
     rmSync(join(folder, 'data', pack));
-    await quorate.expect(`backup verify ${folder}`, 3, /missing or incomplete: copy data/);
+    await quorate.expect(argv`backup verify ${folder}`, 3, /missing or incomplete: copy data/);
   });
 });
