@@ -15,6 +15,7 @@ import {
   UsageError,
   type OutputForm,
 } from './output.js';
+import { shellQuote } from './shell-quote.js';
 
 interface IssueFlags {
   readonly days: string;
@@ -80,7 +81,7 @@ async function makeCa(directory = 'quorate-ca', flags: IssueFlags): Promise<void
   const asked = issued(directory, flags);
   await (await load()).createCa(asked);
   tell(directory, 'ca.crt', 'ca.key');
-  const ca = directory === 'quorate-ca' ? '' : ` --ca ${directory}`;
+  const ca = directory === 'quorate-ca' ? '' : ` --ca ${shellQuote(directory)}`;
   console.log(`next: quorate cert node node-1${ca}   for each node
       quorate cert user ann${ca}      for each user
 Keep ${join(directory, 'ca.key')} secret and away from the nodes: with it anyone can become a node.`);
@@ -96,7 +97,7 @@ async function makeNode(directory = 'node', flags: NodeFlags): Promise<void> {
   tell(directory, 'tls.crt', 'tls.key, ca.crt');
   const named = tlsName === 'node.quorate' ? '' : ` --tls-name ${tlsName}`;
   console.log(
-    `next: copy ${directory} to the node's machine, and start the node with --tls ${directory}${named}`,
+    `next: copy ${directory} to the node's machine, and start the node with --tls ${shellQuote(directory)}${named}`,
   );
 }
 
@@ -111,7 +112,7 @@ async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]
   await (await load()).createUser({ ...issued(directory, flags), ca: flags.ca, name });
   tell(directory, 'tls.crt', 'tls.key, ca.crt');
   console.log(
-    `next: give ${directory} to ${name}, who calls quorate with --tls ${directory} or sets QUORATE_TLS`,
+    `next: give ${directory} to ${name}, who calls quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
   );
 }
 

@@ -11,6 +11,7 @@ import {
   type ClientFlags,
 } from './options.js';
 import { printJson, UsageError } from './output.js';
+import { shellQuote } from './shell-quote.js';
 
 /** Nodes named after --join: any one that answers will do. */
 const joinMax = 3;
@@ -43,7 +44,7 @@ If the cluster has TLS, make its folder first: quorate cert node`,
       withClient(flags, async (client) => {
         const words = commandFor(await topologyOf(client), flags);
         if (flags.output === 'json') printJson({ command: words });
-        else console.log(words.map(quoted).join(' '));
+        else console.log(words.map(shellQuote).join(' '));
       }),
     );
 }
@@ -80,9 +81,4 @@ function refuseTaken(nodes: TopologyReply['nodes'], address: string): void {
   throw new UsageError(
     `node ${owner.nodeId} already has the address ${address}: choose another --host or --port`,
   );
-}
-
-/** For a shell. */
-function quoted(word: string): string {
-  return /^[\w./:=,@-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`;
 }

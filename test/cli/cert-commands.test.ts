@@ -30,7 +30,7 @@ describe('quorate cert', function () {
     await command.expect(
       argv`cert node ${node} --ca ${ca}`,
       0,
-      /node\.quorate, .* --tls .*node-1\n/s,
+      /node\.quorate, .* --tls .*node-1'?\n/s,
     );
     await command.expect(argv`cert user ann ${directory}/ann --ca ${ca}`, 0, /ann\.user\.quorate/);
     await command.expect(

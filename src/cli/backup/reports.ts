@@ -18,6 +18,7 @@ import { pruneBackups } from './prune.js';
 import { FolderStore } from './store.js';
 import { savedItems } from './saved-items.js';
 import { checkBackup } from './verify.js';
+import { shellQuote } from '../shell-quote.js';
 
 /** `path`: a directory, or s3://BUCKET/PATH. Throws UsageError for any other URL. */
 export async function folderAt(path: string): Promise<BackupFolder> {
@@ -128,7 +129,7 @@ export async function show(
   for (const { key, key_base64: coded, isPrefix } of pins)
     console.log(
       coded === undefined
-        ? `  quorate slot pin ${isPrefix ? '--prefix ' : ''}${quoted(key ?? '')} --shard ID`
+        ? `  quorate slot pin ${isPrefix ? '--prefix ' : ''}${shellQuote(key ?? '')} --shard ID`
         : `  quorate cluster change '${JSON.stringify({ kind: 'pinKeys', key: coded, isPrefix, shard: 1 })}'`,
     );
 }
@@ -140,10 +141,6 @@ function pinOf({ pin }: StoredSlot): readonly {
 }[] {
   if (pin === undefined) return [];
   return [{ ...textOrBase64('key', Buffer.from(pin.key, 'base64')), isPrefix: pin.isPrefix }];
-}
-
-function quoted(text: string): string {
-  return `'${text.replaceAll("'", "'\\''")}'`;
 }
 
 export async function verify(path: string, name: string | undefined): Promise<void> {

@@ -17,6 +17,7 @@ import { PackWriter, type PackSizes } from './packs.js';
 import { addContent, contentOf, noContent } from './records.js';
 import type { Cut, SavedSlot, SlotSource } from './slot-source.js';
 import { checkSlots } from './verify.js';
+import { shellQuote } from '../shell-quote.js';
 
 /** Slots that are read and written at the same time, each into a pack of its own. */
 const writersMax = 4;
@@ -58,7 +59,7 @@ export async function writeBackup(
     const { name } = folder.store;
     throw new Error(
       `the disk of ${name} is full, and this backup was given up: free some space, for example with ` +
-        `quorate backup prune ${name} --keep 3, then repeat it (${messageOf(error)})`,
+        `quorate backup prune ${shellQuote(name)} --keep 3, then repeat it (${messageOf(error)})`,
       { cause: error },
     );
   }

@@ -5,6 +5,7 @@ import { QuorateClient } from '../../client/index.js';
 import { startRights } from '../auth-steps.js';
 import { host } from './ports.js';
 import { redisCommand, type LocalCluster } from './local-cluster.js';
+import { shellQuote } from '../shell-quote.js';
 
 const user = 'admin';
 
@@ -58,19 +59,14 @@ export function commandsFor(
   if (certificates === undefined)
     return redis === undefined ? [status] : [status, `${redis} ${set}`];
   const [ca, certificate, key] = ['ca.crt', 'tls.crt', 'tls.key'].map((name) =>
-    quoted(join(certificates.user, name)),
+    shellQuote(join(certificates.user, name)),
   );
   return [
-    `export QUORATE_TLS=${quoted(certificates.user)}`,
+    `export QUORATE_TLS=${shellQuote(certificates.user)}`,
     status,
     ...(redis === undefined
       ? []
       : [`${redis} --tls --cacert ${ca} --cert ${certificate} --key ${key} ${set}`]),
     `curl --cacert ${ca} https://${cluster.node(1).httpAddress}/readyz`,
   ];
-}
-
-/** As one word of a shell. */
-function quoted(path: string): string {
-  return /^[\w./-]+$/.test(path) ? path : `'${path.replaceAll("'", "'\\''")}'`;
 }
