@@ -4,6 +4,7 @@ import { BackupService } from '../../src/api/backup-service.js';
 import type { Moment, SavedPart } from '../../src/shard/moment.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { ManualClock } from '../support/manual-clock.js';
+import { longestStall } from '../support/slow-engine.js';
 
 const noBytes: Uint8Array = new Uint8Array();
 const hourMs = 3_600_000;
@@ -12,6 +13,8 @@ const hourMs = 3_600_000;
 class Node {
   readonly clock = new ManualClock();
   isDiskFull = false;
+  /** For how long the read of a slot blocks. */
+  readMs = 0;
   /** Views that are open, by the order in which they were opened. */
   readonly open = new Set<number>();
   private opened = 0;
@@ -46,6 +49,7 @@ class Node {
     const number = ++this.opened;
     this.open.add(number);
     const read = (slot: number, after: Uint8Array): SavedPart => {
+      this.clock.stall(this.readMs);
       const end = slot !== 9 || after.byteLength > 0;
       return { records: Buffer.from('r'), next: Buffer.from('n'), end };
     };
@@ -118,5 +122,17 @@ describe('the views of a node for backups', () => {
 
   it('are of shards that have a replica there', async () => {
     expect(await failureOf(node.openView(2))).to.match(/KV_INVALID.*no replica of shard 2/);
+  });
+
+  it('R48: give the event loop turns between the slots of one read', async () => {
+    const slow = new Node();
+    slow.readMs = 1;
+    const view = await slow.openView();
+    const slots = Array.from({ length: 100 }, (_, n) => 10 + n);
+    const stallMs = await longestStall(slow.clock, async () => {
+      expect(await slow.read(view, slots)).to.have.length(100);
+    });
+    slow.close();
+    expect(stallMs).to.equal(5);
   });
 });

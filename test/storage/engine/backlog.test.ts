@@ -1,0 +1,27 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { RocksEngine } from '../../../storage/index.js';
+import { bytes } from './engine-contract.js';
+
+describe('the backlog of RocksDB', () => {
+  it('R49: counts a full memtable as a fifth of the way to a write stall', async () => {
+    const directory = mkdtempSync(join(tmpdir(), 'quorate-backlog-'));
+    const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
+    try {
+      expect(engine.backlog()).to.equal(0);
+      // One full memtable is not flushed before a second one is full.
+      for (let n = 0; n < 100 && engine.backlog() === 0; n++) {
+        const batch = engine.batch();
+        batch.put(bytes(`key-${n}`), Buffer.alloc(64 << 10));
+        await engine.write(batch, { sync: false });
+      }
+      expect(engine.backlog()).to.equal(0.2);
+    } finally {
+      await engine.close();
+      rmSync(directory, { recursive: true, force: true });
+    }
+    expect(engine.backlog()).to.equal(0);
+  });
+});
