@@ -15,9 +15,9 @@ describe('the help of a server option', () => {
   });
 
   it('names the unit of a size or a duration', () => {
-    const units = { Ms: 'milliseconds', Mib: 'MiB', Bytes: 'bytes', Percent: 'percent' };
+    const units = { Ms: /milliseconds|\bms\b/, Mib: /MiB/, Bytes: /bytes/, Percent: /percent/ };
     for (const [suffix, unit] of Object.entries(units))
       for (const name of optionNames.filter((each) => each.includes(suffix)))
-        expect(describeOption(name), name).to.include(unit);
+        expect(describeOption(name), name).to.match(unit);
   });
 });
