@@ -506,6 +506,8 @@ export interface StepMigrationRequest {
   shardId: number;
   steps: Uint8Array[];
   slots: number[];
+  logTimeMs?: number;
+  hasExpiring?: boolean;
 }
 
 export interface StepMigrationReply {

@@ -10,6 +10,7 @@ import { scriptMutants } from './script-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
+import { timeMutants } from './time-mutants.js';
 import { tlsMutants } from './tls-mutants.js';
 import { topologyMutants } from './topology-mutants.js';
 import { wireMutants } from './wire-mutants.js';
@@ -26,6 +27,7 @@ export const allMutants: readonly Mutant[] = [
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,

@@ -231,6 +231,11 @@ const schema = z
       .describe(
         'milliseconds without requests after which a group stops its heartbeats; 0 for never',
       ),
+    migrationTimeGapMs: integer(0, 86_400_000)
+      .default(2000)
+      .describe(
+        'milliseconds by which a migration to this node may shorten TTLs when log times differ; 0 for no limit',
+      ),
     leases: flag
       .default(false)
       .describe('whether leaders answer LEASE reads locally, which relies on clock rates'),

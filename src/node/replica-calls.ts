@@ -58,12 +58,16 @@ export class ReplicaCalls {
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
-    const { shards, foundations } = this.parts;
+    const { shards, foundations, config } = this.parts;
+    const nowMs = shards.get(groupId(request.shardId))?.shard.nowMs ?? 0;
     const bytes = request.steps.reduce((sum, step) => sum + step.length, 0);
     await foundations.host.throttle.wait('bulk', bytes);
     const local = shards.get(groupId(request.shardId));
     if (local === undefined) throw invalid('only shards take part in migrations');
-    return stepHere(local.shard, request, !shards.hasRoom(local.id));
+    return stepHere(local.shard, request, !shards.hasRoom(local.id), {
+      nowMs,
+      gapMsMax: config.migrationTimeGapMs,
+    });
   }
 }
 

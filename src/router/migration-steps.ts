@@ -17,10 +17,16 @@ import { changeOf } from '../shard/apply/record-change.js';
 import { diskFull } from './dispatch.js';
 import type { LeaderCalls } from './leader-calls.js';
 
+/** The log time of the target when the request arrived, and by how much that of the source may differ; 0: by any. */
+interface TargetTime {
+  readonly nowMs: number;
+  readonly gapMsMax: number;
+}
+
 /** From here to whichever node leads the target. */
 export function stepsThrough(leaderCalls: LeaderCalls): StepAtTarget {
-  return async (shardId, steps, slots, patienceMs) => {
-    const request = { shardId, steps: steps.map(bytesOf), slots: [...slots] };
+  return async (shardId, steps, slots, patienceMs, source) => {
+    const request = { shardId, steps: steps.map(bytesOf), slots: [...slots], ...source };
     const { states } = await leaderCalls.stepMigration(request, false, patienceMs);
     const reports = new Map<Slot, SlotState>();
     for (const [n, slot] of slots.entries()) {
@@ -33,18 +39,38 @@ export function stepsThrough(leaderCalls: LeaderCalls): StepAtTarget {
 
 /** At the leader of the target. Rejects with KvError; KV_INVALID for what no source sends. */
 export async function stepHere(
-  shard: Pick<Shard, 'step' | 'slotState'>,
-  { steps, slots }: StepMigrationRequest,
+  shard: Pick<Shard, 'step' | 'slotState' | 'hasExpiring'>,
+  request: StepMigrationRequest,
   isDiskFull: boolean,
+  time: TargetTime,
 ): Promise<StepMigrationReply> {
+  const { steps, slots } = request;
   const decoded = steps.map(stepOf);
   const wrong = slots.find((slot) => slot > pinSlotMax);
   if (wrong !== undefined) throw invalid(`slot ${wrong}: slots are 0 to ${pinSlotMax}`);
   if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFull();
+  // Only steps before the handover can be refused: after it, the target alone can serve the slots.
+  if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))
+    checkLogTimes(shard, request, time);
   // One after the other in the log, and all on their way at once. The states may be later ones than those
   // right behind the steps: the source takes each for what it says, not for what it asked.
   await Promise.all(decoded.map((step) => shard.step(step)));
   return { states: slots.map((slot) => encodeSlotState(shard.slotState(slot as Slot))) };
+}
+
+/** Keys on the side with the earlier log time would lose the difference from their TTLs (rule D73). */
+function checkLogTimes(
+  shard: Pick<Shard, 'hasExpiring'>,
+  { logTimeMs = 0, hasExpiring = false }: StepMigrationRequest,
+  { nowMs, gapMsMax }: TargetTime,
+): void {
+  const gapMs = logTimeMs - nowMs;
+  if (logTimeMs === 0 || nowMs === 0 || gapMsMax === 0 || Math.abs(gapMs) <= gapMsMax) return;
+  if (gapMs > 0 ? shard.hasExpiring : hasExpiring)
+    throw invalid(
+      `the log time of the ${gapMs > 0 ? 'source' : 'target'} is more than ${gapMsMax} ms ahead, so keys would ` +
+        'expire early: correct the clocks and wait until quorate cluster status shows no log time ahead, or raise --migration-time-gap-ms',
+    );
 }
 
 function bytesOf(step: MigrationStep): Uint8Array {

@@ -223,6 +223,11 @@ export class Shard {
     return this.leading ? this.time.now(this.machine.logTimeMs) : 0;
   }
 
+  /** Some record here may be waiting for its expiry. */
+  get hasExpiring(): boolean {
+    return this.machine.due.earliestMs < Number.POSITIVE_INFINITY;
+  }
+
   /** What operators see of the shard's time; undefined unless this replica leads. */
   get timeSample(): ShardTimeSample | undefined {
     if (!this.leading) return undefined;

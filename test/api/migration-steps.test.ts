@@ -21,6 +21,7 @@ const stored = encodeValue({ revision: 3, ordinal: 0, expiresAtMs: 0, bytes: key
 async function sent(
   step: MigrationStep | Uint8Array,
   isDiskFull = false,
+  { source = {}, hasExpiring = false } = {},
 ): Promise<{ readonly problem: unknown; readonly logged: readonly string[] }> {
   const logged: string[] = [];
   const shard = {
@@ -29,12 +30,16 @@ async function sent(
       return Promise.resolve({ logTimeMs: 0, results: [] });
     },
     slotState: () => absentSlotState,
+    hasExpiring,
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
   const steps = [step instanceof Uint8Array ? step : writer.take()];
   try {
-    await stepHere(shard, { shardId: 2, steps, slots: [slot] }, isDiskFull);
+    await stepHere(shard, { shardId: 2, steps, slots: [slot], ...source }, isDiskFull, {
+      nowMs: 100_000,
+      gapMsMax: 2000,
+    });
     return { problem: undefined, logged };
   } catch (problem) {
     return { problem, logged };
@@ -47,6 +52,26 @@ function chunk(record: MovedRecord): MigrationStep {
 }
 
 describe('a migration step sent to the target', () => {
+  it('D73: is refused before the handover if different log times would expire keys early', async () => {
+    const begin = { kind: 'importBegin', id: 1, peer: 1, slots: bareTerms([slot]) } as const;
+    for (const [logTimeMs, atSource, atTarget, isRefused] of [
+      [103_000, false, true, true],
+      [103_000, true, false, false],
+      [97_000, true, false, true],
+      [97_000, false, true, false],
+      [102_000, true, true, false],
+      [0, true, true, false],
+    ] as const) {
+      const times = { source: { logTimeMs, hasExpiring: atSource }, hasExpiring: atTarget };
+      for (const kind of ['importBegin', 'seal', 'activate'] as const) {
+        const { logged } = await sent({ ...begin, kind }, false, times);
+        expect(logged, `${kind} at ${logTimeMs}`).to.deep.equal(
+          isRefused && kind !== 'activate' ? [] : [kind],
+        );
+      }
+    }
+  });
+
   it('is logged if it is a step for targets', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['chunk'] });

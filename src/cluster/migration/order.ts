@@ -11,6 +11,7 @@ export type SourceShard = Pick<
   | 'id'
   | 'isLeader'
   | 'leadership'
+  | 'nowMs'
   | 'operations'
   | 'slotState'
   | 'slotsInMigration'
@@ -25,6 +26,7 @@ export type StepAtTarget = (
   steps: readonly MigrationStep[],
   slots: readonly Slot[],
   patienceMs: number,
+  source: { readonly logTimeMs: number; readonly hasExpiring: boolean },
 ) => Promise<ReadonlyMap<Slot, SlotState>>;
 
 /** What is wanted of a migration: as the topology says, or what follows from its silence. */

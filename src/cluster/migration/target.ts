@@ -9,7 +9,7 @@ import {
   type SlotMigration,
   type SlotState,
 } from '../../shard/moving/slot-state.js';
-import type { StepAtTarget } from './order.js';
+import type { SourceShard, StepAtTarget } from './order.js';
 
 /** A target that was heard of within this time is there. */
 const heardWithinMs = 1000;
@@ -18,6 +18,7 @@ export interface MigrationTargetOptions {
   /** Id of the migration. */
   readonly id: number;
   readonly clock: Clock;
+  readonly shard: Pick<SourceShard, 'nowMs' | 'slotState'>;
   readonly stepAtTarget: StepAtTarget;
 }
 
@@ -37,8 +38,13 @@ export class MigrationTarget {
     slots: readonly Slot[],
     withinMs: number,
   ): Promise<void> {
-    const { clock, stepAtTarget } = this.options;
-    const reports = await this.within(withinMs, stepAtTarget(target, steps, slots, withinMs));
+    const { clock, shard, stepAtTarget } = this.options;
+    const hasExpiring = slots.some((slot) => shard.slotState(slot).expiring);
+    const source = { logTimeMs: shard.nowMs, hasExpiring };
+    const reports = await this.within(
+      withinMs,
+      stepAtTarget(target, steps, slots, withinMs, source),
+    );
     for (const [slot, report] of reports) this.reports.set(slot, report);
     this.heardMs = clock.monotonicMs();
   }

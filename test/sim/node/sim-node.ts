@@ -344,6 +344,8 @@ export class SimNode {
       electionTicks,
       heartbeatTicks: 2,
       quietAfterMs: plan.quietAfterMs,
+      // The simulated clocks stay wrong, and migrations must end all the same.
+      migrationTimeGapMs: 0,
       leases: plan.leases,
       leasePercent,
       segmentMib: plan.segmentKib / KiB,

@@ -1,0 +1,81 @@
+/** Bugs in log time, expiry and its removal. */
+import { tests, type Mutant } from './mutant.js';
+
+const logTime = tests('shard/log-time');
+const plannedTime = tests('shard/planned-time');
+
+export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
+  {
+    name: 'majority-of-known-clocks',
+    breaks: 'The clocks of voters that are down do not count toward the majority (D70)',
+    file: 'src/group/clock-range.ts',
+    find: '(readings.length >> 1) + 1',
+    replace: '(readings.filter(Boolean).length >> 1) + 1',
+    checks: [logTime],
+  },
+  {
+    name: 'absent-peer-keeps-its-clock',
+    breaks: 'The last reading of a peer that is down still counts (D70)',
+    file: 'src/transport/outgoing-connection.ts',
+    find: 'this.clockBaseMs = undefined;',
+    replace: '',
+    checks: [tests('transport/tcp-transport', 'D70')],
+  },
+  {
+    name: 'clocks-only-at-elections',
+    breaks:
+      'A leader does not follow corrected clocks, so the next election ends locks early (D70)',
+    file: 'src/shard/log-time.ts',
+    find: 'this.check(readClocks());',
+    replace: '',
+    checks: [logTime],
+  },
+  {
+    name: 'expiry-not-converted',
+    breaks: 'A wall-clock expiry is stored as log time that is ahead (D71)',
+    file: 'src/shard/named-values.ts',
+    find: 'scale.toLogExpiry(effect.expiresAtMs)',
+    replace: 'effect.expiresAtMs',
+    checks: [plannedTime],
+  },
+  {
+    name: 'follower-tells-the-time',
+    breaks: 'A follower answers TTL with the time of the last write (D72)',
+    file: 'src/shard/planned-reads.ts',
+    find: 'if (time === undefined && keyspace.hasUsedTime) throw needsLeader();',
+    replace: '',
+    checks: [plannedTime],
+  },
+  {
+    name: 'slot-brings-a-later-time',
+    breaks: 'A slot from a shard whose log time is ahead expires the keys of its target (D73)',
+    file: 'src/router/migration-steps.ts',
+    find: 'gapMs > 0 ? shard.hasExpiring : hasExpiring',
+    replace: 'hasExpiring',
+    checks: [tests('api/migration-steps')],
+  },
+  {
+    name: 'redis-read-not-checked-again',
+    breaks: 'A Redis read is answered although its slot has moved during the read (D23)',
+    file: 'src/shard/planned-reads.ts',
+    find: '(moved ?? (lease',
+    replace: '(undefined ?? (lease',
+    checks: [tests('shard/migration-reads', 'Redis command')],
+  },
+  {
+    name: 'sweep-without-a-byte-limit',
+    breaks: 'Long members make an expiry entry that is too large for the log',
+    file: 'src/shard/expiry-sweep.ts',
+    find: 'this.bytesLeft -= due.key.length;',
+    replace: '',
+    checks: [tests('shard/expiry-sweep', 'by bytes')],
+  },
+  {
+    name: 'new-member-beyond-the-edges',
+    breaks: 'A new first member of a sorted set is outside the edges in its head',
+    file: 'src/shard/values/sorted-set-value.ts',
+    find: '[this.sorted[0], this.sorted.at(-1)]',
+    replace: '[this.sorted.at(-1)]',
+    checks: [tests('shard/values/score-edges')],
+  },
+];
