@@ -1,8 +1,11 @@
 /** What unfinished requests and callers without a login may hold of a node, on both endpoints. */
 import { once } from 'node:events';
 import type { ClientHttp2Session } from 'node:http2';
+import { Socket } from 'node:net';
 import { gzipSync } from 'node:zlib';
 import { expect } from 'chai';
+import { congestionLookMs, Entrance } from '../../src/api/endpoints/entrance.js';
+import { openStreamsMax } from '../../src/api/endpoints/grpc-endpoint.js';
 import { openRequestMsMax } from '../../src/api/endpoints/relayed-request.js';
 import {
   anonymousCallsMax,
@@ -10,6 +13,8 @@ import {
   stalledMs,
 } from '../../src/api/endpoints/request-budget.js';
 import { KiB } from '../../src/bytes.js';
+import { defaultLimits } from '../../src/config/limits.js';
+import { Deadlines } from '../../src/router/deadlines.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
 import { ManualClock } from '../support/manual-clock.js';
@@ -151,6 +156,17 @@ for (const kind of endpointKinds)
       expect(ofUser.stream.closed).to.equal(false);
     });
 
+    if (kind === 'lean')
+      it('refuses callers without a login while their cancelled calls pile up', () => {
+        const request = (isAnonymous: boolean): void => {
+          const origin = { identity: '', isUser: false, isAnonymous };
+          port.grpcEndpoint.request({ ':path': check }, origin)?.on('error', () => undefined);
+        };
+        for (let n = 0; n < openStreamsMax; n++) request(true);
+        expect(() => request(true)).to.throw('too many calls without a login');
+        expect(() => request(false)).not.to.throw();
+      });
+
     it('reads a refused request to its end before it answers, for a limited time', async () => {
       const slow = new RawCall(session, rpc.put.path, undefined);
       const endless = new RawCall(session, rpc.put.path, undefined);
@@ -173,3 +189,29 @@ for (const kind of endpointKinds)
       expect(call.headers['grpc-message']).to.contain('request is 2000000 bytes');
     });
   });
+
+describe('a connection whose client leaves its socket unread', () => {
+  for (const [what, path, authorization, looks, isClosed] of [
+    ['is closed without a login', check, undefined, [true, true], true],
+    ['stays if it reads in between', check, undefined, [true, false, true], false],
+    ['stays with a login', rpc.put.path, login.authorization, [true, true], false],
+  ] as const)
+    it(what, () => {
+      const clock = new ManualClock();
+      const accessControl = new TestControl({ rights: rightsOf({ ann: {} }) });
+      const terms = {
+        clock,
+        accessControl,
+        limits: defaultLimits,
+        deadlines: new Deadlines(clock),
+      };
+      const state = { isCongested: false, isClosed: false };
+      new Entrance(terms, new Socket(), {
+        leave: () => undefined,
+        destroy: () => (state.isClosed = true),
+        isCongested: () => state.isCongested,
+      }).enter({ path, authorization, cluster: undefined });
+      for (state.isCongested of looks) clock.jump(congestionLookMs);
+      expect(state.isClosed).to.equal(isClosed);
+    });
+});

@@ -100,7 +100,11 @@ for (const kind of endpointKinds)
       const terms = {
         accessControl: new TestControl({ rights, identity }),
       } as unknown as CallTerms;
-      const connection = { leave: () => undefined, destroy: () => undefined };
+      const connection = {
+        leave: () => undefined,
+        destroy: () => undefined,
+        isCongested: () => false,
+      };
       const entrance = new Entrance(terms, new Socket(), connection);
       expect(identityIn(entrance.identity)).to.deep.equal(identity);
     });

@@ -16,7 +16,7 @@ import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { toKvError } from '../../wire/status.js';
-import { Entrance } from './entrance.js';
+import { Entrance, type ClosableConnection } from './entrance.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import { Allowance, tooManyResets } from '../http2/limits.js';
@@ -137,14 +137,7 @@ export class ClientListener implements OpenPort {
     this.server.on('session', (session) => {
       this.sessions.set(session, {
         resets: new Allowance(resetsMax, terms.clock),
-        entrance: new Entrance(terms, session.socket, {
-          leave: () => {
-            session.close();
-          },
-          destroy: () => {
-            session.destroy();
-          },
-        }),
+        entrance: new Entrance(terms, session.socket, closableOf(session)),
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
       session.on('error', () => {
@@ -178,8 +171,8 @@ export class ClientListener implements OpenPort {
           unaryEndpoint.accept(stream, headers, method, { access, accessNow });
           return;
         }
-        const origin = { identity: entrance.identity, isUser: access !== undefined };
         const isAnonymous = entrance.isAnonymous(arrival);
+        const origin = { identity: entrance.identity, isUser: access !== undefined, isAnonymous };
         grpcEndpoint.accept(stream, headers, origin, { terms, budget, path, isAnonymous });
       } catch (error) {
         unaryEndpoint.refuse(stream, path, toKvError(error));
@@ -194,6 +187,25 @@ export class ClientListener implements OpenPort {
     if (this.sessions.get(session)?.resets.take() !== false) return;
     endCalmly(session, tooManyResets(resetsMax));
   }
+}
+
+function closableOf(session: Http2Session): ClosableConnection {
+  let writtenBytes = 0;
+  return {
+    leave: () => {
+      session.close();
+    },
+    destroy: () => {
+      session.destroy();
+    },
+    // A busy session nearly always has frames in its queue, so it must also have written nothing since the last look.
+    isCongested: () => {
+      if (session.destroyed) return false;
+      const before = writtenBytes;
+      writtenBytes = session.socket.bytesWritten;
+      return writtenBytes === before && (session.state.outboundQueueSize ?? 0) > 0;
+    },
+  };
 }
 
 const refusal = Buffer.concat([

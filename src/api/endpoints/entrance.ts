@@ -5,6 +5,7 @@
 import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type Access } from '../../auth/access.js';
 import type { Identity } from '../../auth/identity.js';
+import type { Cancel } from '../../observe/clock.js';
 import { checkCall, isOpen } from '../../router/call-rights.js';
 import { wrongCluster } from '../../router/cluster-guard.js';
 import type { CallTerms } from '../../router/unary.js';
@@ -24,10 +25,15 @@ export interface ClosableConnection {
   /** Sends GOAWAY: the client makes its next calls on a new connection. */
   leave(): void;
   destroy(): void;
+  /** Replies wait because the client does not read its socket. */
+  isCongested(): boolean;
 }
 
 /** After the certificate of a connection was refused, its calls in flight have so long to end. */
 const expiredGraceMs = 5000;
+
+/** A connection without a login is closed when two looks in a row, so far apart, find it congested, ms. */
+export const congestionLookMs = 1000;
 
 export class Entrance {
   private readonly terms: CallTerms;
@@ -36,6 +42,8 @@ export class Entrance {
   private readonly connection: ClosableConnection;
   private isAdmitted = false;
   private isLeaving = false;
+  private hasLoggedIn = false;
+  private stopLooking: Cancel | undefined;
 
   constructor(terms: CallTerms, socket: Socket, connection: ClosableConnection) {
     const { accessControl } = terms;
@@ -50,6 +58,8 @@ export class Entrance {
 
   /** Undefined: the caller may do everything. Throws KvError for a call that is refused. */
   enter({ path, cluster, authorization }: Arrival): Access | undefined {
+    if (!this.hasLoggedIn && this.terms.accessControl?.isOn === true)
+      this.stopLooking ??= this.watchCongestion();
     const foreign =
       cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
     if (foreign !== undefined) throw foreign;
@@ -73,9 +83,23 @@ export class Entrance {
 
   /** Beyond the clients' share of the budget calls are served, but the connection can be evicted. */
   private admit(): void {
+    this.hasLoggedIn = true;
+    this.stopLooking?.();
     const holder = this.caller?.who()?.kind === 'node' ? 'node' : 'client';
     const budget = this.terms.accessControl?.options.budget;
     this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
+  }
+
+  /** Refusals take memory until they have left, and no budget counts them. */
+  private watchCongestion(): Cancel {
+    let wasCongested = false;
+    const stop = this.terms.clock.every(congestionLookMs, () => {
+      const isCongested = this.connection.isCongested();
+      if (wasCongested && isCongested) this.connection.destroy();
+      wasCongested = isCongested;
+    });
+    this.socket.once('close', stop);
+    return stop;
   }
 
   /** Only a new connection can show a renewed certificate. A client that keeps a stream open is made to open one, too. */
@@ -93,14 +117,7 @@ export class Entrance {
   isAnonymous({ path, authorization }: Arrival): boolean {
     const { caller, terms } = this;
     if (caller === undefined || terms.accessControl?.isOn !== true || !isOpen(path)) return false;
-    if (authorization === undefined && caller.who() === undefined) return true;
-    try {
-      caller.access(authorization);
-      return false;
-    } catch {
-      // An open call is served with wrong credentials, too.
-      return true;
-    }
+    return !caller.isKnown(authorization);
   }
 
   /** For `identityHeader`. */

@@ -41,10 +41,18 @@ export interface Origin {
   readonly identity: string;
   /** May not do everything: nodes may. */
   readonly isUser: boolean;
+  /** The cluster requires a login, and the caller has none. */
+  readonly isAnonymous?: boolean;
 }
 
 /** grpc-js keeps the milliseconds of a timeout in 32 bits, which hold 24 days. */
 const timeoutHoursMax = 24 * 24;
+
+/**
+ * Streams of health and reflection beyond which callers without a login are refused. Evicted calls take some turns of
+ * the event loop to close, and one turn can bring a thousand new ones on each connection.
+ */
+export const openStreamsMax = 2048;
 
 export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'openServer'> {
   /** Takes the sockets of the sessions if the directory for temporary files does not. */
@@ -102,11 +110,11 @@ export class GrpcEndpoint {
   /**
    * The stream's other half, towards grpc-js. Undefined for headers that Node takes from a client and
    * does not send: `http2-settings`, or a second `content-type`. A client that sends them must not end
-   * the process. Throws KvError for a malformed timeout, and if no session can be opened.
+   * the process. Throws KvError for a malformed timeout, over `openStreamsMax`, and if no session can be opened.
    */
   request(
     headers: OutgoingHttpHeaders,
-    { identity, isUser }: Origin,
+    { identity, isUser, isAnonymous = false }: Origin,
   ): ClientHttp2Stream | undefined {
     headers[identityHeader] = identity;
     if (isUser) headers[forwardedHeader] = undefined;
@@ -114,6 +122,11 @@ export class GrpcEndpoint {
     if (timeoutMs > timeoutHoursMax * 3_600_000) headers['grpc-timeout'] = `${timeoutHoursMax}H`;
     const { server, openServer } = this.options;
     const session = this.sessionWith(isOpen(String(headers[':path'])) ? openServer : server);
+    if (isAnonymous && session.openStreams >= openStreamsMax)
+      throw new KvError('too many calls without a login arrive at once: try again', {
+        code: 'KV_OVERLOADED',
+        outcome: 'notApplied',
+      });
     try {
       return session.request(headers);
     } catch {

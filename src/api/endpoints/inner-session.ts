@@ -24,6 +24,8 @@ export class InnerSession {
   readonly client: ClientHttp2Session;
   /** How many streams it has had. */
   streams = 0;
+  /** Includes cancelled streams that have not closed yet. */
+  openStreams = 0;
   /** The server's ends of the open streams, by stream id. */
   private readonly serverEnds = new Map<number | undefined, ServerHttp2Stream>();
   /** Ids of cancelled streams that have not reached the server yet. */
@@ -61,7 +63,9 @@ export class InnerSession {
   /** Throws for headers that Node.js does not send. */
   request(headers: OutgoingHttpHeaders): ClientHttp2Stream {
     this.streams += 1;
-    return this.client.request(headers, { endStream: false });
+    const stream = this.client.request(headers, { endStream: false });
+    this.openStreams += 1;
+    return stream.once('close', () => (this.openStreams -= 1));
   }
 
   cancel(stream: ClientHttp2Stream): void {

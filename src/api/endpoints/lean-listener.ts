@@ -168,8 +168,9 @@ export class LeanListener implements OpenPort {
         void call.serve(pipeline);
         return call;
       }
-      const origin = { identity: entrance.identity, isUser: access !== undefined };
-      const limits = { terms, budget, path: head.path, isAnonymous: entrance.isAnonymous(arrival) };
+      const isAnonymous = entrance.isAnonymous(arrival);
+      const origin = { identity: entrance.identity, isUser: access !== undefined, isAnonymous };
+      const limits = { terms, budget, path: head.path, isAnonymous };
       return this.relay(stream, head, { parts, ended, origin, limits });
     }
     const foreign = foreignStatus(head.method, arrival.contentType);

@@ -158,6 +158,10 @@ export class ServerConnection implements StreamPort {
     this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason));
   }
 
+  isCongested(): boolean {
+    return this.options.socket.writableNeedDrain;
+  }
+
   /** Bytes that the peer has taken, as far as is known. */
   get takenBytes(): number {
     return this.sender.takenBytes;
