@@ -209,6 +209,8 @@ export interface CommandRequest {
   waitedMs?: number;
   waitId?: Uint8Array;
   endWaitId?: Uint8Array;
+  wantPosition?: boolean;
+  watchedAt?: string[];
 }
 
 export interface CommandReply {

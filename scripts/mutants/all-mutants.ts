@@ -7,6 +7,7 @@ import { endpointMutants } from './endpoint-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
 import { scriptMutants } from './script-mutants.js';
+import { redisMutants } from './redis-mutants.js';
 import { serviceMutants } from './service-mutants.js';
 import { speedMutants } from './speed-mutants.js';
 import { storageMutants } from './storage-mutants.js';
@@ -25,6 +26,7 @@ export const allMutants: readonly Mutant[] = [
   ...collectionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...scriptMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...endpointMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
+  ...redisMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...wireMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...admissionMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...timeMutants.map((bug) => ({ ...bug, section: 'service' }) as const),

@@ -2,6 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const unblocking = tests('resp/unblocking');
+const watch = tests('resp/watch');
 const keyPages = tests('resp/key-pages');
 const order = tests('resp/connection', 'D69');
 
@@ -37,6 +38,30 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     find: "signal.addEventListener('abort', end);",
     replace: '',
     checks: [tests('processes/redis-followers', 'have disconnected')],
+  },
+  {
+    name: 'watch-ignores-expired-value',
+    breaks: 'WATCH misses a key that came and expired, and is still stored (D67)',
+    file: 'src/shard/slot-history.ts',
+    find: 'Math.max(storedRevision, removals',
+    replace: 'Math.max(0 * storedRevision, removals',
+    checks: [watch],
+  },
+  {
+    name: 'watch-trusts-forgotten-removals',
+    breaks: 'WATCH misses a key that came and went before a restart or many other removals (D67)',
+    file: 'src/shard/apply/recent-removals.ts',
+    find: ' ?? this.forgotten.get(slot)',
+    replace: '',
+    checks: [watch],
+  },
+  {
+    name: 'watch-ignores-pending-writes',
+    breaks: 'EXEC misses a watched key that comes and goes in entries before its own (D67)',
+    file: 'src/shard/planner.ts',
+    find: 'await this.options.whenWritesEnded();',
+    replace: '',
+    checks: [watch],
   },
   {
     name: 'scan-follows-leadership',

@@ -9,7 +9,15 @@ import type { Onward, OnwardTerms } from '../router/onward.js';
 import { WrongType, type Keyspace } from '../shard/values/keyspace.js';
 import { rpc } from '../wire/rpc.js';
 import { CommandError, keysOf, type SlotCommand } from './command.js';
-import { encodeReply, error, isNil, replyBytes, type Reply, type RespVersion } from './reply.js';
+import {
+  bulk,
+  encodeReply,
+  error,
+  isNil,
+  replyBytes,
+  type Reply,
+  type RespVersion,
+} from './reply.js';
 import type { WorkParts } from './store.js';
 import { needsRoom, slotCommands } from './slot-commands.js';
 
@@ -25,6 +33,10 @@ export interface SlotWork {
   readonly commands: readonly Words[];
   /** Encoded replies that the first commands must have. One with another reply is the end, and has none. */
   readonly expected?: readonly Uint8Array[];
+  /** For each of `expected`, the position that its WATCH got, or ''. Keys without a value must have had none since. */
+  readonly watchedAt?: readonly string[];
+  /** For WATCH: if a key has no value, a further reply has the position of the slot. */
+  readonly wantPosition?: boolean;
   readonly version: RespVersion;
   /** For one command that waits for a value. */
   readonly wait?: Wait | undefined;
@@ -54,14 +66,31 @@ export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
       act: async (keyspace) => {
         const replies = await actAll(steps, keyspace, slotWork, limits.largeReplyBytesMax);
         checkSize('size of a value in bytes', keyspace.longestString(), limits.valueBytesMax);
-        return replies;
+        return slotWork.wantPosition === true
+          ? [...replies, ...positionOf(keys, keyspace)]
+          : replies;
       },
+      isExclusive: slotWork.watchedAt?.some((position) => position !== '') === true,
       patience: slotWork.wait && patienceOf(steps, slotWork.wait),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
     grows: steps.some(({ command }) => needsRoom(command)),
     onward: (terms) => onward({ ...slotWork, commands }, terms),
   };
+}
+
+function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
+  const { position } = keyspace;
+  const hasAbsent = keys.some((key) => keyspace.revisionOf(key) === 0);
+  return hasAbsent && position !== undefined ? [bulk(position)] : [];
+}
+
+/** Tells whether a key of a WATCH came and went since that position. */
+function cameAndWent({ command, words }: Step, keyspace: Keyspace, position = ''): boolean {
+  if (position === '') return false;
+  return keysOf(command, words).some(
+    (key) => keyspace.revisionOf(key) === 0 && keyspace.hadValueSince(position, key),
+  );
 }
 
 function checkSize(what: string, size: number, limit: number): void {
@@ -89,7 +118,7 @@ function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['work']['pat
 async function actAll(
   steps: readonly Step[],
   keyspace: Keyspace,
-  { expected = [], version }: SlotWork,
+  { expected = [], watchedAt = [], version }: SlotWork,
   bytesMax: number,
 ): Promise<readonly Reply[]> {
   const replies: Reply[] = [];
@@ -98,6 +127,7 @@ async function actAll(
     const reply = await act(step, keyspace);
     const wanted = expected[at];
     if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;
+    if (cameAndWent(step, keyspace, watchedAt[at])) break;
     replies.push(reply);
     // One value may stand in the replies ten thousand times.
     bytes += replyBytes(reply);
@@ -128,7 +158,7 @@ async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply>
 }
 
 function onward(
-  { commands, expected = [], version, wait }: SlotWork,
+  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotWork,
   { mapVersion, onMapVersion }: OnwardTerms,
 ): Onward<readonly Reply[]> {
   const signal = wait?.signal;
@@ -145,6 +175,8 @@ function onward(
         commands: commands.map((words) => ({ words: [...words] })),
         protocol: version,
         expected: [...expected],
+        watchedAt: [...watchedAt],
+        wantPosition,
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
     result: (bytes) => {
@@ -158,8 +190,11 @@ function onward(
 /** What another node has passed on. `signal` ends its wait. */
 export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotWork {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
+  const { watchedAt = [], wantPosition = false } = request;
   return {
     expected,
+    watchedAt,
+    wantPosition,
     wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
     commands: commands.map(({ words = [] }) => words.map((word) => Buffer.from(word))),
     version: protocol === 3 ? 3 : 2,

@@ -3,7 +3,8 @@
  * values of their slot.
  *
  * At the leader of the slot, WATCH replies with the last change of each key. EXEC begins with the same WATCH again: if
- * the reply is another one by then, a key has changed, and nothing is carried out.
+ * the reply is another one by then, a key has changed, and nothing is carried out. A key without a value has no last
+ * change, so WATCH also takes the position of the slot, and EXEC asks whether the key had a value since (rule D67).
  */
 import { carryOut } from './carry-out.js';
 import {
@@ -17,7 +18,8 @@ import {
 import { refusalOf } from './command-rights.js';
 import { redirect } from './redirects.js';
 import { nameOf } from '../shard/values/packed.js';
-import { array, encodeReply, error, nilArray, ok, type Reply } from './reply.js';
+import { array, encodeReply, error, nil, nilArray, ok, type Reply } from './reply.js';
+import { readReply } from './reply-reader.js';
 import { workRequest } from './slot-work.js';
 
 type Words = readonly Buffer[];
@@ -31,6 +33,8 @@ interface Watch {
   readonly words: Words;
   /** Undefined: the keys are not read yet. */
   reply: Buffer | undefined;
+  /** Empty if all its keys had values, or if a node of release 0.2.0 answered. */
+  position: string;
 }
 
 interface Answered {
@@ -140,15 +144,16 @@ export class Transaction implements TransactionState {
           `ERR a connection can watch ${watchedMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
-    const watch: Watch = { words, reply: undefined };
+    const watch: Watch = { words, reply: undefined, position: '' };
     this.watches = [...this.watches, watch];
     const run = async (_: Words, context: CommandContext): Promise<Reply> => {
-      const reply = await carryOut(command, words, context);
+      const [reply, position] = await readWatched({ command, words }, context);
       if (reply.kind === 'error') {
         this.watches = this.watches.filter((each) => each !== watch);
         return reply;
       }
       watch.reply = encodeReply(reply, context.caller.version);
+      watch.position = position;
       if (this.watches.includes(watch))
         for (const key of words.slice(1)) this.watched.add(nameOf(key));
       return ok;
@@ -185,6 +190,25 @@ const atOnce = (name: string, run: NodeCommand['run']): NodeCommand => ({
   ...{ name, arity: -1, flags: ['fast'], keys: noKeys, run },
 });
 
+/** Returns the reply of WATCH at a replica, or an error, and the position of the slot. Never rejects. */
+async function readWatched(
+  { command, words }: Step,
+  context: CommandContext,
+): Promise<readonly [Reply, string]> {
+  const { store, caller } = context;
+  let position = '';
+  const run = async (): Promise<Reply> => {
+    const work = { commands: [words], version: caller.version, wantPosition: true };
+    const [reply, second = nil] = await store.perform(workRequest(work, store.limits));
+    const told = readReply(second);
+    if (told.kind === 'bulk') position = Buffer.from(told.value).toString();
+    return reply ?? error('ERR internal error: no reply');
+  };
+  const { name, arity, flags, keys } = command;
+  const reply = await carryOut({ name, arity, flags, keys, run }, words, context);
+  return [reply, position];
+}
+
 async function carryOutAll(
   steps: readonly Step[],
   watches: readonly Watch[],
@@ -194,9 +218,10 @@ async function carryOutAll(
   const expected = watches.flatMap(({ reply }) => reply ?? []);
   // The client did not wait for the reply of a WATCH that has failed.
   if (expected.length < watches.length) return nilArray;
+  const watchedAt = watches.map(({ position }) => position);
   const together = steps.filter(({ command }) => 'act' in command);
   const commands = [...watches, ...together].map(({ words }) => words);
-  const work = { commands, expected, version: caller.version };
+  const work = { commands, expected, watchedAt, version: caller.version };
   const replies = commands.length === 0 ? [] : await store.perform(workRequest(work, store.limits));
   if (replies.length < commands.length) return nilArray;
   const found = new Map(together.map((step, at) => [step, replies[watches.length + at]]));

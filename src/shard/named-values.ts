@@ -11,9 +11,10 @@ import type { Effect, Run } from './apply/run.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { decodeValue, type StoredValue } from './apply/value-codec.js';
 import { checkSize, effectsOf } from './planned-effects.js';
+import { openHistory } from './slot-history.js';
 import type { ShardTime, TimeScale } from './time-scale.js';
 import { decodeCollection, openCollection } from './values/collections.js';
-import { Keyspace, type Held } from './values/keyspace.js';
+import { Keyspace, type Held, type SlotHistory } from './values/keyspace.js';
 import { nameOf } from './values/packed.js';
 import { ElementReader, type ElementSource } from './values/stored-elements.js';
 
@@ -24,6 +25,7 @@ interface NamedValue {
   readonly key: Uint8Array;
   /** Undefined: there is none, or it has expired. */
   readonly stored: StoredValue | undefined;
+  readonly expired?: StoredValue | undefined;
 }
 
 export class NamedValues {
@@ -32,16 +34,23 @@ export class NamedValues {
   /** The latest expiry that has hidden a value; 0: none has. */
   readonly expiredAtMs: number;
   private readonly values: readonly NamedValue[];
+  private readonly history: SlotHistory;
   /** Undefined: no collection among them has records for its elements. */
   private readonly source: ElementSource | undefined;
 
-  private constructor(now: ShardTime, found: readonly NamedValue[], source?: ElementSource) {
+  private constructor(
+    now: ShardTime,
+    found: readonly NamedValue[],
+    history: SlotHistory,
+    source?: ElementSource,
+  ) {
+    this.history = history;
     this.now = now;
     this.source = source;
     const isHidden = ({ stored }: NamedValue): boolean =>
       stored !== undefined && isExpired(stored, now.logMs);
     this.values = found.map((each) =>
-      isHidden(each) ? { key: each.key, stored: undefined } : each,
+      isHidden(each) ? { key: each.key, stored: undefined, expired: each.stored } : each,
     );
     this.expiredAtMs = Math.max(
       0,
@@ -60,6 +69,7 @@ export class NamedValues {
   ): Promise<NamedValues> {
     const wanted = [...new Map(keys.map((key) => [nameOf(key), key])).values()];
     const state = machine.slotState(slot);
+    const history = openHistory(machine, slot, state);
     const names = wanted.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix, endOfTurn } = machine;
     const look = async (): Promise<readonly NamedValue[]> =>
@@ -69,12 +79,12 @@ export class NamedValues {
       });
     const values = await look();
     if (!values.some(({ stored }) => stored?.isExpanded === true))
-      return new NamedValues(now, values);
+      return new NamedValues(now, values, history);
     const place = { slot, instance: state.instance };
     const view = engine.view(instanceRange(prefix, place));
     try {
       // Once more, in the turn that shows their elements, too.
-      return new NamedValues(now, await look(), { view, prefix, place, endOfTurn });
+      return new NamedValues(now, await look(), history, { view, prefix, place, endOfTurn });
     } catch (error) {
       view.close();
       throw error;
@@ -91,9 +101,10 @@ export class NamedValues {
     const reader = this.source && new ElementReader(this.source);
     const { wallMs, scale } = this.now;
     const found = this.values.map(
-      ({ key, stored }) => [key, stored && held(stored, reader, scale)] as const,
+      ({ key, stored, expired }) =>
+        [key, stored && held(stored, reader, scale), expired?.revision] as const,
     );
-    return new Keyspace({ nowMs: wallMs, found, random, reading: reader });
+    return new Keyspace({ nowMs: wallMs, found, random, reading: reader, history: this.history });
   }
 
   /** What the work has done, for the log. Throws KvError when it changes too much at once. */

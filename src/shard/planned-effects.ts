@@ -12,10 +12,12 @@ const [packedLengthMax, packedBytesMax] = [128, 2048];
 const bytesMax = 4 * MiB;
 /** What comes with a value, for example the head of its collection. */
 const smallBytes = 1024;
+const noBytes = new Uint8Array();
 
 export function effectsOf(keyspace: Keyspace): readonly Effect[] {
   return [...keyspace.changes()].flatMap((change): readonly Effect[] => {
-    if (change.kind !== 'store') return [change];
+    if (change.kind === 'remove') return removalOf(change.key, change.isTransient);
+    if (change.kind === 'expiry') return [change];
     const { value, expiresAtMs } = change.held;
     const store = { kind: 'store' as const, key: change.key, expiresAtMs };
     if (Buffer.isBuffer(value)) return [{ type: undefined, value, ...store }];
@@ -25,6 +27,13 @@ export function effectsOf(keyspace: Keyspace): readonly Effect[] {
     const head: Effect = { type, isExpanded: true, value: encodeHead(birth, value), ...store };
     return [head, ...elementEffects(value, birth)];
   });
+}
+
+/** A value that came and went within the run is logged too, as an empty string, so that WATCH notices it (rule D67). */
+function removalOf(key: Uint8Array, isTransient: boolean): readonly Effect[] {
+  const removal: Effect = { kind: 'remove', key };
+  if (!isTransient) return [removal];
+  return [{ kind: 'store', key, type: undefined, value: noBytes, expiresAtMs: 0 }, removal];
 }
 
 function isPacked({ stored, size, byteLength }: CollectionValue): boolean {

@@ -28,6 +28,11 @@ export interface Work<T> {
   readonly act: (keyspace: Keyspace) => Promise<T>;
   /** Undefined: it does not wait for a value. */
   readonly patience?: Patience<T> | undefined;
+  /**
+   * It relies on a key staying absent. `apply` cannot check that, because all absences have revision 0, so no other write
+   * to the slot may come between its plan and its run (rule D67).
+   */
+  readonly isExclusive?: boolean;
 }
 
 /** The little that is needed of the call behind the work. */
@@ -73,6 +78,8 @@ interface Planned extends Round {
   readonly runOf: () => Run;
   /** Closes what the work has read. */
   readonly close: () => void;
+  /** True if exclusive work may have been overtaken, under another leader or in another slot. */
+  readonly isOutdated: () => boolean;
 }
 
 export interface PlannerOptions {
@@ -81,6 +88,8 @@ export interface PlannerOptions {
   readonly log: (run: Run) => Promise<RunOutcome>;
   readonly now: () => ShardTime;
   readonly random: () => number;
+  /** Resolves when all writes that any leader has accepted so far are applied or lost. Rejects with KvError. */
+  readonly whenWritesEnded: () => Promise<void>;
 }
 
 /** Planned together: more would hold up the event loop. */
@@ -95,7 +104,7 @@ export class Planner {
   private readonly options: PlannerOptions;
   /** Work that waits for its turn. A slot is here while a round of it is under way. */
   private readonly queues = new Map<Slot, Job[]>();
-  /** Other writes, of slots whose planned work would starve. */
+  /** Other writes, of slots whose planned work is exclusive or would starve. */
   private readonly held = new Map<Slot, (() => void)[]>();
   private readonly waiting: WaitingJobs<Job>;
   /** Rises when the leader or the shard's slots change. */
@@ -156,6 +165,10 @@ export class Planner {
     return false;
   }
 
+  private hold(slot: Slot): void {
+    if (!this.held.has(slot)) this.held.set(slot, []);
+  }
+
   private slotOf({ keys: [key = noKey] }: Job): Slot {
     return this.options.machine.slotOf(key);
   }
@@ -167,7 +180,7 @@ export class Planner {
     while (queue.length > 0) {
       let left = nextOf(queue);
       for (let tries = 1; left.length > 0; tries++) {
-        if (tries > patience && !this.held.has(slot)) this.held.set(slot, []);
+        if (tries > patience) this.hold(slot);
         left = await this.attempt(slot, left);
       }
       const others = this.held.get(slot) ?? [];
@@ -209,13 +222,17 @@ export class Planner {
   /** Returns what is to be planned anew if the run has not been applied. */
   private async carryOut(
     slot: Slot,
-    { runOf, results, close }: Planned,
+    { runOf, results, close, isOutdated }: Planned,
   ): Promise<readonly Job[] | 'done'> {
     const left = [...results.keys()].filter(({ call }) => call.ended !== true);
     // Who was told meanwhile that nothing was applied must be right (D04).
     if (left.length < results.size) {
       close();
       return left;
+    }
+    if (isOutdated()) {
+      close();
+      return this.settle(results, 'changed');
     }
     for (const { call } of results.keys()) call.mayHaveApplied = true;
     let outcome: RunOutcome;
@@ -271,6 +288,12 @@ export class Planner {
   /** Undefined: there is nothing to log. */
   private async plan(slot: Slot, jobs: readonly Job[]): Promise<Planned | undefined> {
     const { machine, now, random } = this.options;
+    const isExclusive = jobs.some((job) => job.isExclusive === true);
+    if (isExclusive) {
+      this.hold(slot);
+      await this.options.whenWritesEnded();
+    }
+    const { era } = this;
     const named = jobs.flatMap((job) => job.keys);
     await pause(machine, named);
     const waiting = firstOf(this.waiting.behind(named)).filter((job) => this.isIn(slot, job));
@@ -295,6 +318,8 @@ export class Planner {
     const { keyspace } = round;
     return {
       ...round,
+      isOutdated: () =>
+        isExclusive && (this.era !== era || !jobs.every((job) => this.isIn(slot, job))),
       runOf: () => values.runOf(keyspace),
       close: () => {
         values.close();
@@ -354,7 +379,7 @@ export class Planner {
           if (!(await this.act(next, round))) return next;
           if (round.results.has(next)) ready.push(...next.keys);
         }
-      if (round.results.size > 0 && (changes >= changesMax || round.keyspace.hasReadMuch)) {
+      if (round.results.size > 0 && (changes >= changesMax || round.keyspace.isFull)) {
         round.later = jobs.slice(at + 1);
         break;
       }

@@ -112,6 +112,8 @@ export class Shard {
   /** From when log time has begun: an elected leader is told so a little later. */
   private leading = false;
   private leaderships = 0;
+  /** The last leadership in which the entries of earlier leaders were known to be applied. */
+  private caughtUpIn = 0;
 
   constructor({ group, machine, clock, log, onFatal, initialSlots, ...options }: ShardOptions) {
     const { level, random = Math.random } = options;
@@ -153,6 +155,7 @@ export class Shard {
     this.planner = new Planner({
       ...{ machine, random, clock },
       log: (run) => runs.log(run),
+      whenWritesEnded: () => this.whenWritesEnded(),
       now: () => this.time.read(machine.logTimeMs),
     });
     this.plannedReads = new PlannedReads({
@@ -265,6 +268,21 @@ export class Shard {
     if (!this.machine.isInitialized) throw notFounded();
     this.count(work);
     return this.plannedReads.perform(work);
+  }
+
+  /** Waits behind an entry of its own, unless no write can be under way. */
+  private async whenWritesEnded(): Promise<void> {
+    const { leading, leaderships } = this;
+    if (leading && this.turnWrites.isIdle && this.caughtUpIn === leaderships) return;
+    this.turnWrites.flush();
+    try {
+      await this.control(encodeTime);
+    } catch (error) {
+      // Whatever became of this entry, the work that waits for it has had no effect.
+      const isUnknown = toKvError(error).outcome === 'unknown';
+      throw isUnknown ? writeError({ kind: 'notApplied', reason: 'notLeader' }) : error;
+    }
+    this.caughtUpIn = leaderships;
   }
 
   private count({ keys }: Work<unknown>): void {

@@ -94,6 +94,16 @@ export class TurnWrites {
     else this.proposeSoon();
   }
 
+  /** No write is gathered or on its way. */
+  get isIdle(): boolean {
+    return this.isEmpty && this.onTheWay === 0;
+  }
+
+  /** Proposes what is gathered, so that it comes before the next proposal. */
+  flush(): void {
+    this.propose();
+  }
+
   /** This replica does not lead any more: what is still here was not applied, and can go elsewhere. */
   letGo(): void {
     this.propose();

@@ -115,6 +115,18 @@ describe('Redis clients of a node that does not lead', function () {
     }
   });
 
+  it('D67: have EXEC aborted by a watched key that came and went, and not by a new leader', async () => {
+    const [other, unaffected] = [connect(), connect()];
+    await redis.watch('{t}lock');
+    await unaffected.watch('{t}never');
+    await other.set('{t}lock', 1);
+    await other.del('{t}lock');
+    const leader = await leaderOf(started());
+    await moveLeaderTo([1, 2, 3].find((node) => node !== leader && node !== follower) ?? 0);
+    expect(await redis.multi().set('{t}stock', 1).exec()).to.equal(null);
+    expect(await unaffected.multi().set('{t}stock', 2).exec()).to.deep.equal([[null, 'OK']]);
+  });
+
   it('D68: get all keys from a SCAN that began while the node led', async () => {
     const names = range(50).map((n) => `scanned${n}`);
     await Promise.all(names.map((name) => redis.set(name, 1)));

@@ -38,8 +38,8 @@ export interface Run {
   /** Revision 0: there was no value. */
   readonly read: readonly { readonly key: Uint8Array; readonly revision: number }[];
   /**
-   * Their keys are among those that were read, but for those of elements. Each key comes once, and something changes: a
-   * migration waits for what comes with a change number.
+   * Their keys are among those that were read, but for those of elements. Each key comes once, unless it is stored and
+   * then removed. Something changes: a migration waits for what comes with a change number.
    */
   readonly effects: readonly Effect[];
 }

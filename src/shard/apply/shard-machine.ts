@@ -36,6 +36,7 @@ import {
   type SlotState,
 } from '../moving/slot-state.js';
 import { initialState, WorkingState, type Visible } from './working-state.js';
+import { RecentRemovals } from './recent-removals.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import type { SlotFinder } from './write-slot.js';
@@ -68,6 +69,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly engine: Engine;
   readonly endOfTurn: Clock['endOfTurn'];
   readonly due = new DueTimes();
+  removals = new RecentRemovals();
   /** The states without a copy, for the path of each request. Writes change their counts in place; all else gives a new state. */
   readonly live: SlotStates & SlotFinder = {
     slotState: (slot) => this.slots.get(slot) ?? initialState(this.founding, slot),
@@ -201,6 +203,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal = new SlotJournal(this.prefix);
     const pause = timeSlice(this.clock);
     const states = await this.journal.load(this.engine, pause);
+    this.removals = new RecentRemovals(states);
     for (const [slot, state] of states) this.keepState(slot, state);
     await clearLitter(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
@@ -233,6 +236,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
       founding,
       before,
       pinsBefore,
+      removals: this.removals,
     });
     const run = new ApplyRun(state);
     const results: CommandResult[] = [];

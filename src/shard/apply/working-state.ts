@@ -21,6 +21,8 @@ import { addSum, recordSum, subtractSum } from './content-sum.js';
 import { decodeElement, scoreKeyOf } from '../values/element-codec.js';
 import { DueTimes, expiryKey } from './expiry-index.js';
 import type { Cell, Overlay, RecordName } from './overlay.js';
+import type { RecentRemovals } from './recent-removals.js';
+import { decodeValue } from './value-codec.js';
 import { slotOfKey } from '../moving/slot-of-key.js';
 import { changeKey, changesOf, type RecordKind } from '../moving/change-index.js';
 import {
@@ -55,6 +57,7 @@ export interface WorkingStateOptions {
   readonly before: (slot: Slot) => SlotState | undefined;
   /** Pins of a hash slot, as they were before the batch. */
   readonly pinsBefore: (home: Slot) => readonly Slot[];
+  readonly removals: Pick<RecentRemovals, 'add'>;
 }
 
 /** Where a record was found. Keys are told apart by identity: they belong to the command. */
@@ -89,6 +92,7 @@ export class WorkingState {
   private readonly found: Partial<Record<RecordKind, FoundRecord>> = {};
   private readonly before: WorkingStateOptions['before'];
   private readonly pinsBefore: WorkingStateOptions['pinsBefore'];
+  private readonly removals: WorkingStateOptions['removals'];
   /** Pins of which nothing was said before the batch. */
   private readonly freshPins: Slot[] = [];
 
@@ -104,6 +108,7 @@ export class WorkingState {
     this.founding = founding;
     this.before = before;
     this.pinsBefore = options.pinsBefore;
+    this.removals = options.removals;
   }
 
   // ---- slots
@@ -279,6 +284,7 @@ export class WorkingState {
   remove(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     const cell = this.find(slot, kind, key);
     if (cell.value === undefined) return;
+    if (kind === KeyKind.value) this.removals.add(slot, key, decodeValue(cell.value).revision);
     this.discount(slot, kind, key, cell);
     this.overlay.set(cell, undefined);
     this.index(slot, kind, key);

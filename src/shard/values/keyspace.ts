@@ -36,7 +36,8 @@ export interface Held {
 export type KeyChange =
   | { readonly kind: 'store'; readonly key: Uint8Array; readonly held: Held }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
-  | { readonly kind: 'remove'; readonly key: Uint8Array };
+  /** `isTransient`: the work has also created the value. */
+  | { readonly kind: 'remove'; readonly key: Uint8Array; readonly isTransient: boolean };
 
 interface Place {
   readonly key: Uint8Array;
@@ -44,23 +45,35 @@ interface Place {
   readonly before: Held | undefined;
   /** Changes of the collection when it was found. */
   readonly changesBefore: number;
+  /** The revision of a value that is still stored but has expired, or 0. */
+  readonly expiredRevision: number;
   held: Held | undefined;
+  /** It had a value before `held`. */
+  hadValue: boolean;
   /** The work has asked for it. */
   isTouched: boolean;
 }
 
-/** Short commands can make large values: all that a piece of work may set. */
+/** Short commands can make large values. This limits those that one piece of work has stored and not replaced. */
 const storedBytesMax = 128 * MiB;
+/** This limit includes the replaced ones: each took time to copy, and a reply may still refer to it. */
+const copiedBytesMax = 512 * MiB;
+/** No further work shares a keyspace in which so much was stored. */
+const sharedBytesMax = 32 * MiB;
 
 export interface KeyspaceOptions {
   /** Wall-clock time: expiry counts against it. */
   readonly nowMs: number;
   /** Keys that the work has named. Others must not be asked for. */
-  readonly found: Iterable<readonly [key: Uint8Array, held: Held | undefined]>;
+  readonly found: Iterable<
+    readonly [key: Uint8Array, held: Held | undefined, expiredRevision?: number | undefined]
+  >;
   /** A number from 0 to below 1. */
   readonly random: () => number;
   /** Undefined: nothing is read later. */
   readonly reading?: Reading | undefined;
+  /** Undefined: the keys belong to no slot. */
+  readonly history?: SlotHistory | undefined;
 }
 
 /** What the work on a keyspace reads of large collections. */
@@ -71,22 +84,44 @@ export interface Reading {
   readonly isMuch: boolean;
 }
 
+/** What a replica knows of the values that a slot has lost. */
+export interface SlotHistory {
+  /** The position of the slot before its values were read. Every replica understands it. */
+  position(): string;
+  /** True also when it is not known. `storedRevision` is that of an expired value that is still stored, or 0. */
+  hadValueSince(position: string, key: Uint8Array, storedRevision: number): boolean;
+}
+
 export class Keyspace {
   /** The work has asked for the time or for an expiry, which only the leader can tell. */
   hasUsedTime = false;
   private readonly timeMs: number;
   readonly random: () => number;
   private readonly reading: Reading | undefined;
+  private readonly history: SlotHistory | undefined;
   private readonly places = new Map<string, Place>();
+  /** The sizes of the values that the current piece of work has stored. */
+  private readonly stored = new Map<Place, number>();
   private storedBytes = 0;
+  private copiedBytes = 0;
+  private sharedBytes = 0;
 
-  constructor({ nowMs, found, random, reading }: KeyspaceOptions) {
+  constructor({ nowMs, found, random, reading, history }: KeyspaceOptions) {
+    this.history = history;
     this.timeMs = nowMs;
     this.random = random;
     this.reading = reading;
-    for (const [key, held] of found) {
+    for (const [key, held, expiredRevision = 0] of found) {
       const changesBefore = held === undefined ? 0 : changesOf(held.value);
-      this.places.set(nameOf(key), { key, before: held, changesBefore, held, isTouched: false });
+      this.places.set(nameOf(key), {
+        key,
+        before: held,
+        changesBefore,
+        expiredRevision,
+        held,
+        hadValue: false,
+        isTouched: false,
+      });
     }
   }
 
@@ -98,10 +133,14 @@ export class Keyspace {
   /** Called before each piece of work that shares the keyspace. */
   begin(): void {
     this.reading?.begin();
+    if (this.stored.size > 0) this.stored.clear();
+    this.storedBytes = 0;
+    this.copiedBytes = 0;
   }
 
-  get hasReadMuch(): boolean {
-    return this.reading?.isMuch === true;
+  /** So much was read or stored that further work should get a keyspace of its own. */
+  get isFull(): boolean {
+    return this.reading?.isMuch === true || this.sharedBytes >= sharedBytesMax;
   }
 
   /** Counts the changes to the collections of these keys. */
@@ -141,9 +180,15 @@ export class Keyspace {
 
   /** Replaces whatever the key held, and its expiry. */
   set(key: Uint8Array, value: Value, expiresAtMs = 0): void {
-    this.storedBytes += bytesInMemory(value);
-    if (this.storedBytes > storedBytesMax) throw tooMuch(this.storedBytes);
-    this.place(key).held = { value, expiresAtMs: bounded(expiresAtMs) };
+    const place = this.place(key);
+    const bytes = bytesInMemory(value);
+    this.storedBytes += bytes - (this.stored.get(place) ?? 0);
+    this.stored.set(place, bytes);
+    this.copiedBytes += bytes;
+    this.sharedBytes += bytes;
+    if (this.storedBytes > storedBytesMax) throw tooMuch(this.storedBytes, storedBytesMax);
+    if (this.copiedBytes > copiedBytesMax) throw tooMuch(this.copiedBytes, copiedBytesMax);
+    place.held = { value, expiresAtMs: bounded(expiresAtMs) };
   }
 
   /** Returns whether there was a value. */
@@ -157,6 +202,16 @@ export class Keyspace {
   revisionOf(key: Uint8Array): number {
     const place = this.place(key);
     return changeOf(place) === undefined ? (place.before?.revision ?? 0) : -1;
+  }
+
+  /** The position of the slot, for a later `hadValueSince`. */
+  get position(): string | undefined {
+    return this.history?.position();
+  }
+
+  /** Tells whether a key without a value may have had one since that position. */
+  hadValueSince(position: string, key: Uint8Array): boolean {
+    return this.history?.hadValueSince(position, key, this.place(key).expiredRevision) ?? true;
   }
 
   /** When the key expires, in ms since 1970; 0: it does not, or there is none. */
@@ -206,17 +261,25 @@ export class Keyspace {
     if (place === undefined)
       throw new RangeError('a key was asked for that the command did not name');
     place.isTouched = true;
+    place.hadValue ||= hasBeenFilled(place.held);
     return place;
   }
 }
 
-function changeOf({ key, before, changesBefore, held }: Place): KeyChange | undefined {
-  if (held === undefined || isEmpty(held.value))
-    return before === undefined ? undefined : { kind: 'remove', key };
+function changeOf({ key, before, changesBefore, held, hadValue }: Place): KeyChange | undefined {
+  if (held === undefined || isEmpty(held.value)) {
+    const isTransient = before === undefined;
+    return hadValue || hasBeenFilled(held) ? { kind: 'remove', key, isTransient } : undefined;
+  }
   if (before?.value !== held.value || changesOf(held.value) !== changesBefore)
     return { kind: 'store', key, held };
   if (before.expiresAtMs === held.expiresAtMs) return undefined;
   return { kind: 'expiry', key, expiresAtMs: held.expiresAtMs };
+}
+
+/** False for a collection that a command has opened and left empty. */
+function hasBeenFilled(held: Held | undefined): boolean {
+  return held !== undefined && (!isEmpty(held.value) || changesOf(held.value) > 0);
 }
 
 /** Further away there are no exact numbers. */
@@ -224,10 +287,10 @@ function bounded(expiresAtMs: number): number {
   return Math.min(expiresAtMs, Number.MAX_SAFE_INTEGER);
 }
 
-function tooMuch(size: number): KvError {
+function tooMuch(size: number, limit: number): KvError {
   return new KvError(
-    `the values that are stored together have ${size} bytes, the limit is ${storedBytesMax}: store fewer at once`,
-    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: storedBytesMax, size },
+    `the values that are stored together have ${size} bytes, the limit is ${limit}: store fewer at once`,
+    { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
   );
 }
 
