@@ -1,12 +1,16 @@
 /** Runs one unit of Redis' tests against a server, in a process of its own. */
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { readFile, writeFile } from 'node:fs/promises';
+import { join } from 'node:path';
 import { createInterface } from 'node:readline';
 
 export interface Unit {
   readonly name: string;
   /** That Redis itself passes in this way. */
   readonly checks: number;
+  /** Changes which parts of the file run, by replacing the first occurrence of a text in a copy. No check is changed. */
+  readonly edit?: { readonly find: string; readonly replace: string };
 }
 
 export interface UnitRun {
@@ -37,15 +41,21 @@ const problemLines = 3;
 /** What every run leaves out: how Redis stores and replicates, and what only a server of the tests' own can show. */
 const common = [
   ...['--cluster-mode', '--durable', '--ignore-encoding', '--ignore-digest', '--no-latency'],
-  ...['--tags', '-needs:debug -needs:repl -slow', '--timeout', String(silentSecondsMax)],
+  ...[
+    '--tags',
+    '-needs:debug -needs:pfdebug -needs:repl -slow',
+    '--timeout',
+    String(silentSecondsMax),
+  ],
 ];
 
 export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
   const { source, host, port, choice, isVerbose } = target;
   const server = ['--host', host, '--port', String(port)];
+  const name = await prepareFile(unit, source);
   const child = spawn(
     'tclsh',
-    ['tests/test_helper.tcl', ...server, ...common, ...choice, '--single', `unit/${unit.name}`],
+    ['tests/test_helper.tcl', ...server, ...common, ...choice, '--single', `unit/${name}`],
     // No colours.
     { cwd: source, env: { ...process.env, TERM: 'dumb' }, stdio: ['ignore', 'pipe', 'inherit'] },
   );
@@ -56,6 +66,16 @@ export async function runUnit(unit: Unit, target: Target): Promise<UnitRun> {
   });
   await once(child, 'close');
   return judge(unit, lines);
+}
+
+/** Returns the name of the file that is to run. */
+async function prepareFile({ name, edit }: Unit, source: string): Promise<string> {
+  if (edit === undefined) return name;
+  const pathOf = (file: string): string => join(source, 'tests/unit', `${file}.tcl`);
+  const text = await readFile(pathOf(name), 'latin1');
+  if (!text.includes(edit.find)) throw new Error(`${pathOf(name)} does not contain '${edit.find}'`);
+  await writeFile(pathOf(`${name}-edited`), text.replace(edit.find, edit.replace), 'latin1');
+  return `${name}-edited`;
 }
 
 /** What the output of the tests says. */

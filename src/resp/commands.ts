@@ -1,11 +1,12 @@
 /** All commands by name, and what COMMAND tells of them. */
-import { wrongNumber } from './arguments.js';
+import { syntaxError, upper, wrongNumber } from './arguments.js';
 import { clusterCommands } from './commands/cluster-commands.js';
-import { keysOf, noKeys, type Command } from './command.js';
+import { CommandError, keysOf, noKeys, type Command } from './command.js';
 import { connectionCommands } from './commands/connection-commands.js';
 import { array, bulk, error, integer, nil, type Reply } from './reply.js';
 import { messageCommands } from './commands/message-commands.js';
 import { scanCommands } from './commands/scan-commands.js';
+import { globOf } from './commands/scan-options.js';
 import { serverCommands } from './commands/server-commands.js';
 import { slotCommands } from './slot-commands.js';
 
@@ -22,7 +23,7 @@ const list: Command = {
       case 'COUNT':
         return integer(commands.size);
       case 'LIST':
-        return array([...commands.keys()].map(bulk));
+        return array(filterNames(names).map(bulk));
       case 'INFO':
         return array(names.map((name) => describedByName(name.toString('latin1'))));
       case 'GETKEYS':
@@ -48,6 +49,19 @@ export const commands: ReadonlyMap<string, Command> = new Map(
     list,
   ].map((command) => [command.name, command]),
 );
+
+/** Answers COMMAND LIST, whose words may be `FILTERBY PATTERN p`. No command belongs to a module or an ACL category. */
+function filterNames(words: readonly Buffer[]): readonly string[] {
+  const [option, filter, value] = words;
+  const all = [...commands.keys()];
+  if (option === undefined) return all;
+  if (upper(option) !== 'FILTERBY' || value === undefined || words.length > 3)
+    throw new CommandError(syntaxError);
+  if (['MODULE', 'ACLCAT'].includes(upper(filter))) return [];
+  if (upper(filter) !== 'PATTERN') throw new CommandError(syntaxError);
+  const glob = globOf(Buffer.from(value.toString('latin1').toLowerCase(), 'latin1'));
+  return all.filter((name) => glob.matches(Buffer.from(name)));
+}
 
 function describedByName(name: string): Reply {
   const command = commands.get(name.toLowerCase());

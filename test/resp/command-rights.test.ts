@@ -107,6 +107,7 @@ describe('the rights that Redis commands need', () => {
       'sort r': 'reader both all',
       'sort r store w': 'both all',
       'sort r store w store r2': 'all',
+      'sort r store r2 store w': 'both all',
       'georadius r 0 0 1 m storedist w': 'both all',
       'georadiusbymember r a 1 m store r2': 'all',
       'lmove w w2 left left': 'both all',
@@ -179,6 +180,7 @@ describe('a Redis client of a cluster with rights', () => {
   const control = new TestControl(state);
   let listener: RespListener;
   let client: RedisClient;
+  const scanned = new Set<string>();
 
   beforeEach(async () => {
     state.rights = rightsOf(users);
@@ -200,7 +202,10 @@ describe('a Redis client of a cluster with rights', () => {
               revision: 1,
               previous: undefined,
             } as const),
-          scan: () => Promise.reject(new Error('no scan is tested')),
+          scan: ({ prefix }) => {
+            scanned.add(Buffer.from(prefix).toString());
+            return Promise.resolve({ kvs: [], cursor: new Uint8Array(), done: true });
+          },
         },
         cursors: new ScanCursors(),
         messages: new Messages(() => undefined),
@@ -276,6 +281,12 @@ describe('a Redis client of a cluster with rights', () => {
       listener.checkRights();
       await closed;
     });
+
+  it('looks at no key outside its pattern, even with a made-up cursor', async () => {
+    await client.ask(`AUTH ${tokenOf('reader')}`);
+    expect(await client.ask('SCAN 12345 MATCH r*')).to.deep.equal(['0', []]);
+    expect([...scanned]).to.deep.equal(['r']);
+  });
 
   it('needs no password while rights are off', async () => {
     state.rights = { ...state.rights, enabled: false };

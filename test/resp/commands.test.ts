@@ -2,7 +2,24 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
+import type { CommandContext } from '../../src/resp/command.js';
 import { commands } from '../../src/resp/commands.js';
+import { array, bulk } from '../../src/resp/reply.js';
+
+describe('COMMAND LIST', () => {
+  const list = (text: string): unknown => {
+    const command = commands.get('command');
+    if (command === undefined || !('run' in command)) throw new Error('COMMAND is missing');
+    const words = text.split(' ').map((word) => Buffer.from(word));
+    return command.run(words, {} as CommandContext);
+  };
+
+  it('filters by pattern, and refuses other words', () => {
+    expect(list('list filterby pattern GETE?')).to.deep.equal(array([bulk('getex')]));
+    expect(list('list filterby module json')).to.deep.equal(array([]));
+    expect(() => list('list filterby other x')).to.throw('ERR syntax error');
+  });
+});
 
 describe('the page on Redis clients', () => {
   it('names every command', () => {

@@ -124,6 +124,8 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
     'return {collectgarbage(), type(collectgarbage("count"))}',
     'return select(2, pcall(loadstring, "return KEYS[1]"))()',
     'return {1, type, cjson.null, 4}',
+    'return {redis.call("ping"), redis.call("ping", "a"), redis.pcall("config", "get", "x").err}',
+    'getmetatable(_G).__index = {}',
     'redis.call("set", "k", "\\0\'\\\\\\r\\n\\n\\r") return redis.call("get", "k")',
   ],
 };

@@ -1,3 +1,6 @@
+import { spawnSync } from 'node:child_process';
+import { dirname } from 'node:path';
+import { fileURLToPath } from 'node:url';
 import { expect } from 'chai';
 import { readSkips } from '../../scripts/redis-suite/skips.js';
 import { judge } from '../../scripts/redis-suite/unit.js';
@@ -32,6 +35,16 @@ describe("Runner of Redis' own tests", () => {
     const lines = ['[ok]: SET (1 ms)', '[exception]: Executing test client: lost'];
     expect(judge(unit, lines).failed).to.equal(4);
     expect(judge(unit, []).failed).to.equal(5);
+  });
+
+  it('fails in CI if there is no tclsh', () => {
+    const script = fileURLToPath(new URL('../../scripts/redis-suite.js', import.meta.url));
+    const { status, stderr } = spawnSync(process.execPath, [script], {
+      env: { PATH: dirname(script), CI: 'true' },
+      encoding: 'utf8',
+    });
+    expect(stderr).to.include("Redis' tests cannot run here, and CI is set: spawn tclsh ENOENT");
+    expect(status).to.equal(1);
   });
 
   it('knows a reason for each check that it skips', () => {

@@ -18,7 +18,7 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
   const { glob, count, type } = scanOptions(options, true);
   const { cursors } = context;
-  const { cursor, slots } = await placeOf(number, context);
+  const { cursor, slots } = await placeOf(number, glob.prefix, context);
   const lengthMax = Math.min(count, countMax);
   const page = await keyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
   const place = page.done ? undefined : decodeCursor(page.cursor);
@@ -29,8 +29,15 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
   return array([bulk(String(next)), array(found.map(({ key }) => bulk(key)))]);
 }
 
-/** The scan's own cursor behind a number that this node or another one gave out. */
-async function placeOf(number: number, context: CommandContext): Promise<ScanPlace> {
+/**
+ * The scan's own cursor behind a number that this node or another one gave out. Only keys with the prefix of the pattern
+ * are compared: otherwise a made-up number would tell whether a key exists that the user may not read.
+ */
+async function placeOf(
+  number: number,
+  prefix: Uint8Array,
+  context: CommandContext,
+): Promise<ScanPlace> {
   if (number === 0) return { cursor: undefined, slots: slotsToWalk(context) };
   const { store, cursors } = context;
   const slot = number < 0 ? undefined : slotOfCursor(number);
@@ -42,7 +49,7 @@ async function placeOf(number: number, context: CommandContext): Promise<ScanPla
   const numberOf = cursorNumbers(slots);
   if (numberOf({ slot, from: nothing }) === number) return { cursor: beginning, slots };
   for (let cursor: Uint8Array | undefined = beginning; cursor !== undefined;) {
-    const page = await store.scan({ prefix: nothing, slot, cursor, lengthMax: countMax });
+    const page = await store.scan({ prefix, slot, cursor, lengthMax: countMax });
     const found = page.kvs
       .map(({ key }) => ({ slot, from: behindKey(key) }))
       .find((position) => numberOf(position) === number);

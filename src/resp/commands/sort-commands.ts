@@ -139,7 +139,7 @@ export const sortCommands: readonly SlotCommand[] = [
     ...writes('sort', -2, sort),
     keysIn: (words) => [
       ...words.slice(1, 2),
-      ...optionsIn(words.slice(2)).flatMap(({ name, values }) => (name === 'STORE' ? values : [])),
+      ...(optionsIn(words.slice(2)).findLast(({ name }) => name === 'STORE')?.values ?? []),
     ],
   },
   reads('sort_ro', -2, readOnly),

@@ -155,8 +155,9 @@ for name in next, realGlobals do realGlobals[name] = nil end
 
 local function refuse() error('Attempt to modify a readonly table', 2) end
 
-local function readonly(known)
-  return setmetatable({}, { __index = known, __newindex = refuse, __metatable = false })
+-- getmetatable returns the shown value instead of the metatable.
+local function readonly(known, shown)
+  return setmetatable({}, { __index = known, __newindex = refuse, __metatable = shown or false })
 end
 
 local function failure(co, problem)
@@ -197,7 +198,7 @@ function requests.start(id)
   local source, keys, arguments = receive()
   local globals = setmetatable({ KEYS = keys, ARGV = arguments }, { __index = functions })
   for name, library in next, libraries do globals[name] = readonly(library) end
-  globals._G = readonly(globals)
+  globals._G = readonly(globals, readonly())
   local script, problem = loadstring(source, '@user_script')
   if not script then return 'stopped', problem end
   current = { ticks = 0, globals = globals._G }

@@ -1,5 +1,6 @@
 /** A run of a script: what it calls works on the values of the keys that it was given. */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
+import { wrongNumber } from '../arguments.js';
 import { CommandError, keysOf, noKeys, type SlotCommand } from '../command.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
@@ -19,9 +20,10 @@ export interface ScriptRun {
   readonly commandOf: (name: string) => SlotCommand | undefined;
 }
 
-/** They wait, or belong to a connection, or run scripts. */
+/** These commands block, belong to a connection, administer the server, or run scripts. */
 const refused: ReadonlySet<string> = new Set(
   `eval evalsha eval_ro evalsha_ro script multi exec discard watch unwatch client subscribe psubscribe
+  ssubscribe unsubscribe punsubscribe sunsubscribe auth hello quit reset acl config cluster function
   blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop`.split(/\s+/),
 );
 
@@ -32,6 +34,19 @@ const time = reads(
   (_, { nowMs }) => array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk)),
   noKeys,
 );
+
+const ping = reads(
+  'ping',
+  -1,
+  ([text, ...more]) => {
+    if (more.length > 0) throw wrongNumber('ping');
+    return text === undefined ? { kind: 'status', text: 'PONG' } : bulk(text);
+  },
+  noKeys,
+);
+
+/** Clients get these commands from their node, and scripts from the leader that runs them. */
+const withoutKeys = new Map([time, ping].map((command) => [command.name, command]));
 
 const latin1 = (word: Buffer): string => word.toString('latin1');
 
@@ -95,7 +110,7 @@ class ScriptHost {
   private commandOf(name: string): SlotCommand {
     if (refused.has(name))
       throw new CommandError('ERR This Redis command is not allowed from script');
-    const command = name === 'time' ? time : this.run.commandOf(name);
+    const command = withoutKeys.get(name) ?? this.run.commandOf(name);
     if (command === undefined)
       throw new CommandError('ERR Unknown Redis command called from script');
     if (this.run.isReadOnly && command.flags.includes('write'))
