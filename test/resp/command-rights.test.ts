@@ -204,7 +204,13 @@ describe('a Redis client of a cluster with rights', () => {
             } as const),
           scan: ({ prefix }) => {
             scanned.add(Buffer.from(prefix).toString());
-            return Promise.resolve({ kvs: [], cursor: new Uint8Array(), done: true });
+            return Promise.resolve({
+              kvs: [],
+              cursor: new Uint8Array(),
+              done: true,
+              positions: [],
+              logTimeMs: 0,
+            });
           },
         },
         cursors: new ScanCursors(),

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { MemoryRedis } from './memory-redis.js';
 import { isInstalled, RealRedis } from './real-redis.js';
 
-async function run(redis: MemoryRedis | RealRedis, script: string): Promise<string> {
-  const words = ['EVAL', script, '1', 'k'].map((word) => Buffer.from(word, 'latin1'));
+async function run(redis: MemoryRedis | RealRedis, script: string, word = ''): Promise<string> {
+  const words = ['EVAL', script, '1', 'k', word].map((each) => Buffer.from(each, 'latin1'));
   return (await redis.send(words)).toString('latin1');
 }
 
@@ -66,7 +66,6 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
       )
       .flatMap((given) => returning(`cjson.encode(${given})`)),
     'local t = {} t[1] = t return {pcall(cjson.encode, t)}',
-    'local t = {} for at = 1, 250000 do t[at] = "a" end return redis.sha1hex(cjson.encode(t))',
     ...onX86('return cjson.encode({[1798208384123] = 1})'),
   ],
   'cjson.decode': [
@@ -91,12 +90,18 @@ const scripts: Readonly<Record<string, readonly string[]>> = {
         '-',
         '[+1, 0x1f, 007, 1.]',
       )
-      .concat('{"b":1,"a":null,"10":[],"2":{"b":true},"b":2}', '[1e400]', '[-Infinity]', '.5', '1e')
+      .concat(
+        '{"b":1,"a":null,"10":[],"2":{"b":true},"b":2}',
+        '[12.5, 12e2, 120]',
+        '[1e400]',
+        '[-Infinity]',
+        '.5',
+        '1e',
+      )
       .flatMap((text) => returning(`cjson.encode(cjson.decode([==[${text}]==]))`)),
     ...returning('cjson.decode("1\\0")', 'cjson.decode(12)', 'cjson.decode(nil)'),
     'return #cjson.encode(cjson.decode(string.rep("[", 1000) .. string.rep("]", 1000)))',
     'return {pcall(cjson.decode, string.rep("[", 1001))}',
-    'local t = {} for at = 1, 270000 do t[at] = at end return #cjson.decode("[" .. table.concat(t, ",") .. "]")',
   ],
   // In Redis a setting outlasts the script, so each is set back.
   'the settings of cjson': [
@@ -134,6 +139,18 @@ describe("Lua's library in scripts", () => {
   it('formats a time in milliseconds', async () => {
     const script = 'return string.format("%d %x", 1798208384123, tonumber("1a2ad926c7b", 16))';
     expect(await run(new MemoryRedis(), script)).to.equal('$25\r\n1798208384123 1a2ad926c7b\r\n');
+  });
+
+  it('encodes 250,000 strings as JSON', async () => {
+    const script = 'local t = {} for at = 1, 250000 do t[at] = "a" end return #cjson.encode(t)';
+    expect(await run(new MemoryRedis(), script)).to.equal(':1000001\r\n');
+  });
+
+  it('decodes more numbers than a function of Lua can have constants', async () => {
+    const json = JSON.stringify(Array.from({ length: 2 ** 18 + 1 }, (_, at) => at));
+    expect(await run(new MemoryRedis(), 'return #cjson.decode(ARGV[1])', json)).to.equal(
+      ':262145\r\n',
+    );
   });
 
   it('refuses to unpack a range whose length overflows', async () => {

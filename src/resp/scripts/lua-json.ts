@@ -87,8 +87,10 @@ function arrayLength(table: LuaTable, settings: JsonSettings): number {
   throw cannotSerialise(table, 'excessively sparse array');
 }
 
-const quote = (text: string): string =>
-  JSON.stringify(text).replace(/\//g, '\\/').replace(/\x7f/g, '\\u007f');
+function quote(text: string): string {
+  if (!/[^ -~]|["/\\]/.test(text)) return `"${text}"`;
+  return JSON.stringify(text).replace(/\//g, '\\/').replace(/\x7f/g, '\\u007f');
+}
 
 export function decodeJson(text: string, settings: JsonSettings): LuaValue {
   if (text.length >= 2 && text.slice(0, 2).includes('\0'))
@@ -120,6 +122,8 @@ const plainCharacters = /[^"\\\0]*/y;
 /** A surrogate is valid only in a pair. */
 const unicodeEscape =
   /\\u(?:[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|(?![dD][89a-fA-F])[\da-fA-F]{4})/y;
+/** Most numbers have this form, which is faster to read. */
+const plainInteger = /[1-9]\d*(?![\d.eE])/y;
 /** These are the beginnings of what C takes for a number and JSON does not. */
 const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
 /** Lua's memory could not hold more values, at 16 bytes each. */
@@ -127,7 +131,7 @@ const valuesMax = memoryBytesMax / 16;
 
 function matchAt(pattern: RegExp, text: string, at: number): string | undefined {
   pattern.lastIndex = at;
-  return pattern.exec(text)?.[0];
+  return pattern.test(text) ? text.slice(at, pattern.lastIndex) : undefined;
 }
 
 /** A recursive descent parser that looks at one token at a time. */
@@ -197,6 +201,11 @@ class JsonDecoder {
       return mark;
     }
     if (first === '"') return this.scanString();
+    const integer = matchAt(plainInteger, text, this.at);
+    if (integer !== undefined) {
+      [this.scalar, this.at] = [Number(integer), this.at + integer.length];
+      return 'T_NUMBER';
+    }
     const isInvalid = matchAt(invalidNumber, text, this.at) !== undefined;
     const isNumeric = first === '-' || (first >= '0' && first <= '9');
     if (isNumeric || (isInvalid && this.settings.decodesInvalidNumbers)) {

@@ -25,7 +25,6 @@ interface LuaModule {
   _luaL_loadbuffer(state: number, code: number, bytes: number, name: number): number;
   _lua_call(state: number, values: number, results: number): void;
   _lua_pcall(state: number, values: number, results: number, handler: number): number;
-  _lua_gettop(state: number): number;
   _lua_settop(state: number, size: number): void;
   _lua_replace(state: number, index: number): void;
   _lua_pushstring(state: number, text: number): void;
@@ -138,7 +137,7 @@ export class LuaMachine {
   /** Calls a kept function without arguments, and returns its results. Throws LuaError if it fails. */
   call(address: number, depthMax: number): readonly LuaValue[] {
     const { module, main } = this;
-    const kept = module._lua_gettop(main);
+    const kept = this.count(main);
     try {
       this.pushWord(main, types.function, address);
       if (module._lua_pcall(main, 0, allResults, 0) !== 0)
@@ -184,7 +183,8 @@ export class LuaMachine {
 
   /** Returns the number of values on the stack. */
   count(state: number): number {
-    return this.module._lua_gettop(state);
+    const { top, base } = layout.state;
+    return (this.word(state + top) - this.word(state + base)) / layout.value.size;
   }
 
   /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */

@@ -64,7 +64,8 @@ class LuaThread {
     this.worker.on('error', (error) => {
       this.end(error.message);
     });
-    this.watch();
+    // This request does nothing. It takes the time that the thread needs to start, which no script is to be charged for.
+    void this.send({ kind: 'forget', run: 0 });
   }
 
   send(request: LuaRequest): Promise<Outcome> {
