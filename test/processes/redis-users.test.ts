@@ -23,11 +23,16 @@ describe('Redis users with one prefix each, on a node that does not lead', funct
 
   async function connect(user: string, node: number): Promise<Redis> {
     const port = Number(cluster.node(node).redisPlainAddress?.split(':').at(-1));
-    const redis = new Redis({ port, host: '127.0.0.1', tls: { ca }, enableReadyCheck: false });
+    const redis = new Redis({
+      ...{ port, host: '127.0.0.1', tls: { ca }, username: user, password: tokens.get(user) ?? '' },
+      ...{ lazyConnect: true, retryStrategy: () => null },
+    });
     opened.push(redis);
+    // A refused login also rejects the commands below, and the user reaches each node a moment after it was added.
+    redis.on('error', () => undefined);
     await cluster.waitFor(`node ${node} to know user ${user}`, 30_000, async () => {
-      const reply = await messageOf(redis.auth(user, tokens.get(user) ?? ''));
-      return reply === 'OK';
+      if (redis.status === 'wait' || redis.status === 'end') await messageOf(redis.connect());
+      return (await messageOf(redis.acl('WHOAMI'))) === user;
     });
     return redis;
   }
