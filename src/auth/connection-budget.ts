@@ -8,11 +8,11 @@
  */
 import type { Server, Socket } from 'node:net';
 
-/** Of the descriptors. Storage and the connections that this node opens need the rest. */
+/** The budget's share of the descriptors. Storage and the connections that this node opens need the rest. */
 const acceptedShare = 0.5;
-/** Of the budget. */
+/** The share of the budget for clients that have logged in. */
 const clientShare = 0.75;
-/** Where a login is needed. Each can hold about 200 KiB of an unfinished handshake or request. */
+/** Limits anonymous connections where a login is needed. Each can hold about 200 KiB of an unfinished handshake or request. */
 const anonymousMax = 2048;
 
 type Holder = 'client' | 'node';
@@ -27,7 +27,7 @@ interface Accepted {
 export class ConnectionBudget {
   readonly connectionsMax: number;
   readonly clientsMax: number;
-  /** Without permissions nobody is an outsider, and a pool may open all its connections before it uses one. */
+  /** While permissions are off every client is trusted, and a pool may open all its connections before it uses one. */
   isLoginNeeded = false;
   /** By both ends: the servers behind a port see wrappers of the accepted socket, such as a TLS socket. */
   private readonly accepted = new Map<string, Accepted>();

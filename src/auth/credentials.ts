@@ -34,7 +34,7 @@ export class Credentials {
   /** For new connections; those that are open go on with what they began with. */
   context: SecureContext;
   pem: Pem;
-  /** Of the certificate, or of a CA of its chain if that expires earlier. */
+  /** The expiry of the certificate, or of a CA of its chain if that is earlier. */
   expiry: Expiry;
   /** Called with each new pair of certificate and key, and each new list of CAs. */
   readonly onChange: (() => void)[] = [];

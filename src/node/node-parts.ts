@@ -122,9 +122,7 @@ export async function openParts(options: FoundationOptions): Promise<NodeParts> 
   if (config.join.length === 0) await shards.found(replicaId(own), founders);
   if (foundations.topology !== undefined) onTopology(foundations.topology);
   const parts = {
-    ...{ config, clock, log, onFatal, foundations },
-    metadata,
-    shards,
+    ...{ config, clock, log, onFatal, foundations, metadata, shards },
     view,
     cache,
     rights,
