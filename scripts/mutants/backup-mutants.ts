@@ -10,7 +10,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'Prune deletes temporary files of other programs (D60)',
     file: 'src/cli/backup/prune.ts',
     find: 'used.has(name) || !isPackName(finalName(name))',
-    replace: "used.has(name) || !isPackName(finalName(name).replace(/.+/, '0'.repeat(64)))",
+    replace: 'used.has(name)',
     checks: [pruning],
   },
   {

@@ -3,7 +3,6 @@
  * does, before the first slot serves.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Rights } from '../../auth/rights.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
@@ -98,7 +97,7 @@ async function awaitEnforcement(client: QuorateClient): Promise<void> {
 async function enforces(client: QuorateClient, address: string): Promise<boolean> {
   try {
     const { document } = await client.at(address, rpc.getRights, {}, { timeoutMs: replyMsMax });
-    return (JSON.parse(document) as Rights).enabled;
+    return (JSON.parse(document) as { readonly enabled: boolean }).enabled;
   } catch (error) {
     // The node does not listen yet, or is still fetching the permissions.
     if (error instanceof KvError) return false;

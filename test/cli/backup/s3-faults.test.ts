@@ -25,7 +25,10 @@ describe('the client of S3', () => {
       { ...keys, AWS_ENDPOINT_URL: service, ...environment },
       {
         monotonicMs: () => nowMs,
-        pause: (ms) => Promise.resolve(void (nowMs += ms)),
+        pause: (ms) => {
+          nowMs += ms;
+          return Promise.resolve();
+        },
         warn: (line) => warnings.push(line),
       },
     );
@@ -60,7 +63,10 @@ describe('the client of S3', () => {
 
   it('signs the session token into every request, also below a path with special characters', async () => {
     const requests: IncomingMessage[] = [];
-    server.fault = (request) => void requests.push(request);
+    server.fault = (request) => {
+      requests.push(request);
+      return undefined;
+    };
     const environment = { AWS_SESSION_TOKEN: 'token', AWS_DEFAULT_REGION: 'eu-west-1' };
     const folder = new BackupFolder(open('s3://bucket/R&D (ä+b)', environment));
     const { manifest } = await writeBackup(folder, cut);
