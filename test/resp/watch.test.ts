@@ -43,11 +43,15 @@ describe('WATCH of a key that has no value', () => {
       expect(await other.askAll(['GET {t}stock', `EXISTS ${lock}`])).to.deep.equal([null, 0]);
     });
 
-  for (const passedMs of [2, 5000])
-    it(`D67: aborts EXEC when the key came and expired ${passedMs} ms ago`, async () => {
+  for (const isRemoved of [false, true])
+    it(`D67: aborts EXEC when the key came and expired, and is ${isRemoved ? 'removed' : 'still stored'}`, async () => {
+      const { served } = redis;
       await client.ask(`WATCH ${lock}`);
-      await other.ask(`SET ${lock} 1 PX 1`);
-      await redis.served.pass(passedMs);
+      await other.ask(`SET ${lock} 1 PX 1000`);
+      if (isRemoved) await served.pass(5000);
+      // No timer fires, so the expiry sweep does not run.
+      else served.clock.stall(5000);
+      await served.until('the stored keys', () => served.shard.keys === (isRemoved ? 0 : 1));
       expect(await exec()).to.equal(null);
     });
 
