@@ -9,7 +9,7 @@ import { LuaError, toInt, toLong } from './lua-values.js';
 const intMax = 2 ** 31 - 1;
 const unsignedLongMax = 2n ** 64n - 1n;
 
-/** A position beyond the longest string means the same as any other one beyond it. */
+/** A position beyond the longest string has the same effect, however large it is. */
 function toPosition(value: number): number {
   return Math.max(-(2 ** 30), Math.min(2 ** 30, Number(toLong(value))));
 }
