@@ -87,11 +87,9 @@ export const tiers = {
     [[script('node-versions', 'scripts/node-versions')]],
   ],
   faults: [
-    // The fault injection mostly waits, and the soak has a fixed rate.
-    [
-      [script('jepsen', 'jepsen/jepsen', '--smoke')],
-      [script('soak', 'scripts/soak', '--minutes', '3')],
-    ],
+    [[script('jepsen', 'jepsen/jepsen', '--smoke')]],
+    // The soak runs alone, because its load must be the same from beginning to end.
+    [[script('soak', 'scripts/soak', '--minutes', '3')]],
     // The mutants run alone: a check that starves and times out would count as a caught mutant.
     [[script('mutants', 'scripts/mutants', '--slice', 'rota/8')]],
   ],
