@@ -166,8 +166,8 @@ export class S3Store implements Store {
   private async send({ method, path, query, headers = {}, body }: Request): Promise<Reply> {
     const key = (this.prefix + path).split('/').map(escapeUri).join('/');
     const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
-    const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.sort().join('&')}` : key}`);
-    const signed = signRequest({ method, url, headers, body }, this.credentials, Date.now());
+    const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
+    const signed = await signRequest({ method, url, headers, body }, this.credentials, Date.now());
     try {
       const response = await fetch(url, {
         method,

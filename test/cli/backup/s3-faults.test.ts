@@ -44,9 +44,9 @@ describe('the client of S3', () => {
     server.close();
   });
 
-  it("signs the example request of S3's documentation", () => {
+  it("signs the example request of S3's documentation", async () => {
     const url = new URL('https://examplebucket.s3.amazonaws.com/test.txt');
-    const headers = signRequest(
+    const headers = await signRequest(
       { method: 'GET', url, headers: { range: 'bytes=0-9' }, body: undefined },
       {
         accessKeyId: 'AKIAIOSFODNN7EXAMPLE',
@@ -56,7 +56,7 @@ describe('the client of S3', () => {
       },
       Date.parse('2013-05-24T00:00:00Z'),
     );
-    expect(headers['authorization']).to.match(
+    expect(headers.get('authorization')).to.match(
       /Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41$/,
     );
   });
