@@ -2,7 +2,7 @@ import { admissionMutants } from './admission-mutants.js';
 import { backupMutants } from './backup-mutants.js';
 import { clientMutants } from './client-mutants.js';
 import { collectionMutants } from './collection-mutants.js';
-import { largeDataMutants } from './large-data-mutants.js';
+import { largeShardMutants } from './large-shard-mutants.js';
 import { endpointMutants } from './endpoint-mutants.js';
 import type { Mutant } from './mutant.js';
 import { raftMutants } from './raft-mutants.js';
@@ -33,5 +33,5 @@ export const allMutants: readonly Mutant[] = [
   ...tlsMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...backupMutants.map((bug) => ({ ...bug, section: 'service' }) as const),
   ...speedMutants,
-  ...largeDataMutants,
+  ...largeShardMutants,
 ];

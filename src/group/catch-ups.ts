@@ -9,7 +9,7 @@ import type { GroupId, LogIndex, NodeId, RawNode, ReplicaId } from '../../raft/i
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
-/** Twice the time after which the transport ends a snapshot that stands still. */
+/** Twice the time after which the transport ends a snapshot that makes no progress. */
 export const noProgressMsMax = 60_000;
 
 export type CatchUpPhase =

@@ -121,7 +121,7 @@ export interface ReplicaHash {
 
 /**
  * `pending`: the index is not applied yet, or the hash is being computed. `missing`: the replica came
- * past the index without one (a restart, a snapshot), has forgotten it, or gave it up because nobody asked.
+ * past the index without one (a restart, a snapshot), has forgotten it, or gave it up because no client asked.
  */
 export type HashAt =
   | { readonly kind: 'hash'; readonly hash: ReplicaHash }

@@ -14,7 +14,7 @@ import type { HashAt, ReplicaHash } from './group.js';
 /** Each one that is being computed holds a view of the engine. */
 const runningMax = 2;
 const keptMax = 16;
-/** A hash is given up when nobody has asked for it for this long: its check was interrupted, or is long over. */
+/** A hash is given up when no client has asked for it for this long: its check was interrupted, or is long over. */
 export const unaskedMsMax = 30_000;
 
 /** `ended`: it is done, or a newer one was wanted more. */

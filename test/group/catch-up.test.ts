@@ -16,7 +16,7 @@ interface Transfer {
   readonly finish: () => void;
 }
 
-/** A snapshot that stands still on its way, while the leader writes several times the log that it keeps. */
+/** A snapshot that is stuck on its way, while the leader writes several times the log that it keeps. */
 async function stuckSnapshot(cluster: Cluster): Promise<Transfer> {
   const leader = await cluster.leader();
   const [follower] = cluster.followers(leader);

@@ -1,7 +1,7 @@
 /** Bugs that only large data or a slow disk shows. */
 import { tests, type Mutant } from './mutant.js';
 
-export const largeDataMutants: readonly Mutant[] = [
+export const largeShardMutants: readonly Mutant[] = [
   {
     name: 'log-compacted-under-a-snapshot',
     section: 'storage',
