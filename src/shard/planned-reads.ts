@@ -82,7 +82,7 @@ export class PlannedReads {
   }
 }
 
-/** The time of the last entry tells a follower which keys have expired, but it stands still while the shard is idle. */
+/** The time of the last entry tells a follower which keys have expired, but it does not advance while the shard is idle. */
 function appliedTime({ logTimeMs }: ShardMachine): ShardTime {
   return { wallMs: logTimeMs, logMs: logTimeMs, scale: TimeScale.identity };
 }

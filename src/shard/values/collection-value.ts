@@ -49,7 +49,7 @@ export interface StoredHead {
   readonly byteLength: number;
   /** Place of a list's first element; otherwise 0. */
   readonly first: number;
-  /** Of a sorted set; undefined if the head does not have them. */
+  /** Undefined unless the head of a sorted set has them. */
   readonly edges?: ScoreEdges | undefined;
 }
 

@@ -14,6 +14,14 @@ const key = bytes('z');
 const slot = slotOf(key);
 
 describe('a sorted set that serves as a queue', () => {
+  it('has new members beyond its first and last one', async () => {
+    const served = ServedShard.leading();
+    await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
+    await run(served, 'zadd z -1 first 200 last');
+    expect(await run(served, 'zrange z 0 0')).to.equal('first');
+    expect(await run(served, 'zrange z -1 -1')).to.equal('last');
+  });
+
   it('is read only between its first and last member, also if its head had no edges', async () => {
     const engine = new MemoryEngine();
     const replica = Replica.fresh(engine);
