@@ -2,7 +2,7 @@
 import type { Access } from '../auth/access.js';
 import { toKvError } from '../wire/status.js';
 import { CommandError, keysOf, type Command } from './command.js';
-import { Glob } from './commands/glob.js';
+import { literalPrefix } from './commands/glob.js';
 import { scanOptions } from './commands/scan-options.js';
 import { errorReply } from './errors.js';
 import type { Login } from './login.js';
@@ -127,14 +127,13 @@ const keyUses = {
 
 /** Every key or channel that the command can find begins with one of the returned prefixes. `words` are without its name. */
 function listPrefixes({ name }: Command, words: readonly Buffer[]): readonly Uint8Array[] {
-  const prefixOf = (pattern: Buffer): Uint8Array => new Glob(pattern).prefix;
   if (name === 'subscribe' || name === 'ssubscribe') return words;
-  if (name === 'keys' || name === 'psubscribe') return words.map(prefixOf);
+  if (name === 'keys' || name === 'psubscribe') return words.map(literalPrefix);
   const [first, ...rest] = words;
   if (name === 'scan') return listScanPrefixes(rest);
   const action = first?.toString('latin1').toLowerCase() ?? '';
   if (action.endsWith('numsub')) return rest;
-  return action.endsWith('channels') && rest.length > 0 ? rest.map(prefixOf) : [allKeys];
+  return action.endsWith('channels') && rest.length > 0 ? rest.map(literalPrefix) : [allKeys];
 }
 
 function listScanPrefixes(options: readonly Buffer[]): readonly Uint8Array[] {

@@ -95,6 +95,8 @@ describe('the rights that Redis commands need', () => {
       'keys [rx]*': 'all',
       'keys [^r]*': 'all',
       'keys *r': 'all',
+      'keys ?r': 'all',
+      'keys \\*r': 'all',
       'scan 0': 'all',
       'scan 0 count 5 MATCH r*': 'reader both all',
       'scan 0 match r* match *': 'all',
@@ -122,6 +124,12 @@ describe('the rights that Redis commands need', () => {
       for (const [command, may] of Object.entries(cases))
         expect(allowed(command), command).to.equal(may);
     });
+
+  it('are checked without compiling a pattern, which would take gigabytes here', () => {
+    const sets = '[^]'.repeat(1_000_000);
+    for (const command of ['keys', 'psubscribe', 'pubsub channels'])
+      expect(allowed(`${command} r${sets}`), command).to.equal('reader both all');
+  });
 
   it('depend on the keys, and on options that tell of a value', () => {
     expect({

@@ -54,6 +54,19 @@ export class Glob {
   }
 }
 
+/** Returns what a pattern has before its first wildcard. Unlike a Glob, this takes no more memory than the pattern. */
+export function literalPrefix(pattern: Buffer): Uint8Array {
+  const prefix = new Uint8Array(pattern.byteLength);
+  let length = 0;
+  for (let at = 0; at < pattern.byteLength; at++) {
+    const byte = pattern[at];
+    if (byte === star || byte === question || byte === open) break;
+    if (byte === escape && at + 1 < pattern.byteLength) at++;
+    prefix[length++] = pattern[at] ?? 0;
+  }
+  return prefix.subarray(0, length);
+}
+
 /** The bytes between brackets; `end`: the place of the last one that belongs to the set. */
 function setIn(pattern: Buffer, begin: number): { bytes: ReadonlySet<number>; end: number } {
   const isInverted = pattern[begin] === caret;
