@@ -23,6 +23,7 @@ const batchLengthMin = 500;
 const batchLengthMax = 16_000;
 /** Bytes of keys in one entry, which its last record may exceed. A member of a set is part of a key, and can be long. */
 const batchBytesMax = 512 * 1024;
+const sliceMsMax = 50;
 
 export interface ExpirySweepOptions {
   readonly group: Pick<Group<CommandResult>, 'isLeader' | 'propose'>;
@@ -55,6 +56,22 @@ class Batch {
     this.lengthLeft--;
     this.bytesLeft -= due.key.length;
   }
+}
+
+/**
+ * A time slice that lasts as long as all other work did during the last pause, up to `sliceMsMax`. Busy writers take long
+ * turns, and would leave a fixed slice too small a share of the time to remove what they write.
+ */
+function fairTimeSlice(clock: Clock): Pause {
+  const pause = timeSlice(clock);
+  let untilMs = 0;
+  return async () => {
+    const pausedMs = clock.monotonicMs();
+    if (pausedMs < untilMs) return;
+    await pause();
+    const resumedMs = clock.monotonicMs();
+    untilMs = resumedMs + Math.min(resumedMs - pausedMs, sliceMsMax);
+  };
 }
 
 export class ExpirySweep {
@@ -151,7 +168,7 @@ export class ExpirySweep {
   private async expire(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
     const { group, clock } = this.options;
     const batch = new Batch(this.batchLength);
-    const pause = timeSlice(clock);
+    const pause = fairTimeSlice(clock);
     for (const slot of slots) {
       // Each read of the engine may take a turn, in which the leadership may end or the node may stop.
       if (batch.isFull || this.isStopped()) break;

@@ -68,22 +68,31 @@ describe('the removal of expired records', () => {
     expect(served.shard.timeSample?.expiryLagMs).to.equal(0);
   });
 
-  it('gives the event loop turns while it reads many slots from a slow disk', async () => {
-    const engine = new MemoryEngine();
-    const keys = Array.from({ length: 50 }, (_, n) => `k${n}`);
-    const served = await withKeys(keys, engine);
-    const iterate = engine.iterate.bind(engine);
-    let [readsInTurn, readsMost] = [0, 0];
-    engine.iterate = (options) => {
-      served.clock.stall(1);
-      if (readsInTurn === 0) setImmediate(() => (readsInTurn = 0));
-      readsMost = Math.max(readsMost, ++readsInTurn);
-      return iterate(options);
-    };
-    await served.pass(100);
-    expect(served.replica.machine.keys).to.equal(0);
-    expect(readsMost).to.equal(5);
-  });
+  for (const [othersMs, sliceMs] of [
+    [0, 5],
+    [20, 20],
+    [300, 50],
+  ] as const)
+    it(`reads a slow disk for ${sliceMs} ms a turn when other work takes ${othersMs} ms`, async () => {
+      const engine = new MemoryEngine();
+      const keys = Array.from({ length: 80 }, (_, n) => `k${n}`);
+      const served = await withKeys(keys, engine);
+      const iterate = engine.iterate.bind(engine);
+      let [readsInTurn, readsMost] = [0, 0];
+      engine.iterate = (options) => {
+        served.clock.stall(1);
+        if (readsInTurn === 0)
+          setImmediate(() => {
+            readsInTurn = 0;
+            served.clock.stall(othersMs);
+          });
+        readsMost = Math.max(readsMost, ++readsInTurn);
+        return iterate(options);
+      };
+      await served.pass(100);
+      expect(served.replica.machine.keys).to.equal(0);
+      expect(readsMost).to.equal(sliceMs);
+    });
 
   it('seeks behind the entries that it has removed from the index', async () => {
     const engine = new MemoryEngine();
