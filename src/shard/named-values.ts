@@ -107,13 +107,15 @@ export class NamedValues {
     return new Keyspace({ nowMs: wallMs, found, random, reading: reader, history: this.history });
   }
 
-  /** What the work has done, for the log. Throws KvError when it changes too much at once. */
-  runOf(keyspace: Keyspace): Run {
+  /** What the work has done, for the log of a cluster at this level. Throws KvError when it changes too much at once. */
+  runOf(keyspace: Keyspace, level: number): Run {
     const touched = this.values.filter(({ key }) => keyspace.hasTouched(key));
     // Apply finds the slot by a key.
     const named = touched.length > 0 ? touched : this.values.slice(0, 1);
     const read = named.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
-    const effects = effectsOf(keyspace).map((effect) => withLogExpiry(effect, this.now.scale));
+    const effects = effectsOf(keyspace, level).map((effect) =>
+      withLogExpiry(effect, this.now.scale),
+    );
     const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
     const kept = this.values.filter(({ key }) => expiring.has(key));
     checkSize(

@@ -14,7 +14,7 @@ const bytesMax = 4 * MiB;
 const smallBytes = 1024;
 const noBytes = new Uint8Array();
 
-export function effectsOf(keyspace: Keyspace): readonly Effect[] {
+export function effectsOf(keyspace: Keyspace, level: number): readonly Effect[] {
   return [...keyspace.changes()].flatMap((change): readonly Effect[] => {
     if (change.kind === 'remove') return removalOf(change.key, change.isTransient);
     if (change.kind === 'expiry') return [change];
@@ -24,7 +24,12 @@ export function effectsOf(keyspace: Keyspace): readonly Effect[] {
     const { type } = value;
     if (isPacked(value)) return [{ type, value: value.encode(), ...store }];
     const birth = value.stored?.birth ?? newBirth(keyspace);
-    const head: Effect = { type, isExpanded: true, value: encodeHead(birth, value), ...store };
+    const head: Effect = {
+      type,
+      isExpanded: true,
+      value: encodeHead(birth, value, level),
+      ...store,
+    };
     return [head, ...elementEffects(value, birth)];
   });
 }

@@ -88,6 +88,8 @@ export interface PlannerOptions {
   readonly log: (run: Run) => Promise<RunOutcome>;
   readonly now: () => ShardTime;
   readonly random: () => number;
+  /** Returns the cluster level. */
+  readonly level: () => number;
   /** Resolves when all writes that any leader has accepted so far are applied or lost. Rejects with KvError. */
   readonly whenWritesEnded: () => Promise<void>;
 }
@@ -320,7 +322,7 @@ export class Planner {
       ...round,
       isOutdated: () =>
         isExclusive && (this.era !== era || !jobs.every((job) => this.isIn(slot, job))),
-      runOf: () => values.runOf(keyspace),
+      runOf: () => values.runOf(keyspace, this.options.level()),
       close: () => {
         values.close();
       },

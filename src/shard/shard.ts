@@ -153,7 +153,7 @@ export class Shard {
     });
     const runs = new TurnRuns(group, () => this.time.now(machine.logTimeMs));
     this.planner = new Planner({
-      ...{ machine, random, clock },
+      ...{ machine, random, clock, level },
       log: (run) => runs.log(run),
       whenWritesEnded: () => this.whenWritesEnded(),
       now: () => this.time.read(machine.logTimeMs),

@@ -4,7 +4,7 @@
  *   head of such a collection = birth (element-codec.ts), elements u64, their bytes u64, first place u64 (of a list)
  *   a sorted set's may go on with its edges (stored-scores.ts) = length of the first u8, first, last
  *
- * A program that does not know the edges ignores them, and leaves them out when it changes the set.
+ * Edges are written from cluster level 5 on. An older head gets them when its set next changes.
  */
 import type { ScoreEdges } from './collection-value.js';
 import { birthBytes } from './element-codec.js';
@@ -16,6 +16,7 @@ import { StoredElements, type ElementReader } from './stored-elements.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 
 const headBytes = birthBytes + 24;
+const edgesLevel = 5;
 
 const classes = {
   hash: HashValue,
@@ -92,13 +93,14 @@ export function sizeInHead(head: Uint8Array): number {
   return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(birthBytes));
 }
 
-export function encodeHead(birth: Uint8Array, collection: CollectionValue): Buffer {
+/** `level` is the cluster level, which decides whether the head of a sorted set gets its edges. */
+export function encodeHead(birth: Uint8Array, collection: CollectionValue, level: number): Buffer {
   const head = Buffer.alloc(headBytes);
   head.set(birth);
   const { size, byteLength, first } = collection;
   for (const [n, number] of [size, byteLength, first].entries())
     head.writeBigUInt64BE(BigInt(number), birthBytes + 8 * n);
-  const edges = collection.findEdges?.();
+  const edges = level >= edgesLevel ? collection.findEdges?.() : undefined;
   return edges
     ? Buffer.concat([head, Buffer.of(edges.first.length), edges.first, edges.last])
     : head;

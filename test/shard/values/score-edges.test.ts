@@ -22,6 +22,25 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrange z -1 -1')).to.equal('last');
   });
 
+  it('D16: has edges in its head only from cluster level 5 on', async () => {
+    const engine = new MemoryEngine();
+    const served = new ServedShard(Replica.fresh(engine));
+    served.group.lead();
+    const headBytes = async (): Promise<number> => {
+      const [stored = bytes('')] = await engine.getMany([
+        served.replica.machine.valueKey(slot, key),
+      ]);
+      return decodeValue(stored).bytes.length;
+    };
+    served.level = 4;
+    await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
+    expect(await headBytes()).to.equal(birthBytes + 24);
+    served.level = 5;
+    await run(served, 'zpopmin z');
+    expect(await headBytes()).to.be.above(birthBytes + 24);
+    expect(await run(served, 'zrange z 0 0')).to.equal('m1');
+  });
+
   it('is read only between its first and last member, also if its head had no edges', async () => {
     const engine = new MemoryEngine();
     const replica = Replica.fresh(engine);
