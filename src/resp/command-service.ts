@@ -50,7 +50,7 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.destinationOf(key);
       const terms = { call, redirect: false, mapVersion, wantPositions: false, destination };
-      const forget = waitId && ending && waits.add(waitId, ending);
+      const forget = waitId && ending && waits.add(waitId, ending, call);
       dispatch.perform({ ...asked, ...terms }, (error, replies) => {
         forget?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };

@@ -107,10 +107,19 @@ describe('the end of a blocking command', () => {
     const controllers = ['early', 'late', 'never'].map((id) => {
       const controller = new AbortController();
       if (id === 'early') waits.end(bytes(id));
-      waits.add(bytes(id), controller);
+      waits.add(bytes(id), controller, { ended: false });
       return controller;
     });
     waits.end(bytes('late'));
     expect(controllers.map(({ signal }) => signal.aborted)).to.deep.equal([true, true, false]);
+  });
+
+  it('forgets a forwarded wait whose call has ended without an answer', () => {
+    const waits = new ForwardedWaits();
+    const forgotten = new AbortController();
+    waits.add(bytes('old'), forgotten, { ended: true });
+    waits.add(bytes('new'), new AbortController(), { ended: false });
+    waits.end(bytes('old'));
+    expect(forgotten.signal.aborted).to.equal(false);
   });
 });
