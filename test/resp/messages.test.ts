@@ -83,6 +83,13 @@ describe('messages between Redis clients', () => {
     expect(await speaker.ask('PUBSUB NUMPAT')).to.equal(1);
   });
 
+  it('refuse a pattern over 4 KiB, and then subscribe to none of the others', async () => {
+    const subscriber = client();
+    const refusal = await subscriber.ask(`PSUBSCRIBE a* ${'b'.repeat(4097)}`);
+    expect(refusal).to.equal('-ERR pattern is over the limit of 4096 bytes');
+    expect(await subscriber.ask('PUBSUB NUMPAT')).to.equal(0);
+  });
+
   it('of SPUBLISH reach those of SSUBSCRIBE alone', async () => {
     const [one, other, speaker] = [client(), client(), client()];
     expect(await one.ask('SSUBSCRIBE news')).to.deep.equal(['ssubscribe', 'news', 1]);

@@ -3,15 +3,18 @@ import { upper, wrongNumber } from '../arguments.js';
 import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
 import type { Audience } from '../messages/messages.js';
 import { array, bulk, integer, type Reply } from '../reply.js';
-import { globOf } from './scan-options.js';
+import { checkPattern, globOf } from './scan-options.js';
 
 const subscribe = (name: string, audience: Audience): readonly NodeCommand[] => [
   {
     ...{ name: `${name}subscribe`, arity: -2, flags: [], keys: noKeys },
-    run: (names, { caller }) => ({
-      kind: 'several',
-      replies: names.map((each) => caller.listening.begin(audience, each)),
-    }),
+    run: (names, { caller }) => {
+      if (audience === 'pattern') names.forEach(checkPattern);
+      return {
+        kind: 'several',
+        replies: names.map((each) => caller.listening.begin(audience, each)),
+      };
+    },
   },
   {
     ...{ name: `${name}unsubscribe`, arity: -1, flags: [], keys: noKeys },

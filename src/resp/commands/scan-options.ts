@@ -16,8 +16,14 @@ export interface ScanOptions {
 }
 
 export function globOf(pattern: Buffer): Glob {
-  if (pattern.byteLength <= patternBytesMax) return new Glob(pattern);
-  throw new CommandError(`ERR pattern is over the limit of ${patternBytesMax} bytes`);
+  checkPattern(pattern);
+  return new Glob(pattern);
+}
+
+/** Throws CommandError for a long pattern, because a compiled one takes hundreds of bytes for each of its own. */
+export function checkPattern(pattern: Buffer): void {
+  if (pattern.byteLength > patternBytesMax)
+    throw new CommandError(`ERR pattern is over the limit of ${patternBytesMax} bytes`);
 }
 
 export function scanOptions(words: readonly Buffer[], areKeys: boolean): ScanOptions {

@@ -41,7 +41,6 @@ export class Messages {
     this.toOthers = toOthers;
   }
 
-  /** Throws CommandError for a pattern that is too long. */
   add(audience: Audience, name: Buffer, listener: Listener): void {
     const groups = this.groups[audience];
     const key = nameOf(name);
