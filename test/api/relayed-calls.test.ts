@@ -140,9 +140,13 @@ describe('the socket of the session with grpc-js', () => {
     it(`falls back to a directory with a name of ${name.length} bytes, and leaves nothing there`, async () => {
       const data = join(directory, name);
       mkdirSync(data);
-      const outside = socketPair([join(directory, 'missing'), data], (inside) => inside.end('hi'));
+      const outside = socketPair([join(directory, 'missing'), data], (inside) =>
+        inside.write('hi'),
+      );
       expect(String(await once(outside, 'data'))).to.equal('hi');
-      await waitUntil('the directory is empty', () => readdirSync(data).length === 0);
+      // The connection is still open: a process that is killed now leaves nothing behind.
+      expect(readdirSync(data)).to.deep.equal([]);
+      outside.destroy();
       expect(readdirSync(directory)).to.deep.equal([name]);
     });
 

@@ -35,13 +35,16 @@ export function socketPair(parents: readonly string[], onInside: (socket: Socket
 function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socket {
   const directory = mkdtempSync(join(resolve(parent), 'quorate-'));
   let descriptor: number | undefined;
-  const server = createServer((inside) => {
+  // The server's event 'close' comes only when its connection ends, so a killed process would leave the directory behind.
+  const stopListening = (): void => {
     server.close();
-    onInside(inside);
-  });
-  server.once('close', () => {
     if (descriptor !== undefined) closeSync(descriptor);
+    descriptor = undefined;
     rmSync(directory, { recursive: true, force: true });
+  };
+  const server = createServer((inside) => {
+    stopListening();
+    onInside(inside);
   });
   server.on('error', () => {
     // A failure to listen is thrown below, and a failure to accept closes the other end.
@@ -55,9 +58,9 @@ function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socke
     }
     // Bound before `listen` returns: the connection waits in the kernel until it is accepted.
     if (!server.listen(path).listening) throw new Error(`cannot listen at ${path}`);
-    return connect(path).on('close', () => server.close());
+    return connect(path).once('close', stopListening);
   } catch (error) {
-    server.close();
+    stopListening();
     throw error;
   }
 }
