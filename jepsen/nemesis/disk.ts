@@ -22,7 +22,7 @@ import { within } from '../shell.js';
 const stopMsMax = 10_000;
 
 /** Nothing is acknowledged by these files: a node continues without them (src/README.md, "Failures"). */
-const harmless = /\/(topology|identity)\.json\.new failed$/;
+export const harmless = /\/(topology|identity)\.json\.new failed$/;
 
 /** The fields of the control file, as in native/bad-disk.c. */
 export interface Badness {
@@ -148,7 +148,7 @@ function diaryFile(folder: string, node: number): string {
 }
 
 /** Which calls failed, on which files. */
-function failuresOf(folder: string, node: number): readonly string[] {
+export function failuresOf(folder: string, node: number): readonly string[] {
   const diary = diaryFile(folder, node);
   return existsSync(diary) ? readFileSync(diary, 'utf8').split('\n').filter(Boolean) : [];
 }

@@ -5,7 +5,14 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { constants, tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
-import { badDisk, steer, well, type Badness } from '../../jepsen/nemesis/disk.js';
+import {
+  badDisk,
+  failuresOf,
+  harmless,
+  steer,
+  well,
+  type Badness,
+} from '../../jepsen/nemesis/disk.js';
 import { bytes, expectEqualReplicas, text, withCluster } from './fixture.js';
 
 const { EIO, ENOSPC } = constants.errno;
@@ -59,11 +66,21 @@ describe('a node whose disk fails', function () {
           await cluster.waitUntilReady(30_000);
           await put(`${name} before`, 'v');
           expect(isRunning(node), name).to.equal(true);
+          let seen = failuresOf(folder, 2).length;
           steer(folder, 2, badness);
           const deadline = performance.now() + 60_000;
           for (let n = 0; isRunning(node); n++) {
             await put(`${name} ${n}`, 'v'.repeat(1000));
-            expect(performance.now(), `node 2 goes on after ${name}`).to.be.below(deadline);
+            const failures = failuresOf(folder, 2).slice(seen);
+            // A single error may hit the copy of the topology, which a node can do without. It is then injected again.
+            if (failures.length > 0 && failures.every((line) => harmless.test(line))) {
+              seen += failures.length;
+              steer(folder, 2, badness);
+            }
+            expect(
+              performance.now(),
+              `node 2 goes on after ${name}: ${failures.join('; ')}`,
+            ).to.be.below(deadline);
           }
         }
         await cluster.kill(2);
