@@ -5,7 +5,7 @@ import { ended, expectWhole, fill, migrate, migrationTo, Writing } from './migra
 
 /** Slow enough that a migration of what is filled lasts for some seconds. */
 const bytesPerSecond = 65_536;
-const [first, last] = [0, 8191];
+const [first, last] = [0, 2047];
 const slots = last - first + 1;
 
 type Victims = (
@@ -51,7 +51,7 @@ describe('R73, R77: a migration whose nodes are killed', function () {
 
   async function kills(order: readonly Victims[]): Promise<void> {
     await withCluster({ shards: 2 }, async (fixture) => {
-      const filled = await fill(fixture.client, { count: 400, size: 500 });
+      const filled = await fill(fixture.client, { count: 1600, size: 500 });
       const writing = new Writing(fixture);
       try {
         for (const [round, choose] of order.entries()) await killDuring(fixture, round, choose);

@@ -40,7 +40,7 @@ describe('a client without a slot map', function () {
           [1, 2],
           [2, 1],
         ] as const) {
-          const id = await migrate(client, { source, target, first: 0, last: 8191 });
+          const id = await migrate(client, { source, target, first: 0, last: 2047 });
           expect(await ended(fixture, id)).to.include({ state: 'done' });
         }
       } finally {

@@ -29,7 +29,9 @@ describe('slots that migrate in a running cluster', function () {
   it('accept writes all the time: no request fails, and no acknowledged write is lost or applied twice', () =>
     withCluster({ shards: 2 }, async (fixture) => {
       const { client } = fixture;
-      const counters = Array.from({ length: 40 }, (_, n) => `counter-${n}`);
+      const counters = Array.from({ length: 400 }, (_, n) => `counter-${n}`)
+        .filter((key) => slotOf(bytes(key)) >= 6144 && slotOf(bytes(key)) <= 9215)
+        .slice(0, 40);
       const acknowledged = new Map<string, number>();
       const failures: unknown[] = [];
       let stopped = false;
@@ -45,10 +47,10 @@ describe('slots that migrate in a running cluster', function () {
         }
       });
       try {
-        const id = await migrate(client, { source: 1, target: 2, first: 0, last: 8191 });
-        expect(await ended(fixture, id)).to.include({ state: 'done', moved: 8192 });
-        const back = await migrate(client, { source: 2, target: 1, first: 4096, last: 12_287 });
-        expect(await ended(fixture, back)).to.include({ state: 'done', moved: 8192 });
+        const id = await migrate(client, { source: 1, target: 2, first: 6144, last: 8191 });
+        expect(await ended(fixture, id)).to.include({ state: 'done', moved: 2048 });
+        const back = await migrate(client, { source: 2, target: 1, first: 7168, last: 9215 });
+        expect(await ended(fixture, back)).to.include({ state: 'done', moved: 2048 });
       } finally {
         stopped = true;
         await Promise.all(work);
