@@ -29,7 +29,7 @@ describe('quorate dev', function () {
     let isServing = false;
     const whileServing = async (child: ChildProcess): Promise<void> => {
       try {
-        const inUse = /data directory: \S+ is in use by another process[^]*already runs here/;
+        const inUse = /data directory: .+ is in use by another process[^]*already runs here/;
         await command.expect(dev('a', port), 1, inUse);
         await command.expect(dev('a', port + 10), 1, inUse);
         await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
@@ -60,7 +60,7 @@ describe('quorate dev', function () {
       const { code, err } = await command.run(dev, '', (out, child) => {
         if (tried !== undefined || !out.includes('serving until Ctrl-C')) return;
         tried = command
-          .expect([...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
+          .expect(['kv', ...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
           .finally(() => child.kill('SIGINT'));
       });
       await tried;

@@ -210,7 +210,7 @@ describe('the files of backups', () => {
     }
     const onFullDisk = new BackupFolder(new FullStore(folder.store.name));
     expect(await failure(writeBackup(onFullDisk, madeCut(small)))).to.match(
-      /disk of \S+ is full, .* quorate backup prune/,
+      /disk of .+ is full, .* quorate backup prune/,
     );
     expect(readdirSync(join(folder.store.name, 'backups'))).to.have.length(1);
     await checkBackup(folder, await folder.read());
