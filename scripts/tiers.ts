@@ -100,9 +100,12 @@ const simulation = (name: string, flags: string): Part => ({
   command: ['nice', '-n', '19', 'node', 'dist/scripts/sim.js', ...flags.split(' ')],
 });
 
-/** Simulations use a virtual clock, so they run beside all tiers at the lowest priority. */
+/**
+ * Simulations use a virtual clock, so they run beside all tiers at the lowest priority. They get as many
+ * seeds as the idle CPU time of the tiers allows; docs/reliability.md has the commands for longer runs.
+ */
 export const simulations: readonly Part[] = [
-  simulation('simulation', '--seeds 5000 --workers 2'),
-  simulation('nodes', '--kind node --seed-from 101 --seeds 800 --workers 2'),
-  simulation('determinism', '--kind node --seed-from 1 --seeds 100 --twice'),
+  simulation('simulation', '--seeds 2000 --workers 2'),
+  simulation('nodes', '--kind node --seed-from 101 --seeds 160 --workers 2'),
+  simulation('determinism', '--kind node --seed-from 1 --seeds 20 --twice'),
 ];

@@ -11,6 +11,8 @@ import { simulations, tiers, type Part, type Stage } from './tiers.js';
 
 /** Number of lines shown of a failed part's output. */
 const tailLines = 150;
+/** The line with the seconds of a test file. */
+const fileTime = /^ *\d+\.\d s {2}\S+$/;
 const logDirectory = join(projectRoot, '.build/logs');
 
 const total = { passed: 0, failed: 0, skipped: 0 };
@@ -31,7 +33,8 @@ async function runPart({ name, command, environment }: Part, isLive: boolean): P
   total.passed += Number(passed);
   total.failed += failures;
   total.skipped += Number(skipped);
-  if (failures > 0 && !isLive) console.log(lines.slice(-tailLines).join('\n'));
+  const told = lines.filter((line) => !fileTime.test(line));
+  if (failures > 0 && !isLive) console.log(told.slice(-tailLines).join('\n'));
   const seconds = Math.round((performance.now() - begunAt) / 1000);
   console.log(`${failures === 0 ? 'ok    ' : 'FAILED'} ${name}, ${seconds} s: ${last}`);
 }
