@@ -46,6 +46,12 @@ function quorums(membership: Membership): number[] {
 }
 
 describe('a membership', () => {
+  it('leaves a joint configuration without the voters that were removed', () => {
+    const removal = { addVoters: [], addLearners: [], remove: ids(3) };
+    const joint = enterChange(membershipOf(members(1, 2, 3)), removal);
+    expect(joint && leaveJoint(joint)).to.deep.equal(membershipOf(members(1, 2)));
+  });
+
   it('always shares a member between any quorum of it and any quorum of the next one', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
