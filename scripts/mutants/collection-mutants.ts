@@ -26,7 +26,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'elements-taken-for-litter',
     breaks:
       'A restart after a migration deletes the garbage of collections, whose elements then stay',
-    file: 'src/shard/moving/litter.ts',
+    file: 'src/shard/migration/orphaned-data.ts',
     find: 'kindRange(prefix, place, KeyKind.garbage).end',
     replace: 'kindRange(prefix, place, KeyKind.score).end',
     checks: [expanded],
@@ -50,7 +50,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'swept-again-takes-a-change',
     breaks: 'A change number without a change holds up a migration (D20)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'if (this.state.get(slot, kind, key) === undefined) return;',
     replace: '',
     checks: [expanded],
@@ -66,7 +66,7 @@ export const collectionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expired-on-the-way-to-a-pin',
     breaks: 'Elements are lost in a pin when their collection expires before all of it is there',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'if (isKey && this.isBetween(slot, due.key)) return;',
     replace: '',
     checks: [pinned],

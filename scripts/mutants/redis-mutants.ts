@@ -10,7 +10,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'blocks-after-leader-change',
     breaks: 'A command blocks although the leader or the slots changed while it ran',
-    file: 'src/shard/planner.ts',
+    file: 'src/shard/executor/optimistic-executor.ts',
     find: 'else if (job.era === this.era) {',
     replace: 'else if (job.era <= this.era) {',
     checks: [unblocking],
@@ -18,7 +18,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ended-wait-is-planned-again',
     breaks: 'A blocking command takes an element after its client has gone (D66)',
-    file: 'src/shard/planner.ts',
+    file: 'src/shard/executor/optimistic-executor.ts',
     find: 'if (job.patience?.signal?.aborted === true) {',
     replace: 'if (job.patience?.ms === -1) {',
     checks: [unblocking],
@@ -42,7 +42,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'watch-ignores-expired-value',
     breaks: 'WATCH misses a key that came and expired, and is still stored (D67)',
-    file: 'src/shard/slot-history.ts',
+    file: 'src/shard/executor/slot-history.ts',
     find: 'Math.max(storedRevision, removals',
     replace: 'Math.max(0 * storedRevision, removals',
     checks: [watch],
@@ -58,7 +58,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'watch-ignores-pending-writes',
     breaks: 'EXEC misses a watched key that comes and goes in entries before its own (D67)',
-    file: 'src/shard/planner.ts',
+    file: 'src/shard/executor/optimistic-executor.ts',
     find: 'await this.options.whenWritesEnded();',
     replace: '',
     checks: [watch],

@@ -25,7 +25,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'backup-without-the-end-of-the-log',
     breaks: 'A backup lacks a write that was on its way when the shard was held (D50)',
-    file: 'src/shard/moment.ts',
+    file: 'src/shard/backup-snapshot.ts',
     find: '(await hold.applied) && (await confirms(group))',
     replace: 'await confirms(group)',
     checks: [moments],
@@ -33,7 +33,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'late-release-kept',
     breaks: 'A backup uses the view of a shard that has written meanwhile (D50)',
-    file: 'src/shard/moment.ts',
+    file: 'src/shard/backup-snapshot.ts',
     find: 'if (!hold.isOn) return false;',
     replace: '',
     checks: [moments],
@@ -41,7 +41,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'backup-from-a-deposed-leader',
     breaks: 'A backup uses the view of a leader that was deposed before others opened theirs (D50)',
-    file: 'src/shard/moment.ts',
+    file: 'src/shard/backup-snapshot.ts',
     find: 'return (await confirms(group)) && group.isLeader && group.term === term;',
     replace: 'return (await confirms(group)) && term > 0;',
     checks: [moments],
@@ -83,7 +83,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'run-over-a-newer-value',
     breaks: 'Planned work replaces a value that it has not read (D43)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: "if ((this.values.read(slot, key)?.revision ?? 0) !== revision) return 'changed';",
     replace: 'this.read(slot, key);',
     checks: [tests('shard/planner')],
@@ -99,7 +99,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'last-client-served-first',
     breaks: 'Of the clients that wait for a value, the last one gets it',
-    file: 'src/shard/waiting-jobs.ts',
+    file: 'src/shard/executor/blocked-jobs.ts',
     find: 'jobs.toSpliced(place + 1, 0, job)',
     replace: 'jobs.toSpliced(place * 0, 0, job)',
     checks: [tests('resp/waiting')],
@@ -107,7 +107,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'waits-because-of-a-plan-that-failed',
     breaks: 'A client waits for a value that is there, because a plan would have taken it',
-    file: 'src/shard/planner.ts',
+    file: 'src/shard/executor/optimistic-executor.ts',
     find: 'return [...left, ...this.wake(asleep), ...later];',
     replace: 'return [...left, ...later];',
     checks: [tests('resp/never-hangs')],
@@ -116,7 +116,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'expiry-without-a-revision',
     breaks:
       'A key keeps its revision when only its expiry changes, so that a migration may bring the old one (D20)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'this.values.storeValue(slot, key, { ...old, ...change, expiresAtMs });',
     replace: 'this.values.storeValue(slot, key, { ...old, expiresAtMs });',
     checks: [tests('shard/machine.property')],
@@ -171,7 +171,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'no-dedup',
     breaks: 'A repeated write is applied again (R50)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: "if (verdict.kind === 'repeated')\n      return wholeResult(write.operation, verdict.result) ?? forgottenResult(verdict.result);",
     replace: '',
     checks: [sessions],
@@ -203,7 +203,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'log-time-goes-back',
     breaks: 'A new leader with a slow clock turns log time back (D22)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);',
     replace: 'this.state.logTimeMs = command.logTimeMs;',
     checks: [tests('shard/expiry')],
@@ -211,7 +211,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expiry-not-judged-again',
     breaks: 'A late expiry removes a newer value (D22)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;',
     replace: 'if (value === undefined) return;',
     checks: [tests('shard/expiry')],
@@ -279,7 +279,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ownership-not-checked-in-apply',
     breaks: 'Apply accepts writes to a slot that has moved away (R75)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'const { slot, refused: misplaced } = servedSlotOf(write, this.state);',
     replace:
       'const { slot } = servedSlotOf(write, this.state); const misplaced = undefined as Refused | undefined;',
@@ -312,7 +312,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slot-leaves-while-keys-are-between',
     breaks: 'A slot moves away while keys are on their way to a pin (R71)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (hasPinBetween(on.state, on.state.slot(on.slot))) return;',
     replace: '',
     checks: [anyPin],
@@ -320,7 +320,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'no-freeze-at-the-source',
     breaks: 'The source accepts writes after the freeze (R70)',
-    file: 'src/shard/moving/slot-state.ts',
+    file: 'src/shard/migration/slot-state.ts',
     find: 'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;',
     replace:
       'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting || ownership === SlotOwnership.frozen;',
@@ -329,7 +329,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'target-serves-before-the-handover',
     breaks: 'The target serves before the handover (R71)',
-    file: 'src/shard/moving/slot-state.ts',
+    file: 'src/shard/migration/slot-state.ts',
     find: 'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting;',
     replace:
       'return ownership === SlotOwnership.owned || ownership === SlotOwnership.exporting || ownership === SlotOwnership.ready;',
@@ -338,7 +338,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'handover-without-the-last-changes',
     breaks: 'The target reports ready before it has the last changes (R70)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (found?.migration.copied !== true || found.migration.through !== change) return;',
     replace: 'if (found?.migration.copied !== true) return;',
     checks: [steps, anyOrder],
@@ -346,7 +346,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'handover-of-another-freeze',
     breaks: 'A report from an earlier freeze completes the handover (D30)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (found?.slot.change !== terms.change || logTimeMs !== terms.logTimeMs) return undefined;',
     replace: 'if (found === undefined) return undefined;',
     checks: [steps, anyOrder],
@@ -354,7 +354,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'contents-not-compared',
     breaks: 'A copy that differs from the source takes over (D32)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (slot.keys !== terms.keys || slot.sum !== terms.sum) {',
     replace: 'if (slot.keys < 0) {',
     checks: [steps],
@@ -362,7 +362,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'epoch-not-raised',
     breaks: 'The epoch stays the same when a slot moves (R74)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'slot.ownership = SlotOwnership.handedOver;\n  slot.epoch++;',
     replace: 'slot.ownership = SlotOwnership.handedOver;',
     checks: [steps, anyOrder],
@@ -387,7 +387,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'older-copy-overwrites-newer',
     breaks: 'The copy replaces a newer record (R78)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (change <= known || change <= state.tombstone(slot, kind, key)) return;',
     replace: 'if (change <= state.tombstone(slot, kind, key)) return;',
     checks: [copies, anyOrder],
@@ -395,7 +395,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'delete-without-tombstone',
     breaks: 'A late copy restores a deleted key (R78)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (change > state.tombstone(slot, kind, key)) state.bury(slot, kind, key, change);',
     replace: '',
     checks: [copies, anyOrder],
@@ -403,7 +403,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'gap-in-the-changes',
     breaks: 'The target accepts changes after a gap (R70)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (after > migration.through || through <= migration.through) return;',
     replace: 'if (through <= migration.through) return;',
     checks: [copies, anyOrder],
@@ -411,7 +411,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'abort-leaves-the-target-serving',
     breaks: 'The target serves after a migration was ended (R71)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'slot.ownership = SlotOwnership.absent;\n  slot.ended = on.id;',
     replace: 'slot.ownership = SlotOwnership.owned;\n  slot.ended = on.id;',
     checks: [steps, anyOrder],
@@ -419,7 +419,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'step-in-a-wrong-state',
     breaks: 'A migration step applies in any state of the slot (D30)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
     replace: 'if (migration?.id !== id) return undefined;',
     checks: [steps, anyOrder],
@@ -427,7 +427,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'step-of-another-migration',
     breaks: 'A late step of an earlier migration applies (D30)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;',
     replace: 'if (!ownerships.includes(ownership) || migration === undefined) return undefined;',
     checks: [anyOrder],
@@ -435,7 +435,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ended-migration-begins-again',
     breaks: 'A late command restarts an ended migration (D30)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'return now.ownership === ownership && now.ended < id ? state.edit(slot) : undefined;',
     replace: 'return now.ownership === ownership ? state.edit(slot) : undefined;',
     checks: [steps, anyOrder],
@@ -443,7 +443,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'late-time-at-the-target',
     breaks: 'An expired key is visible again at the target (D22)',
-    file: 'src/shard/apply/apply-step.ts',
+    file: 'src/shard/apply/apply-migration.ts',
     find: 'on.state.logTimeMs = Math.max(on.state.logTimeMs, migration.logTimeMs);',
     replace: '',
     checks: [steps],
@@ -560,7 +560,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'failed-command-counts-for-ever',
     breaks: 'After a failed command every write waits (R51)',
-    file: 'src/shard/turn-writes.ts',
+    file: 'src/shard/write-batcher.ts',
     find: "      this.onTheWay--;\n      this.proposeSoon();\n      if (outcome.kind !== 'applied') {\n        for (const { done } of parts) done(outcome);\n        return;\n      }\n",
     replace:
       "      if (outcome.kind !== 'applied') {\n        for (const { done } of parts) done(outcome);\n        return;\n      }\n      this.onTheWay--;\n      this.proposeSoon();\n",
@@ -569,7 +569,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'forgotten-result-answered-as-empty',
     breaks: 'A retry reads an empty result when the old one was not kept (D21)',
-    file: 'src/shard/apply/apply-run.ts',
+    file: 'src/shard/apply/command-applier.ts',
     find: 'wholeResult(write.operation, verdict.result) ?? forgottenResult(verdict.result)',
     replace: 'verdict.result',
     checks: [sessions],

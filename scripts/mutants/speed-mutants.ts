@@ -105,7 +105,7 @@ export const speedMutants: readonly Mutant[] = [
     name: 'every-command-waits-for-writers',
     section: 'service',
     breaks: 'Each command waits for clients that do not return',
-    file: 'src/shard/returning-writers.ts',
+    file: 'src/shard/linger-policy.ts',
     find: 'this.pauseLeft === 0 && ',
     replace: '',
     checks: [tests('shard/gathered-writes')],

@@ -33,7 +33,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'expiry-not-converted',
     breaks: 'A wall-clock expiry is stored as log time that is ahead (D71)',
-    file: 'src/shard/named-values.ts',
+    file: 'src/shard/executor/key-snapshot.ts',
     find: 'scale.toLogExpiry(effect.expiresAtMs)',
     replace: 'effect.expiresAtMs',
     checks: [plannedTime],
@@ -41,7 +41,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'follower-tells-the-time',
     breaks: 'A follower answers TTL with the time of the last write (D72)',
-    file: 'src/shard/planned-reads.ts',
+    file: 'src/shard/executor/read-only-executor.ts',
     find: 'if (time === undefined && keyspace.hasUsedTime) throw needsLeader();',
     replace: '',
     checks: [plannedTime],
@@ -57,7 +57,7 @@ export const timeMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'redis-read-not-checked-again',
     breaks: 'A Redis read is answered although its slot has moved during the read (D23)',
-    file: 'src/shard/planned-reads.ts',
+    file: 'src/shard/executor/read-only-executor.ts',
     find: '(moved ?? (lease',
     replace: '(undefined ?? (lease',
     checks: [tests('shard/migration-reads', 'Redis command')],

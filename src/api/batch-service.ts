@@ -20,7 +20,7 @@ import type { ValueRoom } from '../shard/shard.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import { BatchPipeline } from './batch-pipeline.js';
-import { checkOperation } from '../router/call-rights.js';
+import { checkOperation } from '../router/rpc-permissions.js';
 import { overLimit, resultMessage, bodyIn, writeOf, checkKey } from '../router/convert.js';
 import {
   isMisrouting,

@@ -16,7 +16,7 @@ import {
   transactionOf,
   writeOf,
 } from '../router/convert.js';
-import { checkGet, checkOperation, checkTransaction } from '../router/call-rights.js';
+import { checkGet, checkOperation, checkTransaction } from '../router/rpc-permissions.js';
 import type { Dispatch } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
@@ -29,7 +29,7 @@ import { rpc } from '../wire/rpc.js';
 import { writeKinds } from '../wire/operations.js';
 import type { WriteOutcome } from '../router/outcomes.js';
 import { askedBy } from './request-header.js';
-import { refusalError } from '../router/refusals.js';
+import { refusalError } from '../router/rejections.js';
 
 /** Decoding fails on the client's bytes, not on ours: say so. */
 function decoded<T extends object>(

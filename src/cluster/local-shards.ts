@@ -31,7 +31,7 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
-import { goneTo, isServing, type SlotState } from '../shard/moving/slot-state.js';
+import { goneTo, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { SlotOwner } from './cluster-view.js';
 import { movingWithinHost } from './instance-spreading.js';
 import { isSettled, nextStep } from './membership-keeper.js';

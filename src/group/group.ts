@@ -12,7 +12,7 @@ import type {
   ReplicaId,
   Term,
 } from '../../raft/index.js';
-import type { Hold } from './hold.js';
+import type { Hold } from './write-barrier.js';
 import type { ResultRoom } from './state-machine.js';
 
 /**

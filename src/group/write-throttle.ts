@@ -9,7 +9,7 @@
 import type { Engine } from '../../storage/index.js';
 import { MiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
-import { Hold } from './hold.js';
+import { Hold } from './write-barrier.js';
 
 /** The engine's backlog from which each kind of writer is slowed; at 1 the engine itself stalls. */
 const thresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;

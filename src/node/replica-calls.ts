@@ -10,7 +10,7 @@ import type {
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
-import { shardFigures } from '../router/shard-figures.js';
+import { shardFigures } from '../router/shard-stats.js';
 import { stepHere } from '../router/migration-steps.js';
 
 export class ReplicaCalls {

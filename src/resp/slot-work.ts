@@ -5,7 +5,7 @@ import { MiB } from '../bytes.js';
 import type { ApiLimits } from '../config/limits.js';
 import { KvError } from '../errors.js';
 import { overLimit } from '../router/convert.js';
-import type { Onward, OnwardTerms } from '../router/onward.js';
+import type { Onward, OnwardTerms } from '../router/forwarded-request.js';
 import { WrongType, type Keyspace } from '../shard/values/keyspace.js';
 import { rpc } from '../wire/rpc.js';
 import { CommandError, keysOf, type SlotCommand } from './command.js';

@@ -8,7 +8,7 @@ import { KvError, type ErrorCode, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
-import { waitEnded } from '../shard/waiting-jobs.js';
+import { waitEnded } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Work, Written } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, slotNamed, slotOf, type Slot } from '../slots/slot.js';
@@ -18,9 +18,9 @@ import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
 import type { CallContext } from './unary.js';
 import { outcomeOfResult, type WriteResults, type WriteOutcome } from './outcomes.js';
-import type { Onward } from './onward.js';
-import { onwardWrites, onwardRead, onwardScan, type OnwardTerms } from './onward.js';
-import { refusalError, acrossPin } from './refusals.js';
+import type { Onward } from './forwarded-request.js';
+import { onwardWrites, onwardRead, onwardScan, type OnwardTerms } from './forwarded-request.js';
+import { refusalError, acrossPin } from './rejections.js';
 
 /** Pause between two attempts at a shard without a leader. */
 const retryMs = 15;

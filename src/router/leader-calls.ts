@@ -21,7 +21,7 @@ import type { HashAt, ReplicaHash } from '../group/group.js';
 import { metadataGroup, shardRecordOf } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
-import { atLeader, retryMs } from './at-leader.js';
+import { atLeader, retryMs } from './run-at-leader.js';
 
 /** A group with a replica on this node, as the admin calls see it. */
 export interface AdminGroup {

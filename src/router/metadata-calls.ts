@@ -10,7 +10,7 @@ import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../meta/meta-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
-import { atLeader } from './at-leader.js';
+import { atLeader } from './run-at-leader.js';
 
 /** How long, and how often, a node looks whether it knows a change already. Callers wait for 2 s. */
 const patienceMs = 1500;

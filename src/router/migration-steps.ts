@@ -10,9 +10,9 @@ import {
   sourceSteps,
   type MigrationStep,
   type MovedRecord,
-} from '../shard/moving/migration-step.js';
+} from '../shard/migration/migration-step.js';
 import type { Shard } from '../shard/shard.js';
-import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/moving/slot-state.js';
+import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
 import { changeOf } from '../shard/apply/record-change.js';
 import { diskFull } from './dispatch.js';
 import type { LeaderCalls } from './leader-calls.js';

@@ -11,9 +11,9 @@ import type { Slot } from '../slots/slot.js';
 import { encodeExpire, type Due } from './apply/command-codec.js';
 import type { CommandResult } from './apply/command.js';
 import { firstDue } from './apply/expiry-index.js';
-import { GarbageElements } from './garbage.js';
+import { GarbageElements } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { isServing } from './moving/slot-state.js';
+import { isServing } from './migration/slot-state.js';
 
 const everyMs = 100;
 /** No timer is set for longer: it would fire at once beyond 2^31 ms. */

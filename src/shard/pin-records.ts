@@ -17,7 +17,7 @@ import {
 import { ByteReader, ByteWriter } from '../bytes.js';
 import { behindKey, type PinRule } from '../slots/pins.js';
 import { birthOf, decodeValue } from './apply/value-codec.js';
-import type { CarriedRecord, Carry } from './moving/pin-step.js';
+import type { CarriedRecord, Carry } from './migration/pin-step.js';
 import {
   behind,
   cursorAt,

@@ -6,13 +6,13 @@ import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { isPin } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import { keyValue } from './apply/apply-run.js';
+import { keyValue } from './apply/command-applier.js';
 import { isExpired } from './apply/stored-values.js';
 import type { CommandResult, KeyValue } from './apply/command.js';
 import { readError, tokenAhead } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { reaches, type SlotPosition } from './slot-position.js';
-import { isServing } from './moving/slot-state.js';
+import { isServing } from './migration/slot-state.js';
 import { decodeValue } from './apply/value-codec.js';
 
 export type ReadLevel =

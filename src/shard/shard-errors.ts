@@ -4,7 +4,7 @@ import type { ProposeOutcome, ReadOutcome } from '../group/group.js';
 import { isPin } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult, Session } from './apply/command.js';
-import { goneTo, isMoving, type SlotState } from './moving/slot-state.js';
+import { goneTo, isMoving, type SlotState } from './migration/slot-state.js';
 
 /** How far ahead of log time a session's last moment may lie (rule D21). */
 export const sessionMsMax = 60_000;

@@ -17,8 +17,8 @@ import { hasMoved, noRoom, notFounded, notServed, readError, wrongType } from '.
 import type { ShardMachine } from './apply/shard-machine.js';
 import type { SlotLoad } from './slot-load.js';
 import type { SlotPosition } from './slot-position.js';
-import type { ValueRoom } from './value-room.js';
-import { isServing, type SlotState } from './moving/slot-state.js';
+import type { ValueRoom } from './reply-budget.js';
+import { isServing, type SlotState } from './migration/slot-state.js';
 
 /** Bytes of values read in one turn of the event loop, about: reading 1 MiB costs 1 to 5 ms. */
 const bytesPerTurn = 1024 * 1024;

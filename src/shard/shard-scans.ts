@@ -13,7 +13,7 @@ import { hasMoved, notFounded, notServed, readError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import type { ReadSources } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
-import { isServing } from './moving/slot-state.js';
+import { isServing } from './migration/slot-state.js';
 
 /** Slots looked at in one page of a scan over everything: it may be without a break, if all are empty. */
 const slotsPerPageMax = 2048;

@@ -27,30 +27,30 @@ import {
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LogTime } from './log-time.js';
-import type { ChunkPart, MigrationStep } from './moving/migration-step.js';
+import type { ChunkPart, MigrationStep } from './migration/migration-step.js';
 import { carriedPart, type CarriedPart } from './pin-records.js';
-import type { PinStep } from './moving/pin-step.js';
-import { Moment } from './moment.js';
+import type { PinStep } from './migration/pin-step.js';
+import { Moment } from './backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './read-gate.js';
 import { notFounded, sessionMsMax, tooFarAhead, writeError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadDone } from './shard-reads.js';
-import type { ValueRoom } from './value-room.js';
+import type { ValueRoom } from './reply-budget.js';
 import { ShardScans, type ScanDone, type ScanPageRequest } from './shard-scans.js';
 import { changesPart, scanPart, type ChunkRoom, type ExportSource } from './slot-export.js';
 import { SlotLoad } from './slot-load.js';
 import type { SlotPosition } from './slot-position.js';
-import type { SlotState } from './moving/slot-state.js';
-import { PlannedReads } from './planned-reads.js';
-import { Planner, type Work, type WorkCall } from './planner.js';
-import { TurnRuns } from './turn-runs.js';
-import { TurnWrites } from './turn-writes.js';
+import type { SlotState } from './migration/slot-state.js';
+import { PlannedReads } from './executor/read-only-executor.js';
+import { Planner, type Work, type WorkCall } from './executor/optimistic-executor.js';
+import { TurnRuns } from './executor/commit-batcher.js';
+import { TurnWrites } from './write-batcher.js';
 
 export type { ReadLevel } from './read-gate.js';
 export type { ReadDone, ReadResult } from './shard-reads.js';
-export type { ValueRoom } from './value-room.js';
+export type { ValueRoom } from './reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './shard-scans.js';
-export type { Work, WorkCall } from './planner.js';
+export type { Work, WorkCall } from './executor/optimistic-executor.js';
 
 /** A command's results, and how far its slots have come with it. */
 export interface Written extends CommandResult {
@@ -500,7 +500,7 @@ export class Shard {
     this.scans.scan(request, done);
   }
 
-  /** As in moment.ts. */
+  /** As in backup-snapshot.ts. */
   openMoment(): Promise<Moment> {
     const { group, machine, clock } = this;
     return Moment.open({ group, machine, clock });

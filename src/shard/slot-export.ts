@@ -21,8 +21,8 @@ import {
   recordKind,
   type IndexedChange,
   type RecordKind,
-} from './moving/change-index.js';
-import type { ChunkPart, MovedRecord } from './moving/migration-step.js';
+} from './migration/change-index.js';
+import type { ChunkPart, MovedRecord } from './migration/migration-step.js';
 import { changeOf } from './apply/record-change.js';
 
 export interface ExportSource {

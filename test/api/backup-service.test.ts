@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { OpenViewReply, ReadViewReply } from '../../proto/backup-messages.js';
 import { BackupService } from '../../src/api/backup-service.js';
-import type { Moment, SavedPart } from '../../src/shard/moment.js';
+import type { Moment, SavedPart } from '../../src/shard/backup-snapshot.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall } from '../support/slow-engine.js';

@@ -9,8 +9,8 @@ import {
   encodeStep,
   type MigrationStep,
   type MovedRecord,
-} from '../../src/shard/moving/migration-step.js';
-import { absentSlotState } from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/migration-step.js';
+import { absentSlotState } from '../../src/shard/migration/slot-state.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
 
 const slot = 7 as Slot;

@@ -5,9 +5,9 @@ import type { MigrationOrder, SourceShard } from '../../src/cluster/migration/or
 import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import type { MigrationStep } from '../../src/shard/moving/migration-step.js';
+import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
 import { changesPart, scanPart, type ExportSource } from '../../src/shard/slot-export.js';
-import type { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, put } from '../shard/command-texts.js';
 import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { bareTerms } from '../../src/shard/moving/migration-step.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { bareTerms } from '../../src/shard/migration/migration-step.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { anySlot } from '../../src/slots/slot.js';
 import { bytes } from '../shard/command-texts.js';
 import { sayOfPin } from '../shard/pinning.js';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { ByteReader } from '../../src/bytes.js';
-import type { Moment } from '../../src/shard/moment.js';
+import type { Moment } from '../../src/shard/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/command-texts.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';

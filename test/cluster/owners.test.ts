@@ -7,8 +7,8 @@ import {
   noTerms,
   type SlotStepKind,
   type SlotTerms,
-} from '../../src/shard/moving/migration-step.js';
-import { absentSlotState, type SlotState } from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/migration-step.js';
+import { absentSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';
 import { withShardCluster, type ShardCluster } from './shard-cluster.js';
 

@@ -17,17 +17,17 @@ import type {
   Write,
   WriteResult,
 } from '../../src/shard/apply/command.js';
-import type { ChunkPart, SlotStepKind } from '../../src/shard/moving/migration-step.js';
-import type { PinStep } from '../../src/shard/moving/pin-step.js';
+import type { ChunkPart, SlotStepKind } from '../../src/shard/migration/migration-step.js';
+import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { encodeResult } from '../../src/shard/apply/result-codec.js';
 import {
   encodeSlotState,
   firstSlotState,
   SlotOwnership,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
 import { firstNode } from '../meta/clusters.js';
-import { encodeRun } from '../../src/shard/apply/run.js';
+import { encodeRun } from '../../src/shard/apply/optimistic-commit.js';
 import { encodeElement, encodeGarbage } from '../../src/shard/values/element-codec.js';
 
 /** Text or number by name: numbers of constants, bytes as hexadecimal digits, metadata commands as JSON. */

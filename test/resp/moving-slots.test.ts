@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { bareTerms, type SlotStepKind } from '../../src/shard/moving/migration-step.js';
+import { bareTerms, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { RedisClient, RedisValue } from '../support/redis-client.js';
 import { ShardRedis } from './shard-redis.js';

@@ -6,7 +6,7 @@ import type { Reply } from '../../src/resp/reply.js';
 import { workRequest } from '../../src/resp/slot-work.js';
 import { isPassing } from '../../src/router/dispatch.js';
 import type { Work } from '../../src/shard/shard.js';
-import { noTerms, type SlotStepKind } from '../../src/shard/moving/migration-step.js';
+import { noTerms, type SlotStepKind } from '../../src/shard/migration/migration-step.js';
 import { anySlot, slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/command-texts.js';
 import { pinAt, unpinAt } from '../shard/pinning.js';

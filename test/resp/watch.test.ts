@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { removalsMax } from '../../src/shard/apply/recent-removals.js';
 import type { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { openHistory } from '../../src/shard/slot-history.js';
+import { openHistory } from '../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../src/shard/values/keyspace.js';
 import { anySlot, slotOf } from '../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../shard/command-texts.js';

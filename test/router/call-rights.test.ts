@@ -8,7 +8,7 @@ import {
   checkOperation,
   checkTransaction,
   type CallRight,
-} from '../../src/router/call-rights.js';
+} from '../../src/router/rpc-permissions.js';
 import type { OperationBody } from '../../src/wire/operations.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
 

@@ -10,7 +10,7 @@ import {
   transactionOf,
   writeOf,
 } from '../../src/router/convert.js';
-import { onwardWrites } from '../../src/router/onward.js';
+import { onwardWrites } from '../../src/router/forwarded-request.js';
 import { outcomeOfResult, type WriteOutcome } from '../../src/router/outcomes.js';
 import { isWrite } from '../../src/wire/operations.js';
 import { rpc } from '../../src/wire/rpc.js';

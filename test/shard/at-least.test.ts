@@ -4,7 +4,7 @@ import { encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js
 import { decodeCursor, encodeCursor } from '../../src/shard/scan-cursor.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
-import { SlotOwnership, type SlotState } from '../../src/shard/moving/slot-state.js';
+import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { bytes, ifAbsent, put, remove, session, write } from './command-texts.js';
 import { HookedEngine } from './hooked-engine.js';
 import { entryOf, Replica } from './replica.js';

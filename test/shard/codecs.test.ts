@@ -18,7 +18,7 @@ import {
   encodeSlotState,
   firstSlotState,
   SlotOwnership,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import {
   decodeSessionRecord,
   decodeValue,

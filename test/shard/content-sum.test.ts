@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
-import { addSum, recordSum, subtractSum } from '../../src/shard/apply/content-sum.js';
+import { addSum, recordSum, subtractSum } from '../../src/shard/apply/content-checksum.js';
 import { bytes } from './command-texts.js';
 
 const { value, session } = KeyKind;

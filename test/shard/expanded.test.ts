@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { machineKey, MemoryEngine } from '../../storage/index.js';
 import { encodeExpire, type Due } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { GarbageElements } from '../../src/shard/garbage.js';
+import { GarbageElements } from '../../src/shard/garbage-collector.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, remove, write } from './command-texts.js';
 import {

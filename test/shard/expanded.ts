@@ -2,8 +2,13 @@
 import type { Slot } from '../../src/slots/slot.js';
 import { encodeRunsCommand, type Due } from '../../src/shard/apply/command-codec.js';
 import type { RunResult } from '../../src/shard/apply/command.js';
-import { encodeRun, type Effect, type ElementEffect, type Run } from '../../src/shard/apply/run.js';
-import { GarbageElements } from '../../src/shard/garbage.js';
+import {
+  encodeRun,
+  type Effect,
+  type ElementEffect,
+  type Run,
+} from '../../src/shard/apply/optimistic-commit.js';
+import { GarbageElements } from '../../src/shard/garbage-collector.js';
 import type { CollectionType } from '../../src/shard/values/collection-type.js';
 import { birthBytes } from '../../src/shard/values/element-codec.js';
 import { bytes } from './command-texts.js';

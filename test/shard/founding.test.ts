@@ -4,7 +4,7 @@ import { MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { slot, slotOf } from '../../src/slots/slot.js';
 import { encodeFound, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, put, write } from './command-texts.js';
 import { entryOf } from './replica.js';
 

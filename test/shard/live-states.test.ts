@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { firstSlotState, takeCounts } from '../../src/shard/moving/slot-state.js';
+import { firstSlotState, takeCounts } from '../../src/shard/migration/slot-state.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from './command-texts.js';
 import { Replica } from './replica.js';

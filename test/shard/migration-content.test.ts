@@ -12,8 +12,8 @@ import {
   bytesOfParts,
   noTerms,
   type ChunkPart,
-} from '../../src/shard/moving/migration-step.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/migration-step.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
 import { bytes, increment, put, remove, session, transaction, write } from './command-texts.js';
 import { contentOf } from './slot-content.js';

@@ -13,12 +13,12 @@ import {
   type MigrationStep,
   type SlotStepKind,
   type SlotTerms,
-} from '../../src/shard/moving/migration-step.js';
+} from '../../src/shard/migration/migration-step.js';
 import {
   SlotOwnership,
   type SlotMigration,
   type SlotState,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import type { MigrationWorld } from './migration-world.js';
 import type { Replica } from './replica.js';
 import { reportOf } from './two-shards.js';

@@ -1,8 +1,8 @@
 /** One simulated run from one seed: trouble first, then every migration is brought to its end. */
 import type { Slot } from '../../src/slots/slot.js';
 import { slotOfWrite } from '../../src/shard/apply/write-slot.js';
-import { bareTerms, sourceSteps } from '../../src/shard/moving/migration-step.js';
-import { isServing } from '../../src/shard/moving/slot-state.js';
+import { bareTerms, sourceSteps } from '../../src/shard/migration/migration-step.js';
+import { isServing } from '../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../sim/random.js';
 import {
   Driver,

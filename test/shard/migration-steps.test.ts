@@ -2,8 +2,12 @@ import { expect } from 'chai';
 import { KeyKind, MemoryEngine } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeTime } from '../../src/shard/apply/command-codec.js';
-import { noTerms, sourceSteps, type MigrationStep } from '../../src/shard/moving/migration-step.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import {
+  noTerms,
+  sourceSteps,
+  type MigrationStep,
+} from '../../src/shard/migration/migration-step.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, transaction, write } from './command-texts.js';
 import type { Replica } from './replica.js';
 import { TwoShards } from './two-shards.js';

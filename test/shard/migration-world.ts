@@ -13,15 +13,15 @@ import {
   type Due,
 } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult, Write } from '../../src/shard/apply/command.js';
-import { encodeRun, type Run } from '../../src/shard/apply/run.js';
-import type { MigrationStep } from '../../src/shard/moving/migration-step.js';
+import { encodeRun, type Run } from '../../src/shard/apply/optimistic-commit.js';
+import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
 import { slotOfWrite } from '../../src/shard/apply/write-slot.js';
 import {
   isMoving,
   isServing,
   SlotOwnership,
   type SlotState,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import type { SimRandom } from '../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';

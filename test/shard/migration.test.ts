@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeExpire, encodeTime } from '../../src/shard/apply/command-codec.js';
-import { noTerms } from '../../src/shard/moving/migration-step.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { noTerms } from '../../src/shard/migration/migration-step.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from './command-texts.js';
 import { reportOf, TwoShards } from './two-shards.js';
 

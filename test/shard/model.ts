@@ -14,7 +14,7 @@ import type {
 } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { Due } from '../../src/shard/apply/command-codec.js';
-import type { Run } from '../../src/shard/apply/run.js';
+import type { Run } from '../../src/shard/apply/optimistic-commit.js';
 import { birthBytes } from '../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';
 

@@ -6,9 +6,9 @@ import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { PinRule } from '../../src/slots/pins.js';
 import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
 import type { Write } from '../../src/shard/apply/command.js';
-import { bareTerms, sourceSteps } from '../../src/shard/moving/migration-step.js';
-import type { PinStep } from '../../src/shard/moving/pin-step.js';
-import { isServing, SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { bareTerms, sourceSteps } from '../../src/shard/migration/migration-step.js';
+import type { PinStep } from '../../src/shard/migration/pin-step.js';
+import { isServing, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../sim/random.js';
 import { bytes, increment, put, remove, session, text, transaction } from './command-texts.js';
 import {

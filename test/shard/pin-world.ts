@@ -26,16 +26,16 @@ import type {
   WriteOperation,
   WriteResult,
 } from '../../src/shard/apply/command.js';
-import { encodeRun, type Effect, type Run } from '../../src/shard/apply/run.js';
-import type { MigrationStep } from '../../src/shard/moving/migration-step.js';
-import type { PinStep } from '../../src/shard/moving/pin-step.js';
+import { encodeRun, type Effect, type Run } from '../../src/shard/apply/optimistic-commit.js';
+import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
+import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import {
   isBetween,
   isMoving,
   isServing,
   SlotOwnership,
   type SlotState,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import { birthOf, decodeValue } from '../../src/shard/apply/value-codec.js';
 import type { SimRandom } from '../sim/random.js';
 import { bytes, text } from './command-texts.js';

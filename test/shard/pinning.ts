@@ -3,8 +3,8 @@ import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodePinCommand } from '../../src/shard/apply/command-codec.js';
 import { carriedPart } from '../../src/shard/pin-records.js';
-import type { PinStep } from '../../src/shard/moving/pin-step.js';
-import { SlotOwnership, type SlotState } from '../../src/shard/moving/slot-state.js';
+import type { PinStep } from '../../src/shard/migration/pin-step.js';
+import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { bytes } from './command-texts.js';
 import type { Replica } from './replica.js';
 

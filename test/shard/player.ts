@@ -8,7 +8,7 @@ import {
 } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { encodeRun, type Run } from '../../src/shard/apply/run.js';
+import { encodeRun, type Run } from '../../src/shard/apply/optimistic-commit.js';
 import { SimRandom } from '../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';

@@ -1,6 +1,6 @@
 /** Random work on collections with a record for each element, as a leader plans it on what a replica has. */
 import { KeyKind, kindRange, decodeSlotKey } from '../../storage/index.js';
-import type { Effect, Run } from '../../src/shard/apply/run.js';
+import type { Effect, Run } from '../../src/shard/apply/optimistic-commit.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
 import { birthOf, decodeValue, type StoredValue } from '../../src/shard/apply/value-codec.js';
 import type { CollectionType } from '../../src/shard/values/collection-type.js';

@@ -19,11 +19,11 @@ import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { SlotSpan } from '../../src/slots/slot-spans.js';
 import { encodeWrites, type Due } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult, KeyValue, Write, WriteResult } from '../../src/shard/apply/command.js';
-import { keyValue } from '../../src/shard/apply/apply-run.js';
+import { keyValue } from '../../src/shard/apply/command-applier.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
 import { firstDue } from '../../src/shard/apply/expiry-index.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { encodeSlotState, type SlotState } from '../../src/shard/moving/slot-state.js';
+import { encodeSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../src/shard/apply/value-codec.js';
 import { bytes } from './command-texts.js';
 

@@ -19,7 +19,7 @@ import {
   encodeWrites,
   UnknownCommand,
 } from '../../src/shard/apply/command-codec.js';
-import { firstSlotState, isMoving, SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { firstSlotState, isMoving, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../src/shard/apply/value-codec.js';
 import {
   bytes,

@@ -14,7 +14,7 @@ import { ManualClock } from '../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
 import { Replica } from './replica.js';
-import { returnMsMax } from '../../src/shard/returning-writers.js';
+import { returnMsMax } from '../../src/shard/linger-policy.js';
 
 export interface Answer<T> {
   readonly error: KvError | undefined;

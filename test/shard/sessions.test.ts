@@ -5,7 +5,7 @@ import { KvError } from '../../src/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { Write, WriteResult } from '../../src/shard/apply/command.js';
 import { encodeExpire, encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js';
-import { firstSlotState, SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { firstSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import {
   bytes,
   clientId,
@@ -22,7 +22,7 @@ import {
 } from './command-texts.js';
 import { plain } from './model.js';
 import { Replica } from './replica.js';
-import { refusalError } from '../../src/router/refusals.js';
+import { refusalError } from '../../src/router/rejections.js';
 
 const valueOf = async (replica: Replica, key: string): Promise<string | undefined> => {
   const kv = await replica.get(key);

@@ -5,7 +5,7 @@ import { slotOf } from '../../src/slots/slot.js';
 import { decodeCommand, encodeTime } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
-import { SlotOwnership } from '../../src/shard/moving/slot-state.js';
+import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from './command-texts.js';
 import { HookedEngine } from './hooked-engine.js';
 import { plain } from './model.js';

@@ -7,7 +7,7 @@ import { MemoryEngine, putAppliedMark } from '../../storage/index.js';
 import type { Slot } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { isServing, type SlotState } from '../../src/shard/moving/slot-state.js';
+import { isServing, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { firstDue } from '../../src/shard/apply/expiry-index.js';
 import type { SimRandom } from '../sim/random.js';
 import { entryOf, Replica, type MakeMachine } from './replica.js';

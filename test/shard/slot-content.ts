@@ -8,8 +8,8 @@ import {
   type SlotKeyParts,
 } from '../../storage/index.js';
 import type { Slot } from '../../src/slots/slot.js';
-import { addSum, recordSum } from '../../src/shard/apply/content-sum.js';
-import { isServing, SlotOwnership, type SlotState } from '../../src/shard/moving/slot-state.js';
+import { addSum, recordSum } from '../../src/shard/apply/content-checksum.js';
+import { isServing, SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { birthOf, decodeSessionRecord, decodeValue } from '../../src/shard/apply/value-codec.js';
 import { birthBytes, decodeElement, scoreKeyOf } from '../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';

@@ -6,7 +6,7 @@ import {
   SlotOwnership,
   type SlotMigration,
   type SlotState,
-} from '../../src/shard/moving/slot-state.js';
+} from '../../src/shard/migration/slot-state.js';
 import { bytes, put, session, text, transaction, write } from './command-texts.js';
 import { HookedEngine } from './hooked-engine.js';
 import { pinAt, unpinAt } from './pinning.js';

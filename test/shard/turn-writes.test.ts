@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
-import { TurnWrites } from '../../src/shard/turn-writes.js';
+import { TurnWrites } from '../../src/shard/write-batcher.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { put, write } from './command-texts.js';
 

@@ -9,10 +9,10 @@ import {
   type MigrationStep,
   type SlotStepKind,
   type SlotTerms,
-} from '../../src/shard/moving/migration-step.js';
+} from '../../src/shard/migration/migration-step.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { changesPart, scanPart } from '../../src/shard/slot-export.js';
-import type { SlotState } from '../../src/shard/moving/slot-state.js';
+import type { SlotState } from '../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../src/slots/slot.js';
 import { Replica } from './replica.js';
 

@@ -6,7 +6,7 @@ import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type Access } from '../../auth/access.js';
 import type { Identity } from '../../auth/identity.js';
 import type { Cancel } from '../../observe/clock.js';
-import { checkCall, isOpen } from '../../router/call-rights.js';
+import { checkCall, isOpen } from '../../router/rpc-permissions.js';
 import { wrongCluster } from '../../router/cluster-guard.js';
 import type { CallTerms } from '../../router/unary.js';
 

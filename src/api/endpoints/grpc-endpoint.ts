@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
 import { copyOf, KiB, MiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
-import { isOpen } from '../../router/call-rights.js';
+import { isOpen } from '../../router/rpc-permissions.js';
 import { forwardedHeader } from '../../router/unary.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { identityHeader } from './entrance.js';

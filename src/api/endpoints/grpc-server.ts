@@ -24,7 +24,7 @@ import type {
 } from '../../../proto/messages.js';
 import { Caller, type Access, type AccessControl } from '../../auth/access.js';
 import type { Clock } from '../../observe/clock.js';
-import { checkCall } from '../../router/call-rights.js';
+import { checkCall } from '../../router/rpc-permissions.js';
 import type { Deadlines, Expiring } from '../../router/deadlines.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { identityHeader, identityIn } from './entrance.js';

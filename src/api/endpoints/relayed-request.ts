@@ -4,7 +4,7 @@
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import { isOpen } from '../../router/call-rights.js';
+import { isOpen } from '../../router/rpc-permissions.js';
 import type { CallTerms } from '../../router/unary.js';
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';

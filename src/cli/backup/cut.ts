@@ -1,7 +1,7 @@
 /**
  * Opens a cluster as it is at one moment, while it serves. Writes to all shards wait until each has opened its view. Then
  * each confirms that it has led all along: so no write is missing that was acknowledged before another one, which a view
- * has, was sent (proto/backup.proto, src/shard/moment.ts).
+ * has, was sent (proto/backup.proto, src/shard/backup-snapshot.ts).
  */
 import type { Call } from '../../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../../proto/backup-messages.js';

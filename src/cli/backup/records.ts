@@ -1,8 +1,8 @@
 /** The records of a slot as a backup has them: whole ones, one after the other. */
 import { KeyKind } from '../../../storage/index.js';
 import { ByteReader } from '../../bytes.js';
-import { addSum, recordSum } from '../../shard/apply/content-sum.js';
-import { decodeRecord, type MovedRecord } from '../../shard/moving/migration-step.js';
+import { addSum, recordSum } from '../../shard/apply/content-checksum.js';
+import { decodeRecord, type MovedRecord } from '../../shard/migration/migration-step.js';
 
 export type SavedRecord = MovedRecord & { readonly stored: Uint8Array };
 

@@ -9,8 +9,12 @@ import {
   type MigrationStep,
   type SlotStepKind,
   type SlotTerms,
-} from '../../shard/moving/migration-step.js';
-import { decodeSlotState, SlotOwnership, type SlotState } from '../../shard/moving/slot-state.js';
+} from '../../shard/migration/migration-step.js';
+import {
+  decodeSlotState,
+  SlotOwnership,
+  type SlotState,
+} from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';
 import { Unhealthy, UsageError } from '../output.js';
 import type { BackupFolder } from './folder.js';

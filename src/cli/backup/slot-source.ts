@@ -17,7 +17,7 @@ export interface SlotSource {
   readonly saved: SavedSlot;
   /**
    * Its records without sessions, in the engine's order: each piece holds whole records, one after the
-   * other, as `record` in src/shard/moving/migration-step.ts describes them.
+   * other, as `record` in src/shard/migration/migration-step.ts describes them.
    */
   pieces(): AsyncIterable<Uint8Array>;
   /** Says that its records will not be read, so that they are not fetched ahead. */

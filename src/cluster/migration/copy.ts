@@ -3,7 +3,7 @@
  * stand still for the rest. Nothing here is more than a guess of how to go on: what the target has, it says.
  */
 import type { Slot } from '../../slots/slot.js';
-import { bytesOfParts, type ChunkPart } from '../../shard/moving/migration-step.js';
+import { bytesOfParts, type ChunkPart } from '../../shard/migration/migration-step.js';
 import type { SourceShard } from './order.js';
 import type { MigrationTarget } from './target.js';
 

@@ -21,8 +21,8 @@ import {
   type MigrationStep,
   type SlotStepKind,
   type SlotTerms,
-} from '../../shard/moving/migration-step.js';
-import { isServing, SlotOwnership, type SlotState } from '../../shard/moving/slot-state.js';
+} from '../../shard/migration/migration-step.js';
+import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { MigrationFigures, MigrationOrder, SourceShard, StepAtTarget } from './order.js';
 import { FreezeWatch } from './freeze-watch.js';
 import { MigrationCopy } from './copy.js';

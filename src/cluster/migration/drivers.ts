@@ -11,7 +11,7 @@ import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
-import { isExport } from '../../shard/moving/slot-state.js';
+import { isExport } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
 import type { MigrationFigures, MigrationOrder, SourceShard, StepAtTarget } from './order.js';
 

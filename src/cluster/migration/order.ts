@@ -2,9 +2,9 @@
 import type { GroupId } from '../../../raft/index.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import type { MigrationStep } from '../../shard/moving/migration-step.js';
+import type { MigrationStep } from '../../shard/migration/migration-step.js';
 import type { Shard } from '../../shard/shard.js';
-import type { SlotState } from '../../shard/moving/slot-state.js';
+import type { SlotState } from '../../shard/migration/slot-state.js';
 
 export type SourceShard = Pick<
   Shard,

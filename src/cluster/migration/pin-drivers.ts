@@ -11,7 +11,7 @@ import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Shard } from '../../shard/shard.js';
-import { isServing, SlotOwnership } from '../../shard/moving/slot-state.js';
+import { isServing, SlotOwnership } from '../../shard/migration/slot-state.js';
 
 export type PinnedShard = Pick<Shard, 'id' | 'isLeader' | 'slotState' | 'pinStep' | 'carriedPart'>;
 

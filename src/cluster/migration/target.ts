@@ -3,12 +3,12 @@ import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Slot } from '../../slots/slot.js';
-import type { MigrationStep } from '../../shard/moving/migration-step.js';
+import type { MigrationStep } from '../../shard/migration/migration-step.js';
 import {
   SlotOwnership,
   type SlotMigration,
   type SlotState,
-} from '../../shard/moving/slot-state.js';
+} from '../../shard/migration/slot-state.js';
 import type { SourceShard, StepAtTarget } from './order.js';
 
 /** A target that was heard of within this time is there. */

@@ -10,10 +10,15 @@ import { KeyKind } from '../../../storage/index.js';
 import { overlap } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { sessionDue } from './expiry-index.js';
-import type { Carry, CarriedRecord, PinStep } from '../moving/pin-step.js';
+import type { Carry, CarriedRecord, PinStep } from '../migration/pin-step.js';
 import { dueOf } from './record-change.js';
 import { mergeSessions } from './sessions.js';
-import { absentSlotState, isBetween, SlotOwnership, type SlotState } from '../moving/slot-state.js';
+import {
+  absentSlotState,
+  isBetween,
+  SlotOwnership,
+  type SlotState,
+} from '../migration/slot-state.js';
 import { decodeSessionRecord, encodeSessionRecord } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
 

@@ -22,8 +22,8 @@
  */
 import { ByteReader, ByteWriter } from '../../bytes.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import { decodeStep, encodeStep, type MigrationStep } from '../moving/migration-step.js';
-import { decodePinStep, encodePinStep, type PinStep } from '../moving/pin-step.js';
+import { decodeStep, encodeStep, type MigrationStep } from '../migration/migration-step.js';
+import { decodePinStep, encodePinStep, type PinStep } from '../migration/pin-step.js';
 import type {
   Compare,
   Condition,
@@ -33,7 +33,7 @@ import type {
   Write,
   WriteOperation,
 } from './command.js';
-import { decodeRuns, type Run } from './run.js';
+import { decodeRuns, type Run } from './optimistic-commit.js';
 
 const version = 1;
 const commandKind = {

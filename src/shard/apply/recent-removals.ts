@@ -6,7 +6,7 @@
  */
 import { KiB } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
-import type { SlotState } from '../moving/slot-state.js';
+import type { SlotState } from '../migration/slot-state.js';
 import { nameOf } from '../values/packed.js';
 
 /** Limits of one generation. The table has two. */

@@ -1,6 +1,6 @@
 /** What the records that travel with a slot have in common: the change that wrote them, and when they are due. */
 import { KeyKind } from '../../../storage/index.js';
-import type { RecordKind } from '../moving/change-index.js';
+import type { RecordKind } from '../migration/change-index.js';
 import type { Due } from './command-codec.js';
 import { decodeElement, decodeGarbage } from '../values/element-codec.js';
 import { garbageDue, keyDue, sessionDue } from './expiry-index.js';

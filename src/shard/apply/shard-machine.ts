@@ -1,5 +1,5 @@
 /**
- * User data as a replicated state machine. Applying is in apply-run.ts; this class decodes, loads
+ * User data as a replicated state machine. Applying is in command-applier.ts; this class decodes, loads
  * what a batch needs, and keeps what readers may see apart from what is being applied.
  */
 import type { Entry } from '../../../raft/index.js';
@@ -19,22 +19,22 @@ import { timeSlice } from '../../observe/time-slice.js';
 import { isPin, type Segment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import { ApplyRun } from './apply-run.js';
+import { ApplyRun } from './command-applier.js';
 import { decodeCommand, decodeSpans, encodeSpans, isHash } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import { DueTimes, firstDue } from './expiry-index.js';
-import { applyInParts, applyLoaded, keysPerTurn } from './apply-parts.js';
-import { clearLitter } from '../moving/litter.js';
-import { NeededRecords } from './needed-records.js';
+import { applyInParts, applyLoaded, keysPerTurn } from './incremental-apply.js';
+import { clearLitter } from '../migration/orphaned-data.js';
+import { NeededRecords } from './prefetch-planner.js';
 import { Overlay, type RecordName } from './overlay.js';
-import { slotOfKey, segmentOf, type SlotStates } from '../moving/slot-of-key.js';
+import { slotOfKey, segmentOf, type SlotStates } from '../migration/slot-lookup.js';
 import {
   copyOfState,
   isServing,
   SlotOwnership,
   takeCounts,
   type SlotState,
-} from '../moving/slot-state.js';
+} from '../migration/slot-state.js';
 import { initialState, WorkingState, type Visible } from './working-state.js';
 import { RecentRemovals } from './recent-removals.js';
 import { SlotJournal } from './slot-journal.js';

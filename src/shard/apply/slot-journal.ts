@@ -11,14 +11,14 @@
 import { afterPrefix, machineKey, type Engine, type EngineBatch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
 import { anySlot, type Slot } from '../../slots/slot.js';
-import type { SlotStates } from '../moving/slot-of-key.js';
+import type { SlotStates } from '../migration/slot-lookup.js';
 import {
   decodeSlotState,
   encodeSlotState,
   readSlotState,
   writeSlotState,
   type SlotState,
-} from '../moving/slot-state.js';
+} from '../migration/slot-state.js';
 import { SlotTable } from '../../slots/slot-table.js';
 
 const version = 1;

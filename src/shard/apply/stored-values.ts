@@ -4,7 +4,7 @@ import type { Slot } from '../../slots/slot.js';
 import { nameOf } from '../values/packed.js';
 import { birthBytes, encodeGarbage } from '../values/element-codec.js';
 import { garbageDue, keyDue } from './expiry-index.js';
-import type { Effect } from './run.js';
+import type { Effect } from './optimistic-commit.js';
 import {
   birthOf,
   decodeValue,

@@ -17,14 +17,14 @@ import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
 import type { Due } from './command-codec.js';
-import { addSum, recordSum, subtractSum } from './content-sum.js';
+import { addSum, recordSum, subtractSum } from './content-checksum.js';
 import { decodeElement, scoreKeyOf } from '../values/element-codec.js';
 import { DueTimes, expiryKey } from './expiry-index.js';
 import type { Cell, Overlay, RecordName } from './overlay.js';
 import type { RecentRemovals } from './recent-removals.js';
 import { decodeValue } from './value-codec.js';
-import { slotOfKey } from '../moving/slot-of-key.js';
-import { changeKey, changesOf, type RecordKind } from '../moving/change-index.js';
+import { slotOfKey } from '../migration/slot-lookup.js';
+import { changeKey, changesOf, type RecordKind } from '../migration/change-index.js';
 import {
   absentSlotState,
   copyOfState,
@@ -33,7 +33,7 @@ import {
   type EditedSlot,
   type SlotMigration,
   type SlotState,
-} from '../moving/slot-state.js';
+} from '../migration/slot-state.js';
 
 /** What readers see of the shard as a whole. */
 export interface Visible {

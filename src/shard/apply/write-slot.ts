@@ -1,7 +1,7 @@
 /** Finds the slot of a write, or the reason why this shard does not take it. */
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { isMoving, isServing, type SlotState } from '../moving/slot-state.js';
+import { isMoving, isServing, type SlotState } from '../migration/slot-state.js';
 import type { Refusal, Transaction, Write, WriteOperation, WriteResult } from './command.js';
 
 /** Why a slot is neither read nor written here now; undefined: it is. */

@@ -6,7 +6,7 @@
 import { crc32 } from 'node:zlib';
 import type { Awaitable } from './awaitable.js';
 import { nameOf } from './packed.js';
-import { scatter } from './scatter.js';
+import { scatter } from './mix-hash.js';
 import type { ElementId, ElementRange, StoredElement, StoredElements } from './stored-elements.js';
 import type { ElementChange, StoredHead } from './collection-value.js';
 

@@ -3,7 +3,7 @@ import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
 import { contentOf } from '../../../src/cli/backup/records.js';
 import type { Cut, SavedSlot } from '../../../src/cli/backup/slot-source.js';
-import { encodeRecord, type MovedRecord } from '../../../src/shard/moving/migration-step.js';
+import { encodeRecord, type MovedRecord } from '../../../src/shard/migration/migration-step.js';
 import { encodeValue } from '../../../src/shard/apply/value-codec.js';
 
 export interface MadeSlot extends Omit<SavedSlot, 'epoch' | 'change' | 'shardSum' | 'logTimeMs'> {

@@ -7,7 +7,7 @@ import { savedItems } from '../../../src/cli/backup/saved-items.js';
 import { FolderStore } from '../../../src/cli/backup/store.js';
 import { writeBackup } from '../../../src/cli/backup/write-backup.js';
 import { encodeValue } from '../../../src/shard/apply/value-codec.js';
-import type { MovedRecord } from '../../../src/shard/moving/migration-step.js';
+import type { MovedRecord } from '../../../src/shard/migration/migration-step.js';
 import { birthBytes, encodeElement } from '../../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../../storage/index.js';
 import { madeCut } from './made-cut.js';

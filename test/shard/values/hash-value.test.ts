@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
-import { scatter } from '../../../src/shard/values/scatter.js';
+import { scatter } from '../../../src/shard/values/mix-hash.js';
 import { StoredCollection } from './stored-collection.js';
 
 const name = fc.string({ maxLength: 2, unit: fc.constantFrom('a', 'b', '\xff') });

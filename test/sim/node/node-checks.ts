@@ -5,7 +5,11 @@ import { Driver } from '../../../src/group/driver.js';
 import type { HostedGroup } from '../../../src/group/host.js';
 import { isPin } from '../../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../../src/slots/slot.js';
-import { isServing, SlotOwnership, type SlotState } from '../../../src/shard/moving/slot-state.js';
+import {
+  isServing,
+  SlotOwnership,
+  type SlotState,
+} from '../../../src/shard/migration/slot-state.js';
 import type { GroupMessage } from '../../../src/transport/transport.js';
 import type { SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';

@@ -2,7 +2,11 @@
  * What must become true once all faults have ended: leaders soon, equal replicas, the members that the
  * topology names, no migration left and nothing of one, and the same map everywhere.
  */
-import { SlotOwnership, isServing, type SlotState } from '../../../src/shard/moving/slot-state.js';
+import {
+  SlotOwnership,
+  isServing,
+  type SlotState,
+} from '../../../src/shard/migration/slot-state.js';
 import { isEnded } from '../../../src/meta/migrations.js';
 import { metadataGroup, type Topology } from '../../../src/meta/topology.js';
 import { homeOf, isBetween, nameOfPin, ownerOf } from '../../../src/meta/pins.js';

@@ -7,7 +7,7 @@ import { isEnded } from '../../../src/meta/migrations.js';
 import type { MigrationRecord } from '../../../src/meta/topology.js';
 import { groupId, type GroupId } from '../../../raft/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { SlotOwnership, type SlotState } from '../../../src/shard/moving/slot-state.js';
+import { SlotOwnership, type SlotState } from '../../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../random.js';
 import { ClientCalls } from './client-calls.js';
 import { Life } from './life.js';

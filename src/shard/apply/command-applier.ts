@@ -6,9 +6,9 @@ import { KeyKind } from '../../../storage/index.js';
 import type { ResultRoom } from '../../group/state-machine.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { applyPinStep } from './apply-pin.js';
-import { applyStep } from './apply-step.js';
+import { applyStep } from './apply-migration.js';
 import type { Command, DecodedWrite, Due } from './command-codec.js';
-import type { Effect, ElementEffect, Run } from './run.js';
+import type { Effect, ElementEffect, Run } from './optimistic-commit.js';
 import type {
   CommandResult,
   Compare,
@@ -34,7 +34,7 @@ import {
   valueBytesOf,
   wholeResult,
 } from './sessions.js';
-import { isServing } from '../moving/slot-state.js';
+import { isServing } from '../migration/slot-state.js';
 import {
   birthOf,
   decodeSessionRecord,

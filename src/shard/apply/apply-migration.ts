@@ -5,8 +5,13 @@
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { hasPinBetween } from './apply-pin.js';
-import type { ChunkPart, MigrationStep, MovedRecord, SlotTerms } from '../moving/migration-step.js';
-import { SlotOwnership, type EditedSlot, type SlotMigration } from '../moving/slot-state.js';
+import type {
+  ChunkPart,
+  MigrationStep,
+  MovedRecord,
+  SlotTerms,
+} from '../migration/migration-step.js';
+import { SlotOwnership, type EditedSlot, type SlotMigration } from '../migration/slot-state.js';
 import { changeOf, dueOf, isNewRecord } from './record-change.js';
 import type { WorkingState } from './working-state.js';
 

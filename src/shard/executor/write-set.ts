@@ -1,10 +1,10 @@
 /** What planned work has changed, as effects for the log. */
-import { MiB } from '../bytes.js';
-import type { Effect, ElementEffect } from './apply/run.js';
-import { encodeHead } from './values/collections.js';
-import { birthBytes } from './values/element-codec.js';
-import type { Keyspace } from './values/keyspace.js';
-import { changedElementsMax, tooMuch, type CollectionValue } from './values/collection-value.js';
+import { MiB } from '../../bytes.js';
+import type { Effect, ElementEffect } from '../apply/optimistic-commit.js';
+import { encodeHead } from '../values/collections.js';
+import { birthBytes } from '../values/element-codec.js';
+import type { Keyspace } from '../values/keyspace.js';
+import { changedElementsMax, tooMuch, type CollectionValue } from '../values/collection-value.js';
 
 /** A collection within these is one record: quick to read and to delete. Once it has grown, it stays as it is. */
 const [packedLengthMax, packedBytesMax] = [128, 2048];

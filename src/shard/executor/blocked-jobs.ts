@@ -1,8 +1,8 @@
 /** Work that waits until a key has a value, for example BLPOP. Who came first is served first. */
-import { KvError } from '../errors.js';
-import type { Cancel, Clock } from '../observe/clock.js';
-import { nameOf } from './values/packed.js';
-import type { CollectionType } from './values/value.js';
+import { KvError } from '../../errors.js';
+import type { Cancel, Clock } from '../../observe/clock.js';
+import { nameOf } from '../values/packed.js';
+import type { CollectionType } from '../values/value.js';
 
 /** What work waits for, and how long. */
 export interface Patience<T> {

@@ -1,12 +1,12 @@
 /** Work on the values of one slot that changes nothing: done on any replica, as soon as its state is fresh enough. */
-import { KvError } from '../errors.js';
-import type { ShardMachine } from './apply/shard-machine.js';
-import { NamedValues } from './named-values.js';
-import { pause, refusalOfKeys, type Work } from './planner.js';
-import type { ReadGate, ReadLease } from './read-gate.js';
-import { readError } from './shard-errors.js';
-import { refusalOf } from './shard-reads.js';
-import { TimeScale, type ShardTime } from './time-scale.js';
+import { KvError } from '../../errors.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { NamedValues } from './key-snapshot.js';
+import { pause, refusalOfKeys, type Work } from './optimistic-executor.js';
+import type { ReadGate, ReadLease } from '../read-gate.js';
+import { readError } from '../shard-errors.js';
+import { refusalOf } from '../shard-reads.js';
+import { TimeScale, type ShardTime } from '../time-scale.js';
 
 export interface PlannedReadsOptions {
   readonly machine: ShardMachine;

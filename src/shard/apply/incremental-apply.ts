@@ -3,12 +3,12 @@
  * more than memory holds, and reading them at once would keep the event loop from everything else.
  */
 import type { ResultRoom } from '../../group/state-machine.js';
-import type { ApplyRun, Steps } from './apply-run.js';
+import type { ApplyRun, Steps } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import type { Overlay } from './overlay.js';
-import type { ElementEffect } from './run.js';
-import type { NeededRecords } from './needed-records.js';
+import type { ElementEffect } from './optimistic-commit.js';
+import type { NeededRecords } from './prefetch-planner.js';
 
 interface ApplySources {
   readonly run: ApplyRun;

@@ -7,8 +7,8 @@ import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { WritesEncoder } from './apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
-import { takes, type ValueRoom } from './value-room.js';
-import { ReturningWriters, returnMsMax } from './returning-writers.js';
+import { takes, type ValueRoom } from './reply-budget.js';
+import { ReturningWriters, returnMsMax } from './linger-policy.js';
 
 /** What becomes of some writes that were proposed together; `results` in their order. */
 export type WriteOutcome =

@@ -1,8 +1,8 @@
 /** The runs that are planned in one turn of the event loop go into the log as one command, whatever their slots. */
-import type { Group, ProposeOutcome } from '../group/group.js';
-import { encodeRunsCommand } from './apply/command-codec.js';
-import type { CommandResult, RunResult } from './apply/command.js';
-import { encodeRun, type Run } from './apply/run.js';
+import type { Group, ProposeOutcome } from '../../group/group.js';
+import { encodeRunsCommand } from '../apply/command-codec.js';
+import type { CommandResult, RunResult } from '../apply/command.js';
+import { encodeRun, type Run } from '../apply/optimistic-commit.js';
 
 export type RunOutcome =
   | { readonly kind: 'applied'; readonly result: RunResult }

@@ -2,10 +2,10 @@
  * Tells whether a key that has no value had one since an earlier moment (rule D67). WATCH takes the position of the slot,
  * and EXEC asks for values with a later revision: among those that were removed, and those that have expired.
  */
-import type { Slot } from '../slots/slot.js';
-import type { ShardMachine } from './apply/shard-machine.js';
-import type { SlotState } from './moving/slot-state.js';
-import type { SlotHistory } from './values/keyspace.js';
+import type { Slot } from '../../slots/slot.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import type { SlotState } from '../migration/slot-state.js';
+import type { SlotHistory } from '../values/keyspace.js';
 
 export function openHistory(
   { removals }: ShardMachine,

@@ -2,14 +2,14 @@
 import { KeyKind } from '../../../storage/index.js';
 import { isPin } from '../../slots/pins.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
-import type { RecordKind } from '../moving/change-index.js';
-import { slotOfKey, type SlotStates } from '../moving/slot-of-key.js';
+import type { RecordKind } from '../migration/change-index.js';
+import { slotOfKey, type SlotStates } from '../migration/slot-lookup.js';
 import { birthBytes } from '../values/element-codec.js';
 import { keysOfWrite } from './write-slot.js';
 import type { Command } from './command-codec.js';
 import type { Write } from './command.js';
 import type { RecordName } from './overlay.js';
-import type { Run } from './run.js';
+import type { Run } from './optimistic-commit.js';
 import { tombstoneOf } from './working-state.js';
 
 const kindsOfDue = {

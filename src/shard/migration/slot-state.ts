@@ -79,7 +79,7 @@ export interface SlotState {
   readonly keys: number;
   /** Size of all records with their keys, as stored. Indexes do not count. */
   readonly bytes: number;
-  /** Over all records: equal for equal contents (content-sum.ts). */
+  /** Over all records: equal for equal contents (content-checksum.ts). */
   readonly sum: number;
   /** The latest migration that ended here, however it ended; 0: none. No command of it counts any more. */
   readonly ended: number;

@@ -2,21 +2,21 @@
  * Values of the keys that a piece of work has named, all from one moment. The work sees wall-clock time, as Redis clients
  * do, and records hold log time: expiries are converted here, in both directions (rule D71).
  */
-import { KvError } from '../errors.js';
-import { instanceRange } from '../../storage/index.js';
-import { MiB } from '../bytes.js';
-import { noKey, type Slot } from '../slots/slot.js';
-import { isExpired } from './apply/stored-values.js';
-import type { Effect, Run } from './apply/run.js';
-import type { ShardMachine } from './apply/shard-machine.js';
-import { decodeValue, type StoredValue } from './apply/value-codec.js';
-import { checkSize, effectsOf } from './planned-effects.js';
+import { KvError } from '../../errors.js';
+import { instanceRange } from '../../../storage/index.js';
+import { MiB } from '../../bytes.js';
+import { noKey, type Slot } from '../../slots/slot.js';
+import { isExpired } from '../apply/stored-values.js';
+import type { Effect, Run } from '../apply/optimistic-commit.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { decodeValue, type StoredValue } from '../apply/value-codec.js';
+import { checkSize, effectsOf } from './write-set.js';
 import { openHistory } from './slot-history.js';
-import type { ShardTime, TimeScale } from './time-scale.js';
-import { decodeCollection, openCollection } from './values/collections.js';
-import { Keyspace, type Held, type SlotHistory } from './values/keyspace.js';
-import { nameOf } from './values/packed.js';
-import { ElementReader, type ElementSource } from './values/stored-elements.js';
+import type { ShardTime, TimeScale } from '../time-scale.js';
+import { decodeCollection, openCollection } from '../values/collections.js';
+import { Keyspace, type Held, type SlotHistory } from '../values/keyspace.js';
+import { nameOf } from '../values/packed.js';
+import { ElementReader, type ElementSource } from '../values/stored-elements.js';
 
 /** Limit for all values that a piece of work reads: more would hold up the event loop and fill the memory. */
 const bytesMax = 40 * MiB;

@@ -5,21 +5,21 @@
  *
  * The work that waits for a slot is planned together, one after the other on the same values, and logged as one run.
  */
-import type { KvError } from '../errors.js';
-import type { Clock } from '../observe/clock.js';
-import { noKey, type Slot } from '../slots/slot.js';
-import { keysPerTurn } from './apply/apply-parts.js';
-import { servedSlotOfKeys } from './apply/write-slot.js';
-import type { RunResult } from './apply/command.js';
-import type { Run } from './apply/run.js';
-import type { ShardMachine } from './apply/shard-machine.js';
-import { NamedValues } from './named-values.js';
-import { acrossSlots, notServed, writeError } from './shard-errors.js';
-import type { ShardTime } from './time-scale.js';
-import type { RunOutcome } from './turn-runs.js';
-import type { Keyspace } from './values/keyspace.js';
-import { typeOf } from './values/value.js';
-import { waitEnded, WaitingJobs, type Patience } from './waiting-jobs.js';
+import type { KvError } from '../../errors.js';
+import type { Clock } from '../../observe/clock.js';
+import { noKey, type Slot } from '../../slots/slot.js';
+import { keysPerTurn } from '../apply/incremental-apply.js';
+import { servedSlotOfKeys } from '../apply/write-slot.js';
+import type { RunResult } from '../apply/command.js';
+import type { Run } from '../apply/optimistic-commit.js';
+import type { ShardMachine } from '../apply/shard-machine.js';
+import { NamedValues } from './key-snapshot.js';
+import { acrossSlots, notServed, writeError } from '../shard-errors.js';
+import type { ShardTime } from '../time-scale.js';
+import type { RunOutcome } from './commit-batcher.js';
+import type { Keyspace } from '../values/keyspace.js';
+import { typeOf } from '../values/value.js';
+import { waitEnded, WaitingJobs, type Patience } from './blocked-jobs.js';
 
 export interface Work<T> {
   /** All keys that it may read or change, in one slot. */

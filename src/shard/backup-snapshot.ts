@@ -8,12 +8,12 @@ import { KeyKind, kindRange, type EngineView } from '../../storage/index.js';
 import { ByteWriter, MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
-import type { Hold } from '../group/hold.js';
+import type { Hold } from '../group/write-barrier.js';
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { encodeRecord } from './moving/migration-step.js';
-import { absentSlotState, type SlotState } from './moving/slot-state.js';
+import { encodeRecord } from './migration/migration-step.js';
+import { absentSlotState, type SlotState } from './migration/slot-state.js';
 import { behind, cursorAt, rangesFrom, recordOf } from './slot-export.js';
 
 /** Writes wait for so long at most: then the backup is called off, and begins anew. */

@@ -6,7 +6,7 @@
  * Each record counts with 48 bits of two CRC-32. Sums are modulo 2^48, so they stay exact in a number.
  */
 import { crc32 } from 'node:zlib';
-import { scatter } from '../values/scatter.js';
+import { scatter } from '../values/mix-hash.js';
 
 const modulus = 2 ** 48;
 
