@@ -84,6 +84,10 @@ const thisMachine = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
 /** Throws RangeError for a token that no header can hold, or that others could read on its way. */
 export function checkToken({ token, tls }: Access, endpoints: readonly string[]): void {
   if (token === undefined) return;
+  if (typeof token !== 'string')
+    throw new RangeError(
+      'the authentication token must be a string: pass a SessionToken to each operation, as { sessionToken }',
+    );
   if (!/^[\x21-\x7e]+$/.test(token))
     throw new RangeError('token must have neither spaces nor special characters');
   const remote = endpoints.find((endpoint) => !thisMachine.test(endpoint));

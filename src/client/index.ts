@@ -1,4 +1,18 @@
-/** The package's main export: what a program that uses Quorate needs. */
+/** The main entry point of the `quorate` and `quorate-client` packages. */
+export { connect, type ConnectOptions, type KvConnection } from './store/connect.js';
+export type { Entry, KvStore, ListEntry, PutResult } from './store/kv-store.js';
+export type {
+  DeleteOptions,
+  ExpiryOptions,
+  IncrementOptions,
+  ListOptions,
+  PutOptions,
+  ReadOptions,
+  RequestOptions,
+  UpdateOptions,
+} from './store/options.js';
+export type { RedisArgument, RedisReply } from './store/redis.js';
+export type { CommitResult, KvTransaction } from './store/transaction.js';
 export { QuorateClient, type ClientOptions, type OperationOptions } from './quorate-client.js';
 export { QuorateLevel, type QuorateLevelOptions } from './quorate-level.js';
 export { SessionToken } from './session-token.js';

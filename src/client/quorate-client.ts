@@ -44,9 +44,11 @@ import { LogTime, type CallBounds } from './log-time.js';
 import { Operation } from './operation.js';
 import {
   checkBatch,
+  checkBytes,
   checkCommands,
   checkDeadline,
   checkMessage,
+  checkOperationOptions,
   checkRequest,
   checkTxn,
   isForAnyReplica,
@@ -70,8 +72,11 @@ import { resultOf } from '../wire/operations.js';
 import { errorDetail } from '../wire/status.js';
 
 /** Below the lifetime of a session's writes (50 s), so that no retry comes too late to be known. */
-const timeoutMsMax = 45_000;
+export const timeoutMsMax = 45_000;
+
 export interface ClientOptions extends Access {
+  /** The authentication token from `quorate auth token add`. */
+  readonly authToken?: string;
   /** host:port of client addresses; any node will do, more are better. */
   readonly endpoints: readonly string[];
   /** For a whole operation with its retries, up to 45 s; 10 s if absent. */
@@ -91,12 +96,19 @@ export interface OperationOptions {
    * What the session has seen: goes with the request and takes in what the reply has seen. A read
    * with a token is one at level AT_LEAST, answered by any replica, if it names no other level.
    */
+  readonly sessionToken?: SessionToken;
+  /** An alias of `sessionToken`. */
   readonly token?: SessionToken;
+}
+
+export interface CommandOptions extends OperationOptions {
+  /** The version of RESP, the Redis protocol, in which replies are encoded. Defaults to 2. */
+  readonly protocol?: 2 | 3;
 }
 
 type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;
-type Increment = Omit<IncrementRequest, 'header' | 'session'>;
+type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delta?: number };
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
 /** A prefix that is a string stands for its UTF-8 bytes. */
 type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
@@ -120,7 +132,9 @@ export class QuorateClient {
   /** Version of the topology after the last change that this client made. */
   private changedVersion = 0;
 
-  constructor({ endpoints, timeoutMs = 10_000, batching = true, ...access }: ClientOptions) {
+  constructor(options: ClientOptions) {
+    const { endpoints, timeoutMs = 10_000, batching = true, authToken, ...rest } = { ...options };
+    const access = authToken === undefined ? rest : { ...rest, token: authToken };
     if (!(endpoints instanceof Array) || endpoints.length === 0)
       throw new RangeError(
         "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
@@ -149,7 +163,7 @@ export class QuorateClient {
   }
 
   get(request: GetRequest, options: OperationOptions = {}): Promise<GetReply> {
-    return this.read(request, this.boundsOf(options));
+    return this.read(request, options);
   }
 
   put(request: Put, options: OperationOptions = {}): Promise<PutReply> {
@@ -160,8 +174,10 @@ export class QuorateClient {
     return this.writeOne('delete', request, options);
   }
 
-  increment(request: Increment, options: OperationOptions = {}): Promise<IncrementReply> {
-    return this.writeOne('increment', request, options);
+  /** Adds `delta`, which defaults to 1, to a counter. */
+  async increment(request: Increment, options: OperationOptions = {}): Promise<IncrementReply> {
+    checkRequest('increment', request);
+    return this.writeOne('increment', { ...request, delta: request.delta ?? 1 }, options);
   }
 
   /** All keys in one slot (use a `{tag}`). */
@@ -180,7 +196,7 @@ export class QuorateClient {
   async command(
     key: Uint8Array,
     words: readonly (Uint8Array | string)[],
-    options: OperationOptions = {},
+    options: CommandOptions = {},
   ): Promise<Uint8Array> {
     const [reply] = await this.commands(key, [words], options);
     if (reply === undefined) throw asKvError(new Error('a command has no reply'));
@@ -191,14 +207,14 @@ export class QuorateClient {
   async commands(
     key: Uint8Array,
     commands: readonly (readonly (Uint8Array | string)[])[],
-    options: OperationOptions = {},
+    options: CommandOptions = {},
   ): Promise<readonly Uint8Array[]> {
     checkCommands(key, commands);
+    const bounds = { ...this.boundsOf(options), key, once: true };
     const request = {
       commands: commands.map((words) => ({ words: words.map((word) => Buffer.from(word)) })),
-      protocol: 2,
+      protocol: options.protocol ?? 2,
     };
-    const bounds = { ...this.boundsOf(options), key, once: true };
     return (await this.calls.call(rpc.command, request, bounds)).replies ?? [];
   }
 
@@ -244,7 +260,8 @@ export class QuorateClient {
   }
 
   /** Reads the log time of the key's shard, by which its keys expire. The permission to write the key is enough. */
-  readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
+  async readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
+    checkBytes('key', key);
     return this.askTime(key, this.boundsOf(options));
   }
 
@@ -254,7 +271,10 @@ export class QuorateClient {
   }
 
   /** Makes one cluster of the first nodes; `endpoints` must name them. The same again changes nothing. */
-  initCluster(request: InitClusterRequest, options: OperationOptions = {}): Promise<TopologyReply> {
+  async initCluster(
+    request: InitClusterRequest,
+    options: OperationOptions = {},
+  ): Promise<TopologyReply> {
     return this.calls.call(rpc.initCluster, request, this.boundsOf(options));
   }
 
@@ -286,7 +306,7 @@ export class QuorateClient {
   }
 
   /** The cluster as the node that answers knows it, with all changes that this client has made. */
-  topology(options: OperationOptions = {}): Promise<TopologyReply> {
+  async topology(options: OperationOptions = {}): Promise<TopologyReply> {
     const wanted = this.changedVersion;
     return this.calls.call(
       rpc.getTopology,
@@ -301,7 +321,7 @@ export class QuorateClient {
   }
 
   /** Which slots would have to move so that every shard has its share. Changes nothing. */
-  planRebalance(
+  async planRebalance(
     request: PlanRebalanceRequest,
     options: OperationOptions = {},
   ): Promise<PlanRebalanceReply> {
@@ -312,7 +332,7 @@ export class QuorateClient {
   }
 
   /** Resolves when another replica leads the group. */
-  transferLeader(
+  async transferLeader(
     request: TransferLeaderRequest,
     options: OperationOptions = {},
   ): Promise<TransferLeaderReply> {
@@ -320,12 +340,12 @@ export class QuorateClient {
   }
 
   /** The index at which every replica of a group takes the hash of its state, for `replicaHash`. */
-  takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
+  async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
     return this.calls.call(rpc.takeHash, request, this.boundsOf(options));
   }
 
   /** What the leader of a shard knows of its slots, and of migrations that it is the source of. */
-  shardFigures(
+  async shardFigures(
     request: ShardFiguresRequest,
     options: OperationOptions = {},
   ): Promise<ShardFiguresReply> {
@@ -333,7 +353,7 @@ export class QuorateClient {
   }
 
   /** Carries out steps of a migration at the shard that gets the slots: for the restore of a backup. */
-  stepMigration(
+  async stepMigration(
     request: StepMigrationRequest,
     options: OperationOptions = {},
   ): Promise<StepMigrationReply> {
@@ -360,7 +380,7 @@ export class QuorateClient {
   }
 
   /** One call to one node, which does not pass it on. */
-  at<Q extends object, R extends object>(
+  async at<Q extends object, R extends object>(
     endpoint: string,
     called: Call<Q, R>,
     request: Q,
@@ -369,9 +389,10 @@ export class QuorateClient {
     return callUnary(this.connections, called, request, { ...this.boundsOf(options), endpoint });
   }
 
-  private async read(request: GetRequest, bounds: CallBounds): Promise<GetReply> {
+  private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
     this.topologyCache.open();
     checkRequest('get', request);
+    const bounds = this.boundsOf(options);
     checkMessage({ get: request });
     const reply = this.batching
       ? replyOf((await this.run({ get: request }, bounds)).get)
@@ -515,7 +536,9 @@ export class QuorateClient {
     this.book.learn(header?.logTimeMs);
   }
 
-  private boundsOf({ timeoutMs = this.timeoutMs, signal, token }: OperationOptions): CallBounds {
+  private boundsOf(options: OperationOptions): CallBounds {
+    checkOperationOptions(options);
+    const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
     return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
   }
 }

@@ -10,7 +10,7 @@ import {
 import { invalid, KvError } from '../errors.js';
 import { slotOf } from '../slots/slot.js';
 import { bodyOf, isWrite } from '../wire/operations.js';
-import type { SessionToken } from './session-token.js';
+import { SessionToken } from './session-token.js';
 
 /** What `batch` has under way at once. */
 const sliceLengthMax = 10_000;
@@ -47,9 +47,12 @@ export function checkTxn({
   then = [],
   else: otherwise = [],
 }: TxnRequest): Uint8Array {
+  if (![compare, then, otherwise].every(Array.isArray)) throw wrongFormError('txn');
   const operations = [...then, ...otherwise];
-  for (const { key, revision } of compare) {
+  for (const element of [...compare, ...operations]) checkRequest('txn', element);
+  for (const { key, revision, value } of compare) {
     checkBytes('key', key);
+    if (value !== undefined && value !== null) checkBytes('value', value);
     checkCount('revision', revision);
   }
   for (const operation of operations) checkMessage(operation);
@@ -82,7 +85,43 @@ const examples = {
 export function checkRequest(method: keyof typeof examples, request: unknown): void {
   const isObject = typeof request === 'object' && request !== null;
   if (isObject && !Array.isArray(request) && !(request instanceof Uint8Array)) return;
-  throw invalid(`${method} takes its arguments in this form: ${examples[method]}`);
+  throw wrongFormError(method);
+}
+
+function wrongFormError(method: keyof typeof examples): KvError {
+  return invalid(`${method} takes its arguments in this form: ${examples[method]}`);
+}
+
+/** Describes a rejected argument for an error message. Strings are not shown, because they may be secrets. */
+export function describeValue(value: unknown): string {
+  if (value === null || ['undefined', 'number', 'boolean'].includes(typeof value))
+    return String(value);
+  if (value instanceof Uint8Array) return 'a Uint8Array';
+  if (Array.isArray(value)) return 'an array';
+  return typeof value === 'object' ? 'an object' : `a ${typeof value}`;
+}
+
+/** Rejects options that are not an object, and an authentication token in the place of a session token. */
+export function checkOperationOptions(options: {
+  readonly token?: unknown;
+  readonly sessionToken?: unknown;
+}): void {
+  if (typeof options !== 'object' || options === null)
+    throw invalid(
+      `options must be an object such as { timeoutMs: 1000 }, got ${describeValue(options)}`,
+    );
+  const token = options.sessionToken ?? options.token;
+  if (token !== undefined && !(token instanceof SessionToken))
+    throw invalid(
+      `the token of an operation must be a SessionToken, got ${describeValue(token)}: ` +
+        'use SessionToken.parse(text), or pass an authentication token to the constructor as { authToken }',
+    );
+}
+
+/** Rejects a level such as 'stale', which the encoder would silently turn into LINEARIZABLE. */
+export function checkReadLevel(field: string, value: unknown): void {
+  if (value === undefined || value === null || typeof value === 'number') return;
+  throw invalid(`${field} must be a number such as ReadLevel.STALE, got ${describeValue(value)}`);
 }
 
 export function checkBatch(operations: unknown): void {
@@ -91,9 +130,12 @@ export function checkBatch(operations: unknown): void {
 }
 
 export function checkCommands(key: unknown, commands: unknown): void {
-  if (key instanceof Uint8Array && Array.isArray(commands) && commands.every(Array.isArray)) return;
+  const isArgv = (argv: unknown): boolean =>
+    Array.isArray(argv) &&
+    argv.every((arg) => typeof arg === 'string' || arg instanceof Uint8Array);
+  if (key instanceof Uint8Array && Array.isArray(commands) && commands.every(isArgv)) return;
   throw invalid(
-    "a command takes its key as a Uint8Array, and its words as an array: command(Buffer.from('h'), ['HGET', 'h', 'field'])",
+    "a command takes its key as a Uint8Array, and its arguments as an array of strings or bytes: command(Buffer.from('h'), ['HGET', 'h', 'field'])",
   );
 }
 
@@ -129,10 +171,13 @@ type Check = (name: string, value: unknown) => void;
 
 const checkOfType: Readonly<Partial<Record<string, Check>>> = {
   bytes: checkBytes,
+  ReadLevel: checkReadLevel,
   uint64: (name, value) => {
     checkCount(name, value);
   },
   int64: (name, value) => {
+    // The only signed field is the `delta` of an increment, which would add 0 if it were left out.
+    if (value === undefined) throw invalid(`${name} is missing: ${examples.increment}`);
     checkCount(name, value, Number.MIN_SAFE_INTEGER);
   },
 };

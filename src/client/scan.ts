@@ -7,7 +7,7 @@ import { KvError } from '../errors.js';
 import { isPin } from '../slots/pins.js';
 import { anySlot, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
 import type { CallBounds } from './log-time.js';
-import { checkBytes, checkCount, isForAnyReplica } from './requests.js';
+import { checkBytes, checkCount, checkReadLevel, isForAnyReplica } from './requests.js';
 import type { RetriedCalls } from './retried-calls.js';
 import { rpc } from '../wire/rpc.js';
 
@@ -63,6 +63,9 @@ function firstSlot(request: ScanRequest): Slot | undefined {
   for (const field of ['limit', 'pageBytes', 'maxStalenessMs'] as const)
     checkCount(field, request[field]);
   checkBytes('prefix', request.prefix);
+  checkReadLevel('level', request.level);
+  checkCount('slot', slot);
+  if (cursor !== undefined) checkBytes('cursor', cursor);
   if (afterKey !== undefined) checkBytes('afterKey', afterKey);
   if (afterKey !== undefined && afterKey.byteLength > 0) return slotOf(afterKey);
   const isResumed = cursor !== undefined && cursor.byteLength > 0;

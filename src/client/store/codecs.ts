@@ -1,0 +1,97 @@
+/** Converts the keys and values of `connect()` to and from bytes. A conversion that would lose data throws. */
+import { isUtf8 } from 'node:buffer';
+import { invalid, KvError, messageOf } from '../../errors.js';
+import { describeValue } from '../requests.js';
+
+/** The `key` parameters include the namespace, and are used only in error messages. */
+export interface ValueCodec<V> {
+  encode(value: V, key: string): Uint8Array;
+  decode(bytes: Uint8Array, key: string): V;
+}
+
+const loneSurrogate = /\p{Surrogate}/u;
+
+/** Encodes text as UTF-8. Rejects lone surrogates, which would all become U+FFFD and so make different keys collide. */
+export function encodeText(text: string, subject: string): Buffer {
+  if (loneSurrogate.test(text))
+    throw invalid(`${subject} has a lone UTF-16 surrogate, which UTF-8 cannot represent`);
+  return Buffer.from(text);
+}
+
+export function asBuffer(bytes: Uint8Array): Buffer {
+  return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+}
+
+export function decodeKey(bytes: Uint8Array): string {
+  const buffer = asBuffer(bytes);
+  if (isUtf8(buffer)) return buffer.toString();
+  throw decodingError(
+    `the key with the hex bytes ${buffer.toString('hex')} is not valid UTF-8: list binary keys with client.scan()`,
+  );
+}
+
+function decodeText(bytes: Uint8Array, key: string): string {
+  if (isUtf8(bytes)) return asBuffer(bytes).toString();
+  throw decodingError(`the value of key '${key}' is not valid UTF-8: read it through .bytes()`);
+}
+
+function decodingError(message: string, cause?: unknown): KvError {
+  return new KvError(message, {
+    code: 'KV_WRONG_TYPE',
+    outcome: 'notApplied',
+    isRead: true,
+    cause,
+  });
+}
+
+export const textCodec: ValueCodec<string> = {
+  encode(value: unknown, key) {
+    if (typeof value === 'string') return encodeText(value, `the value for key '${key}'`);
+    throw invalid(
+      `the value for key '${key}' must be a string, got ${describeValue(value)}: ` +
+        "use put('key', 'text'), or .json() or .bytes() for other values",
+    );
+  },
+  decode: decodeText,
+};
+
+export const bytesCodec: ValueCodec<Uint8Array> = {
+  encode(value: unknown, key) {
+    // The request is sent later, and again on each retry. The copy lets the caller reuse its buffer.
+    if (value instanceof Uint8Array) return Buffer.from(value);
+    throw invalid(
+      `the value for key '${key}' must be a Uint8Array, got ${describeValue(value)}: ` +
+        "use bytes().put('key', Buffer.from('text'))",
+    );
+  },
+  decode: (bytes) => bytes,
+};
+
+/** Returns a codec for JSON values. The type `V` is not checked at run time. */
+export function createJsonCodec<V>(): ValueCodec<V> {
+  return {
+    encode: (value, key) => Buffer.from(stringifyJson(value, key)),
+    decode(bytes, key) {
+      const text = decodeText(bytes, key);
+      try {
+        return JSON.parse(text) as V;
+      } catch (cause) {
+        const message = `the value of key '${key}' is not valid JSON: ${messageOf(cause)}`;
+        throw decodingError(message, cause);
+      }
+    },
+  };
+}
+
+function stringifyJson(value: unknown, key: string): string {
+  const problem = `the value for key '${key}' cannot be written as JSON`;
+  if (value instanceof Promise) throw invalid(`${problem}: it is a promise, so await it first`);
+  let text: string | undefined;
+  try {
+    text = JSON.stringify(value);
+  } catch (cause) {
+    throw invalid(`${problem}: ${messageOf(cause)}`);
+  }
+  if (text === undefined) throw invalid(`${problem}: got ${describeValue(value)}`);
+  return text;
+}

@@ -1,0 +1,257 @@
+/** The key-value operations of `connect()`: string keys and typed values on top of `QuorateClient`. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
+import { invalid, KvError } from '../../errors.js';
+import { errorOfDetail } from '../../wire/status.js';
+import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
+import {
+  checkArgument,
+  checkNoArguments,
+  checkOptions,
+  deleteRules,
+  incrementRules,
+  integerRule,
+  listRules,
+  putRules,
+  readRules,
+  stringRule,
+  updateRules,
+  type DeleteOptions,
+  type IncrementOptions,
+  type ListOptions,
+  type PutOptions,
+  type ReadOptions,
+  type RequestOptions,
+  type Rule,
+  type UpdateOptions,
+} from './options.js';
+import {
+  encodeKey,
+  recoverWriteResult,
+  toConsistencyFields,
+  toOperationOptions,
+  type Scope,
+} from './scope.js';
+import { KvTransaction } from './transaction.js';
+
+export interface Entry<V> {
+  readonly value: V;
+  /** The number of the key's last write. Pass it to `ifRevision` or `check` for a compare-and-swap. */
+  readonly revision: number;
+  /** The expiry in milliseconds since 1970, by the shard's log time. Undefined if the key does not expire. */
+  readonly expiresAtMs: number | undefined;
+}
+
+export interface ListEntry<V> extends Entry<V> {
+  /** The key without the namespace. */
+  readonly key: string;
+}
+
+export interface PutResult {
+  /** False if `ifAbsent` or `ifRevision` did not hold. Nothing was written in that case. */
+  readonly applied: boolean;
+  /** The new revision, or the key's current revision if the write was not applied. */
+  readonly revision: number;
+}
+
+const defaultUpdateAttempts = 64;
+const updateBackoffMsMax = 100;
+
+const arrayRule: Rule = { expected: 'an array', accepts: Array.isArray };
+const functionRule: Rule = {
+  expected: 'a function',
+  accepts: (value) => typeof value === 'function',
+};
+
+/** A view of the keys in one namespace, with values of type `V`. Operations reject with `KvError`. */
+export class KvStore<V> {
+  private readonly scope: Scope<V>;
+
+  constructor(scope: Scope<V>) {
+    this.scope = scope;
+  }
+
+  /** Returns a view that prepends `prefix` to every key. Namespaces nest, and share the connection. */
+  namespace(prefix: string): KvStore<V> {
+    checkArgument('prefix', prefix, stringRule, "namespace('user:')");
+    return new KvStore({ ...this.scope, prefix: this.scope.prefix + prefix });
+  }
+
+  /** Returns a view of the same keys with JSON values. The type `T` is not checked at run time. */
+  json<T = unknown>(...extra: readonly never[]): KvStore<T> {
+    checkNoArguments(extra, "json().get('key')");
+    return new KvStore({ ...this.scope, codec: createJsonCodec<T>() });
+  }
+
+  /** Returns a view of the same keys with binary values. */
+  bytes(...extra: readonly never[]): KvStore<Uint8Array> {
+    checkNoArguments(extra, "bytes().get('key')");
+    return new KvStore({ ...this.scope, codec: bytesCodec });
+  }
+
+  /** Returns the value, or undefined if the key does not exist. */
+  async get(key: string, options: ReadOptions = {}): Promise<V | undefined> {
+    const { kv } = await this.read(key, options, "get('key', { level: 'stale' })");
+    return kv ? this.decodeEntry(key, kv).value : undefined;
+  }
+
+  /** Returns the value with its revision and expiry, or undefined if the key does not exist. */
+  async entry(key: string, options: ReadOptions = {}): Promise<Entry<V> | undefined> {
+    const { kv } = await this.read(key, options, "entry('key', { level: 'stale' })");
+    return kv ? this.decodeEntry(key, kv) : undefined;
+  }
+
+  /** Returns the values in the order of `keys`. Each key is read separately, so the result is not a snapshot. */
+  async getMany(keys: readonly string[], options: ReadOptions = {}): Promise<(V | undefined)[]> {
+    const usage = "getMany(['a', 'b'], { level: 'stale' })";
+    const { scope } = this;
+    checkArgument('keys', keys, arrayRule, usage);
+    checkOptions(options, readRules, usage);
+    const consistency = toConsistencyFields(scope, options);
+    const requested = [...keys];
+    const results = await scope.client.batch(
+      requested.map((key) => ({ get: { key: encodeKey(scope, key, usage), ...consistency } })),
+      toOperationOptions(scope, options),
+    );
+    return requested.map((key, index) => {
+      const { get, error } = results[index] ?? {};
+      if (!error) return get?.kv ? this.decodeEntry(key, get.kv).value : undefined;
+      const { message, fields } = errorOfDetail(error);
+      throw new KvError(`key '${scope.prefix}${key}': ${message}`, { ...fields, isRead: true });
+    });
+  }
+
+  /** Sets the value. Without `ttlMs` the key does not expire, even if it had an expiry before. */
+  async put(key: string, value: V, options: PutOptions = {}): Promise<PutResult> {
+    const usage = "put('key', value, { ttlMs: 60_000, ifAbsent: true })";
+    const { scope } = this;
+    checkOptions(options, putRules, usage);
+    const { ttlMs = 0, ifAbsent = false, ifRevision } = options;
+    if (ifAbsent && ifRevision !== undefined)
+      throw invalid('ifAbsent and ifRevision exclude each other: pass one of them');
+    const request = {
+      key: encodeKey(scope, key, usage),
+      value: scope.codec.encode(value, scope.prefix + key),
+      ttlMs,
+      ifAbsent,
+      ifRevision,
+    };
+    try {
+      const reply = await scope.client.put(request, toOperationOptions(scope, options));
+      return { applied: reply.applied, revision: reply.revision };
+    } catch (error) {
+      const { succeeded, revision } = recoverWriteResult(error);
+      return { applied: succeeded, revision };
+    }
+  }
+
+  /** Deletes the key. Returns false if the key did not exist, or if `ifRevision` did not hold. */
+  async delete(key: string, options: DeleteOptions = {}): Promise<boolean> {
+    const usage = "delete('key', { ifRevision: 7 })";
+    const { scope } = this;
+    checkOptions(options, deleteRules, usage);
+    const request = { key: encodeKey(scope, key, usage), ifRevision: options.ifRevision };
+    try {
+      const reply = await scope.client.delete(request, toOperationOptions(scope, options));
+      return reply.applied && reply.existed;
+    } catch (error) {
+      return recoverWriteResult(error).succeeded;
+    }
+  }
+
+  /** Adds to a counter and returns the sum. A missing key counts as 0; `ttlMs` applies only when the key is created. */
+  async increment(key: string, delta = 1, options: IncrementOptions = {}): Promise<number> {
+    const usage = "increment('key', 1, { ttlMs: 60_000 })";
+    const { scope } = this;
+    checkArgument('delta', delta, integerRule, usage);
+    checkOptions(options, incrementRules, usage);
+    const request = { key: encodeKey(scope, key, usage), delta, ttlMs: options.ttlMs ?? 0 };
+    return (await scope.client.increment(request, toOperationOptions(scope, options))).value;
+  }
+
+  /**
+   * Replaces the value atomically with a compare-and-swap loop, and returns the new value. `compute` runs again after
+   * each conflict, so it should have no side effects; it can throw to abort the update. Unless `ttlMs` is given, the
+   * key keeps its remaining TTL.
+   */
+  async update(
+    key: string,
+    compute: (current: V | undefined) => V | Promise<V>,
+    options: UpdateOptions = {},
+  ): Promise<V> {
+    const usage = "update('key', (old) => newValue, { attemptsMax: 10 })";
+    checkArgument('the second argument', compute, functionRule, usage);
+    checkOptions(options, updateRules, usage);
+    const { attemptsMax = defaultUpdateAttempts, ttlMs: newTtlMs, ...requestOptions } = options;
+    for (let attempt = 1; attempt <= attemptsMax; attempt++) {
+      // Exponential backoff with full jitter keeps competing clients from colliding again.
+      if (attempt > 1) await sleep(Math.random() * Math.min(2 ** attempt, updateBackoffMsMax));
+      const { kv } = await this.read(key, { ...requestOptions, level: 'linearizable' }, usage);
+      const value = await compute(kv ? this.decodeEntry(key, kv).value : undefined);
+      const ttlMs = newTtlMs ?? (await this.readRemainingTtlMs(kv, requestOptions));
+      const ifRevision = kv?.revision ?? 0;
+      const { applied } = await this.put(key, value, { ...requestOptions, ttlMs, ifRevision });
+      if (applied) return value;
+    }
+    throw new KvError(
+      `key '${this.scope.prefix}${key}' was changed by another writer in each of ${attemptsMax} attempts to update it: ` +
+        'try again later, or raise attemptsMax',
+      { code: 'KV_OVERLOADED', outcome: 'notApplied' },
+    );
+  }
+
+  /**
+   * Iterates over the entries of the namespace, fetching them page by page. Keys are sorted only within a slot. Redis
+   * collections are skipped. The timeout applies to each page.
+   */
+  async *list(options: ListOptions = {}): AsyncGenerator<ListEntry<V>, void> {
+    const usage = "list({ prefix: 'user:', limit: 100 })";
+    const { scope } = this;
+    checkOptions(options, listRules, usage);
+    const { prefix = '', after, limit = 0 } = options;
+    const request = {
+      prefix: encodeKey(scope, prefix, usage),
+      limit,
+      ...(after !== undefined && { afterKey: encodeKey(scope, after, usage) }),
+      ...toConsistencyFields(scope, options),
+    };
+    for await (const page of scope.client.scan(request, toOperationOptions(scope, options))) {
+      for (const kv of page.kvs ?? []) {
+        const key = decodeKey(kv.key).slice(scope.prefix.length);
+        yield { key, ...this.decodeEntry(key, kv) };
+      }
+    }
+  }
+
+  /** Starts building a transaction in this namespace. */
+  txn(...extra: readonly never[]): KvTransaction<V> {
+    checkNoArguments(extra, "txn().check('{a}x', revision).put('{a}y', value).commit()");
+    return new KvTransaction(this.scope);
+  }
+
+  private read(key: string, options: ReadOptions, usage: string): Promise<GetReply> {
+    const { scope } = this;
+    checkOptions(options, readRules, usage);
+    const request = { key: encodeKey(scope, key, usage), ...toConsistencyFields(scope, options) };
+    return scope.client.get(request, toOperationOptions(scope, options));
+  }
+
+  /** Measures the TTL against the shard's log time, because the client's clock may differ from the cluster's. */
+  private async readRemainingTtlMs(
+    kv: KeyValueMessage | null | undefined,
+    options: RequestOptions,
+  ): Promise<number | undefined> {
+    if (!kv || kv.expiresAtMs === 0) return undefined;
+    const { scope } = this;
+    const logTimeMs = await scope.client.readLogTime(kv.key, toOperationOptions(scope, options));
+    return Math.max(1, kv.expiresAtMs - logTimeMs);
+  }
+
+  private decodeEntry(key: string, { value, revision, expiresAtMs }: KeyValueMessage): Entry<V> {
+    return {
+      value: this.scope.codec.decode(value, this.scope.prefix + key),
+      revision,
+      expiresAtMs: expiresAtMs === 0 ? undefined : expiresAtMs,
+    };
+  }
+}

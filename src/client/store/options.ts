@@ -1,0 +1,166 @@
+/**
+ * Defines and validates the options of `connect()` and its operations. TypeScript does not protect plain JavaScript
+ * callers, and an ignored option can do harm: `{ ttl: 5 }` would store a key that never expires.
+ */
+import { ReadLevel } from '../../../proto/messages.js';
+import { invalid } from '../../errors.js';
+import { timeoutMsMax } from '../quorate-client.js';
+import { describeValue } from '../requests.js';
+import { SessionToken } from '../session-token.js';
+
+export const readLevels = {
+  linearizable: ReadLevel.LINEARIZABLE,
+  lease: ReadLevel.LEASE,
+  'at-least': ReadLevel.AT_LEAST,
+  stale: ReadLevel.STALE,
+} as const;
+
+export interface RequestOptions {
+  /** The timeout of one request including its retries, up to 45,000. Defaults to the connection's timeout. */
+  readonly timeoutMs?: number | undefined;
+  /** Cancels the request. A write that was already sent may still be applied, so check the error's `outcome`. */
+  readonly signal?: AbortSignal | undefined;
+  /** Replaces the connection's session token for this request. */
+  readonly sessionToken?: SessionToken | undefined;
+}
+
+export interface ReadOptions extends RequestOptions {
+  /** The consistency level. Defaults to `at-least` if there is a session token, and to `linearizable` otherwise. */
+  readonly level?: keyof typeof readLevels | undefined;
+  /** Bounds the age of the data at the levels `stale` (default: 5,000) and `at-least` (default: no bound). */
+  readonly maxStalenessMs?: number | undefined;
+}
+
+export interface ListOptions extends ReadOptions {
+  /** Lists only the keys that start with this prefix, within the namespace. */
+  readonly prefix?: string | undefined;
+  /** Resumes an earlier listing after this key. */
+  readonly after?: string | undefined;
+  /** Stops the listing after this many entries. */
+  readonly limit?: number | undefined;
+}
+
+export interface ExpiryOptions {
+  /** The key expires this many milliseconds after the write. */
+  readonly ttlMs?: number | undefined;
+}
+
+export interface DeleteOptions extends RequestOptions {
+  /** Applies the write only if the key has this revision. A missing key has revision 0. */
+  readonly ifRevision?: number | undefined;
+}
+
+export interface PutOptions extends DeleteOptions, ExpiryOptions {
+  /** Applies the write only if the key does not exist. */
+  readonly ifAbsent?: boolean | undefined;
+}
+
+export interface IncrementOptions extends RequestOptions, ExpiryOptions {}
+
+export interface UpdateOptions extends RequestOptions, ExpiryOptions {
+  /** The number of compare-and-swap attempts before `update` fails with KV_OVERLOADED. Defaults to 64. */
+  readonly attemptsMax?: number | undefined;
+}
+
+/** Describes the valid values of one argument or option. */
+export interface Rule {
+  /** Completes the sentence "NAME must be ...". */
+  readonly expected: string;
+  readonly accepts: (value: unknown) => boolean;
+}
+
+export type OptionRules<Options> = { readonly [Name in keyof Options]-?: Rule };
+
+export const stringRule: Rule = {
+  expected: 'a string',
+  accepts: (value) => typeof value === 'string',
+};
+export const booleanRule: Rule = {
+  expected: 'true or false',
+  accepts: (value) => typeof value === 'boolean',
+};
+export const integerRule: Rule = { expected: 'an integer', accepts: Number.isSafeInteger };
+export const revisionRule: Rule = {
+  expected: 'a revision number, or 0 for a missing key',
+  accepts: (value) => Number.isSafeInteger(value) && Number(value) >= 0,
+};
+// Zero is rejected because the protocol reads it as "no limit": a TTL computed as 0 would never expire.
+const positiveIntegerRule: Rule = {
+  expected: 'a positive integer',
+  accepts: (value) => Number.isSafeInteger(value) && Number(value) > 0,
+};
+
+export const requestRules: OptionRules<RequestOptions> = {
+  timeoutMs: {
+    expected: `a number above 0 and up to ${timeoutMsMax}`,
+    accepts: (value) => typeof value === 'number' && value > 0 && value <= timeoutMsMax,
+  },
+  signal: { expected: 'an AbortSignal', accepts: (value) => value instanceof AbortSignal },
+  sessionToken: {
+    expected: 'a SessionToken (SessionToken.parse reads its text form)',
+    accepts: (value) => value instanceof SessionToken,
+  },
+};
+export const readRules: OptionRules<ReadOptions> = {
+  level: {
+    expected: `one of ${Object.keys(readLevels).join(', ')}`,
+    accepts: (value) => typeof value === 'string' && Object.hasOwn(readLevels, value),
+  },
+  maxStalenessMs: positiveIntegerRule,
+  ...requestRules,
+};
+export const listRules: OptionRules<ListOptions> = {
+  prefix: stringRule,
+  after: stringRule,
+  limit: positiveIntegerRule,
+  ...readRules,
+};
+export const expiryRules: OptionRules<ExpiryOptions> = { ttlMs: positiveIntegerRule };
+export const deleteRules: OptionRules<DeleteOptions> = {
+  ifRevision: revisionRule,
+  ...requestRules,
+};
+export const putRules: OptionRules<PutOptions> = {
+  ...expiryRules,
+  ifAbsent: booleanRule,
+  ...deleteRules,
+};
+export const incrementRules: OptionRules<IncrementOptions> = { ...expiryRules, ...requestRules };
+export const updateRules: OptionRules<UpdateOptions> = {
+  attemptsMax: positiveIntegerRule,
+  ...incrementRules,
+};
+
+/** Throws KV_INVALID if the value breaks the rule. The message ends with `usage`, an example of a correct call. */
+export function checkArgument(name: string, value: unknown, rule: Rule, usage: string): void {
+  if (rule.accepts(value)) return;
+  throw invalid(`${name} must be ${rule.expected}, got ${describeValue(value)}. Usage: ${usage}`);
+}
+
+const optionsRule: Rule = {
+  expected: 'a plain object',
+  accepts: (value) =>
+    Object.prototype.toString.call(value) === '[object Object]' && !(value instanceof SessionToken),
+};
+
+/** Throws KV_INVALID for an unknown option or an invalid value. An option set to `undefined` counts as absent. */
+export function checkOptions(
+  options: object,
+  rules: Readonly<Record<string, Rule>>,
+  usage: string,
+): void {
+  checkArgument('options', options, optionsRule, usage);
+  for (const [name, value] of Object.entries(options)) {
+    const rule = Object.hasOwn(rules, name) ? rules[name] : undefined;
+    if (rule === undefined) {
+      const known = Object.keys(rules).join(', ');
+      throw invalid(`unknown option '${name}': the options are ${known}. Usage: ${usage}`);
+    }
+    if (value !== undefined) checkArgument(name, value, rule, usage);
+  }
+}
+
+/** Throws KV_INVALID for arguments that would be ignored, such as `'EX', 60` or the second key of `delete('a', 'b')`. */
+export function checkNoArguments(extra: readonly unknown[], usage: string): void {
+  if (extra.length > 0) throw invalid(`too many arguments. Usage: ${usage}`);
+}
