@@ -15,7 +15,7 @@ import {
 import { CertificateError } from './auth/credentials.js';
 import { IdentityMismatch } from './config/identity.js';
 import { KvError, messageOf } from './errors.js';
-import { answerSupervisor, followSupervisor, optionsFromSupervisor } from './instances/channel.js';
+import { serveSupervisor, exitWithSupervisor, readSupervisorOptions } from './instances/channel.js';
 import { planInstances, runInstances } from './instances/service.js';
 import { openLog, type Log } from './observe/log.js';
 import { systemClock } from './observe/clock.js';
@@ -25,7 +25,7 @@ import { tuneRuntime } from './node/runtime.js';
 /** Exit codes of a server: 1 for a failure while it runs, 2 for wrong options or a wrong place. */
 const exitCode = { failed: 1, usage: 2 } as const;
 
-const kebab = (name: string): string =>
+const toKebabCase = (name: string): string =>
   name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`);
 
 function parseArguments(args: readonly string[]): { config: Config; print: boolean } {
@@ -42,7 +42,8 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .option('--print-config', 'print the options in force as JSON, and exit')
     .showHelpAfterError('(--help lists the options)')
     .exitOverride();
-  for (const name of optionNames) command.option(`--${kebab(name)} <value>`, describeOption(name));
+  for (const name of optionNames)
+    command.option(`--${toKebabCase(name)} <value>`, describeOption(name));
   command.parse([...args], { from: 'user' });
   const { config: file, printConfig, ...flags } = command.opts<Record<string, unknown>>();
   const config = loadConfig({
@@ -77,7 +78,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   // A supervisor is no node.
   let nodeId = plan === undefined ? config.nodeId : 0;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
-  stopOnBugs(log);
+  exitOnUncaughtErrors(log);
   const variables = strangeVariables(process.env);
   if (variables.length > 0)
     log(
@@ -87,10 +88,12 @@ export async function runServer(args: readonly string[]): Promise<void> {
     );
   if (plan !== undefined) {
     const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };
-    const isClean = await runInstances(options).catch((error: unknown) => stopAtOnce(log, error));
+    const isClean = await runInstances(options).catch((error: unknown) =>
+      exitOnFatalError(log, error),
+    );
     process.exit(isClean === true ? 0 : exitCode.failed);
   }
-  await serve(config, log, untilSignal, (id) => {
+  await serve(config, log, waitForStopSignal, (id) => {
     nodeId = id;
   });
 }
@@ -99,14 +102,14 @@ export async function runServer(args: readonly string[]): Promise<void> {
 async function runInstance(config: Config): Promise<void> {
   let { nodeId } = config;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
-  stopOnBugs(log);
-  followSupervisor(systemClock, log);
-  await serve(config, log, answerSupervisor, (id) => {
+  exitOnUncaughtErrors(log);
+  exitWithSupervisor(systemClock, log);
+  await serve(config, log, serveSupervisor, (id) => {
     nodeId = id;
   });
 }
 
-function untilSignal(): Promise<void> {
+function waitForStopSignal(): Promise<void> {
   return new Promise((resolve) => {
     process.once('SIGTERM', resolve);
     process.once('SIGINT', resolve);
@@ -116,7 +119,7 @@ function untilSignal(): Promise<void> {
 async function serve(
   config: Config,
   log: Log,
-  untilStop: (node: QuorateNode, log: Log) => Promise<void>,
+  waitForStop: (node: QuorateNode, log: Log) => Promise<void>,
   onIdentity: (nodeId: number) => void,
 ): Promise<void> {
   tuneRuntime();
@@ -129,13 +132,13 @@ async function serve(
       log,
       clock: systemClock,
       onIdentity,
-      onFatal: (error) => stopAtOnce(log, error),
+      onFatal: (error) => exitOnFatalError(log, error),
     });
   } catch (error) {
-    stopAtOnce(log, error);
+    exitOnFatalError(log, error);
     return;
   }
-  await untilStop(node, log);
+  await waitForStop(node, log);
   log('info', {}, 'stopping: handing leadership over');
   await node.close();
   log('info', {}, 'stopped');
@@ -147,7 +150,7 @@ async function serve(
  * After a failed disk, a broken invariant or damage met, nothing may be acknowledged any more: the
  * process ends here and now, without any attempt to close things in order.
  */
-function stopAtOnce(log: Log, error: unknown): void {
+function exitOnFatalError(log: Log, error: unknown): void {
   const cause =
     error instanceof Error && error.cause instanceof Error ? error.cause.message : undefined;
   log(
@@ -156,7 +159,7 @@ function stopAtOnce(log: Log, error: unknown): void {
       error: error instanceof Error ? error.name : 'Error',
       cause,
       // Where in the program it was found out is nothing to an operator's mistake.
-      stack: error instanceof Error && !isMistake(error) ? error.stack : undefined,
+      stack: error instanceof Error && !isOperatorError(error) ? error.stack : undefined,
     },
     messageOf(error),
   );
@@ -164,17 +167,17 @@ function stopAtOnce(log: Log, error: unknown): void {
 }
 
 /** It says itself what to do about it. */
-function isMistake(error: Error): boolean {
+function isOperatorError(error: Error): boolean {
   return [IdentityMismatch, CertificateError, KvError].some((kind) => error instanceof kind);
 }
 
-function stopOnBugs(log: Log): void {
-  process.on('uncaughtException', (error) => stopAtOnce(log, error));
-  process.on('unhandledRejection', (error) => stopAtOnce(log, error));
+function exitOnUncaughtErrors(log: Log): void {
+  process.on('uncaughtException', (error) => exitOnFatalError(log, error));
+  process.on('unhandledRejection', (error) => exitOnFatalError(log, error));
 }
 
 // Run as a program (not imported by the command line).
 if (process.argv[1] !== undefined && import.meta.filename === realpathSync(process.argv[1])) {
-  const given = optionsFromSupervisor();
+  const given = readSupervisorOptions();
   await (given === undefined ? runServer(process.argv.slice(2)) : runInstance(given));
 }

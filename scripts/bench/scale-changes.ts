@@ -6,7 +6,7 @@ import { TopologyHistory } from '../../src/api/topology-history.js';
 import { Routes } from '../../src/client/routes.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
 import { withShard } from '../../src/meta/effect.js';
-import { digestOf, patched } from '../../src/meta/topology-patch.js';
+import { digestTopology, applyPatch } from '../../src/meta/topology-patch.js';
 import { parseTopology, type Topology } from '../../src/meta/topology.js';
 import { overlaid } from '../../src/slots/slot-map.js';
 import { slot } from '../../src/slots/slot.js';
@@ -51,7 +51,7 @@ class Sender {
         eventCodec.encode({ topology: topologyReply(after) }),
         eventCodec.encode({ topology: routingReply(after) }),
       ];
-    const [step] = this.history.since(before.version, digestOf(before)) ?? [];
+    const [step] = this.history.since(before.version, digestTopology(before)) ?? [];
     if (step === undefined) throw new Error(`no change from version ${before.version} was kept`);
     return [step.forNodes, step.forClients];
   }
@@ -60,9 +60,11 @@ class Sender {
 /** Includes what a node does for its own watchers, and the first request by the new map. */
 function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Array): void {
   const { topology, patches = [] } = eventCodec.decode(bytes);
-  view.update(topology ? parseTopology(topology.document) : patches.reduce(patched, view.topology));
+  view.update(
+    topology ? parseTopology(topology.document) : patches.reduce(applyPatch, view.topology),
+  );
   history.follow(view.topology);
-  view.shardOf(slot(0));
+  view.findOwningShard(slot(0));
 }
 
 function readAtClient(routes: Routes, bytes: Uint8Array): void {
@@ -104,7 +106,10 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
     ms.sender.push(sent - started);
     bytes = [forNode.byteLength, forClient.byteLength];
   }
-  if (digestOf(view.topology) !== digestOf(topology) || routes.mapVersion !== topology.version)
+  if (
+    digestTopology(view.topology) !== digestTopology(topology) ||
+    routes.mapVersion !== topology.version
+  )
     throw new Error(`the node or the client did not reach version ${topology.version}`);
   const medians = [ms.sender, ms.node, ms.client].map((times) => median(times).toFixed(2));
   return [form, ...bytes.map(String), ...medians];

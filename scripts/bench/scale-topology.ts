@@ -6,14 +6,18 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { printTable } from '../../src/cli/output.js';
-import { decide, groupsInQuestion, type Situation } from '../../src/cluster/decisions.js';
+import {
+  decide,
+  listGroupsNeedingReports,
+  type DecisionInput,
+} from '../../src/cluster/decisions.js';
 import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { digestOf } from '../../src/meta/topology-patch.js';
-import { changedPieces } from '../../src/meta/topology-pieces.js';
+import { digestTopology } from '../../src/meta/topology-patch.js';
+import { diffTopologyRecords } from '../../src/meta/topology-pieces.js';
 import {
-  noCluster,
+  emptyTopology,
   type NodeRecord,
   type ShardRecord,
   type Topology,
@@ -67,7 +71,7 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
   const nodes = Array.from({ length: nodeCount }, (_, at) => memberOf(at + 1));
   const metadata = nodes.slice(0, 5).map(({ id }) => ({ replica: id, node: id }));
   const init = { kind: 'init', clusterId: 'scale', nodes: nodes.slice(0, 5), metadata } as const;
-  const born = applied(noCluster, { ...init, shards: 1, replication, nowMs: 1000 });
+  const born = applied(emptyTopology, { ...init, shards: 1, replication, nowMs: 1000 });
   let next = born.next.replica;
   const shards = Array.from({ length: shardCount }, (_, at): ShardRecord => {
     const replicas = Array.from({ length: replication }, (__, n) => ({
@@ -89,7 +93,7 @@ function clusterOf(nodeCount: number, shardCount: number): Topology {
 }
 
 /** All is well, but for the nodes that are `away`, for an hour. */
-function situationOf(topology: Topology, away: number): Situation {
+function situationOf(topology: Topology, away: number): DecisionInput {
   const nowMs = 10_000_000;
   const seen = new Map(
     topology.nodes.map(({ id }) => [
@@ -100,8 +104,8 @@ function situationOf(topology: Topology, away: number): Situation {
     ]),
   );
   const metadataNodes = topology.metadata.map(({ node }) => node);
-  const base = { topology, seen, nowMs, metadataNodes, leadingSinceMs: 0 };
-  const asked = new Set(groupsInQuestion(base));
+  const base = { topology, connections: seen, nowMs, metadataNodes, leadingSinceMs: 0 };
+  const asked = new Set(listGroupsNeedingReports(base));
   const reports = new Map(
     topology.shards
       .filter(({ id }) => asked.has(id))
@@ -128,11 +132,11 @@ const shown = (ms: number): string => ms.toFixed(ms < 10 ? 2 : 0);
 /** Once a change is committed: what each node does about it, and each client. */
 function costsOf(nodes: number, shards: number, directory: string): readonly string[] {
   const before = clusterOf(nodes, shards);
-  const pieces = changedPieces(noCluster, before);
+  const pieces = diffTopologyRecords(emptyTopology, before);
   const pieceBytes = [...pieces.values()].reduce((sum, text) => sum + (text ?? '').length, 0);
   const change = { kind: 'setWeight', node: nodeId(1), weight: 50 } as const;
-  const apply = timed(() => changedPieces(before, applied(before, change)));
-  const digest = timed(() => digestOf({ ...before }));
+  const apply = timed(() => diffTopologyRecords(before, applied(before, change)));
+  const digest = timed(() => digestTopology({ ...before }));
   const cache = timed(() => {
     writeTopologyCache(directory, before);
   });

@@ -21,11 +21,11 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import { openMax as migrationsOpenMax } from '../meta/migration-commands.js';
+import { openMigrationsMax as migrationsOpenMax } from '../meta/migration-commands.js';
 import { openMigrations } from '../meta/migrations.js';
-import { keyOfPin } from '../meta/pins.js';
-import { planRebalance, problemOfRebalance } from '../meta/rebalance.js';
-import { describeSettings, settingOf } from '../meta/settings.js';
+import { decodePinKey } from '../meta/pins.js';
+import { planRebalance, validateRebalanceOptions } from '../meta/rebalance.js';
+import { describeSettings, getSetting } from '../meta/settings.js';
 import { slotOf } from '../slots/slot.js';
 import { countSlots, type SlotSpan } from '../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, Topology } from '../meta/topology.js';
@@ -94,7 +94,7 @@ function rebalanceReply(
     weights: new Map(weights.map(({ shardId, weight }) => [shardId, weight])),
     thresholdPercent,
   };
-  const problem = problemOfRebalance(topology, options);
+  const problem = validateRebalanceOptions(topology, options);
   if (problem !== undefined) throw invalid(problem);
   const { moves, shares } = planRebalance(topology, options);
   const shown = moves.slice(0, migrationsOpenMax - openMigrations(topology).length);
@@ -198,7 +198,7 @@ export function routingReply(topology: Topology): TopologyReply {
 
 function pinInfo(pin: PinRecord): PinInfo {
   const { slot, isPrefix: prefix, shard: shardId, epoch, state, target, sinceMs } = pin;
-  const key = keyOfPin(pin);
+  const key = decodePinKey(pin);
   return { slot, key, prefix, hashSlot: slotOf(key), shardId, epoch, state, target, sinceMs };
 }
 
@@ -216,7 +216,7 @@ function migrationInfo(topology: Topology, migration: MigrationRecord): Migratio
     bytesPerSecond,
     bytesPerSecondNow:
       bytesPerSecond === 0
-        ? settingOf(topology.settings, 'migrationBytesPerSecond')
+        ? getSetting(topology.settings, 'migrationBytesPerSecond')
         : bytesPerSecond,
     reason,
     moved,

@@ -10,8 +10,8 @@
 import { watchTopology } from '../../proto/topology-watch.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
-import { digestOf, patched } from '../meta/topology-patch.js';
-import { nodeOf, parseTopology, type Topology } from '../meta/topology.js';
+import { digestTopology, applyPatch } from '../meta/topology-patch.js';
+import { findNode, parseTopology, type Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { clusterHeader, identityOf } from '../router/cluster-guard.js';
@@ -158,14 +158,14 @@ export class TopologyFeed {
 
   /** Returns 0 to get the whole topology. */
   private digestToName(known: Topology): number {
-    return known.version === 0 || known === this.unfit ? 0 : digestOf(known);
+    return known.version === 0 || known === this.unfit ? 0 : digestTopology(known);
   }
 
   /** Returns what an event makes of `known`. Throws for a document or patch that is damaged or does not fit. */
   private read(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
     if (topology) return parseTopology(topology.document);
     try {
-      return patches.reduce(patched, known);
+      return patches.reduce(applyPatch, known);
     } catch (error) {
       this.unfit = known;
       throw error;
@@ -188,7 +188,7 @@ export class TopologyFeed {
    */
   private isOwnDirectory(topology: Topology): boolean {
     const { node, directoryId, log } = this.options;
-    const known = nodeOf(topology, node)?.directoryId;
+    const known = findNode(topology, node)?.directoryId;
     if (known === directoryId) return true;
     const trouble = 'the cluster knows another data directory of this node, or none';
     if (!this.troubles.has(trouble))
@@ -250,7 +250,7 @@ export class TopologyFeed {
     const { view, node: own } = this.options;
     return [...new Set(nodes)]
       .filter((node) => node !== own)
-      .map((node) => view.clientAddressOf(node))
+      .map((node) => view.findClientAddress(node))
       .filter((address) => address !== undefined);
   }
 }

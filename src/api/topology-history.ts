@@ -4,15 +4,15 @@
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { TopologyChange, WatchEvent } from '../../proto/messages.js';
-import { insertedBy, removedBy, type Edit } from '../meta/list-edits.js';
+import { listInserted, listRemoved, type ListEdit } from '../meta/list-edits.js';
 import {
-  digestOf,
-  patchBetween,
-  recordsOfPatch,
-  recordsOfTopology,
+  digestTopology,
+  diffTopologies,
+  countPatchRecords,
+  countTopologyRecords,
   type TopologyPatch,
 } from '../meta/topology-patch.js';
-import { noCluster, type Topology } from '../meta/topology.js';
+import { emptyTopology, type Topology } from '../meta/topology.js';
 import { routingReply } from './admin-service.js';
 
 /** Most changes that are kept. A node that applies all of them at once copies its lists so many times. */
@@ -33,7 +33,7 @@ export interface Step {
 }
 
 export class TopologyHistory {
-  private newest: Topology = noCluster;
+  private newest: Topology = emptyTopology;
   /** Oldest first, without gaps; the last one leads to `newest`. */
   private steps: Step[] = [];
 
@@ -49,7 +49,7 @@ export class TopologyHistory {
     }
     this.steps.push(stepBetween(before, topology));
     // Beyond that many records, the whole topology is the shorter message.
-    const recordsMax = recordsOfTopology(topology);
+    const recordsMax = countTopologyRecords(topology);
     let records = this.steps.reduce((sum, step) => sum + step.records, 0);
     while (this.steps.length > stepsMax || records > recordsMax)
       records -= this.steps.shift()?.records ?? 0;
@@ -63,12 +63,12 @@ export class TopologyHistory {
 }
 
 function stepBetween(before: Topology, after: Topology): Step {
-  const patch = patchBetween(before, after);
+  const patch = diffTopologies(before, after);
   const text = JSON.stringify(patch);
   return {
     fromVersion: before.version,
-    fromDigest: digestOf(before),
-    records: recordsOfPatch(patch),
+    fromDigest: digestTopology(before),
+    records: countPatchRecords(patch),
     patch: text,
     forNodes: eventCodec.encode({ patches: [text] }),
     forClients: eventCodec.encode({ changes: [routingChange(before, after, patch)] }),
@@ -85,10 +85,10 @@ function routingChange(
     fromVersion: before.version,
     changed: routingReply({
       ...after,
-      nodes: insertedBy(edits.nodes),
-      shards: insertedBy(edits.shards),
-      slots: insertedBy(edits.slots),
-      pins: insertedBy(edits.pins),
+      nodes: listInserted(edits.nodes),
+      shards: listInserted(edits.shards),
+      slots: listInserted(edits.slots),
+      pins: listInserted(edits.pins),
     }),
     removedNodes: goneKeys(before.nodes, edits.nodes, ({ id }) => id),
     removedShards: goneKeys(before.shards, edits.shards, ({ id }) => id),
@@ -98,11 +98,11 @@ function routingChange(
 
 function goneKeys<T>(
   before: readonly T[],
-  edits: readonly Edit<T>[],
+  edits: readonly ListEdit<T>[],
   keyOf: (record: T) => number,
 ): number[] {
-  const replaced = new Set(insertedBy(edits).map(keyOf));
-  return removedBy(edits, before)
+  const replaced = new Set(listInserted(edits).map(keyOf));
+  return listRemoved(edits, before)
     .map(keyOf)
     .filter((key) => !replaced.has(key));
 }

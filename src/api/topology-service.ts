@@ -9,7 +9,7 @@
 import { codecOf } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
-import { digestOf } from '../meta/topology-patch.js';
+import { digestTopology } from '../meta/topology-patch.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { routingReply, topologyReply } from './admin-service.js';
@@ -167,7 +167,7 @@ export class TopologyService {
     watcher.change = this.change;
     if (version <= watcher.version) return eventCodec.encode(rest);
     const news = this.newsFor(watcher);
-    const digest = digestOf(topology);
+    const digest = digestTopology(topology);
     watcher.version = version;
     watcher.digest = digest;
     // Encoded messages one after the other are one with the fields of all.

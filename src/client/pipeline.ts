@@ -71,7 +71,7 @@ export class Pipeline {
     });
     this.flying.set(id, { bytes: encoded.byteLength, stopSilence, done });
     this.bytes += encoded.byteLength;
-    // Its return value is not needed: `hasRoom` bounds what is written and not answered.
+    // Its return value is not needed: `hasDiskCapacity` bounds what is written and not answered.
     stream.call.send(encoded);
   }
 

@@ -4,15 +4,15 @@
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import {
-  nodeOf,
-  noCluster,
-  shardRecordOf,
-  slotMapOf,
+  findNode,
+  emptyTopology,
+  findShard,
+  toSlotMap,
   type ShardRecord,
   type Topology,
 } from '../meta/topology.js';
-import { editsBetween, insertedBy } from '../meta/list-edits.js';
-import { ruleOf } from '../meta/pins.js';
+import { diffLists, listInserted } from '../meta/list-edits.js';
+import { toPinRule } from '../meta/pins.js';
 import { isPin, Pins, segmentAt } from '../slots/pins.js';
 import { rangeOf, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
@@ -24,10 +24,10 @@ export interface SlotOwner {
 }
 
 /** Epoch of a slot that has never moved. */
-const bornEpoch = 1;
+const initialEpoch = 1;
 
 export class ClusterView {
-  topology: Topology = noCluster;
+  topology: Topology = emptyTopology;
   /** Called after each newer topology. */
   onUpdate: () => void = () => undefined;
   private map: SlotMap | undefined;
@@ -37,13 +37,13 @@ export class ClusterView {
    * Owners that were named with a higher epoch than the map's: the new owner of a slot can be ahead of
    * every map (rule D31). At most one for each slot, and none that the map has caught up with.
    */
-  private readonly ahead = new Map<Slot, SlotOwner>();
+  private readonly newerOwners = new Map<Slot, SlotOwner>();
   private readonly remotes = new Map<GroupId, RemoteReplicas>();
-  private readonly own: NodeId | undefined;
+  private readonly localNode: NodeId | undefined;
 
   /** `own`: this node, which is never asked as another one. */
-  constructor(own?: NodeId) {
-    this.own = own;
+  constructor(localNode?: NodeId) {
+    this.localNode = localNode;
   }
 
   /** Takes a newer topology; an older one is ignored. */
@@ -51,18 +51,19 @@ export class ClusterView {
     if (topology.version <= this.topology.version) return;
     const before = this.topology;
     this.topology = topology;
-    this.map = slotMapOf(topology);
+    this.map = toSlotMap(topology);
     if (topology.pins !== before.pins) {
-      this.pins = new Pins(topology.pins.map(ruleOf));
+      this.pins = new Pins(topology.pins.map(toPinRule));
       this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
     }
-    for (const [slot, owner] of this.ahead) {
+    for (const [slot, owner] of this.newerOwners) {
       // A pin that was removed from the map has no owner.
       const isGone = isPin(slot) && slot < topology.next.pin && !this.pinOwners.has(slot);
-      if (isGone || owner.epoch <= (this.mapped(slot)?.epoch ?? 0)) this.ahead.delete(slot);
+      if (isGone || owner.epoch <= (this.findOwnerInMap(slot)?.epoch ?? 0))
+        this.newerOwners.delete(slot);
     }
-    for (const shard of insertedBy(editsBetween(before.shards, topology.shards, ({ id }) => id)))
-      this.remotes.get(shard.id)?.follow(shard);
+    for (const shard of listInserted(diffLists(before.shards, topology.shards, ({ id }) => id)))
+      this.remotes.get(shard.id)?.update(shard);
     this.onUpdate();
   }
 
@@ -71,23 +72,23 @@ export class ClusterView {
   }
 
   /** Finds the owner with the highest known epoch; undefined as long as none is known. */
-  ownerOf(slot: Slot): SlotOwner | undefined {
-    return this.ahead.get(slot) ?? this.mapped(slot);
+  findOwner(slot: Slot): SlotOwner | undefined {
+    return this.newerOwners.get(slot) ?? this.findOwnerInMap(slot);
   }
 
-  private mapped(slot: Slot): SlotOwner | undefined {
+  private findOwnerInMap(slot: Slot): SlotOwner | undefined {
     if (isPin(slot)) return this.pinOwners.get(slot);
     return this.map && rangeOf(this.map, slot);
   }
 
   /** The pin that a key belongs to by the map, or else its hash slot. */
-  slotOf(key: Uint8Array): Slot {
+  findKeySlot(key: Uint8Array): Slot {
     return this.pins.slotOf(key);
   }
 
   /** Where the keys of a hash slot are from this one on; empty: from the first. */
-  slotAt(home: Slot, from: Uint8Array): Slot {
-    return segmentAt(home, this.pins.of(home), from).slot;
+  findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
+    return segmentAt(hashSlot, this.pins.of(hashSlot), from).slot;
   }
 
   /**
@@ -95,26 +96,26 @@ export class ClusterView {
    * whatever the maps. Before there is a map, only what has moved since its birth is worth keeping.
    */
   learnOwner(slot: Slot, owner: SlotOwner): void {
-    const epoch = this.ownerOf(slot)?.epoch ?? (isPin(slot) ? 0 : bornEpoch);
-    if (owner.epoch > epoch) this.ahead.set(slot, owner);
+    const epoch = this.findOwner(slot)?.epoch ?? (isPin(slot) ? 0 : initialEpoch);
+    if (owner.epoch > epoch) this.newerOwners.set(slot, owner);
   }
 
   /** The shard that has the slot; undefined while there is no cluster, or the shard is not in the map. */
-  shardOf(slot: Slot): ShardRecord | undefined {
-    const owner = this.ownerOf(slot);
-    return owner === undefined ? undefined : shardRecordOf(this.topology, owner.shard);
+  findOwningShard(slot: Slot): ShardRecord | undefined {
+    const owner = this.findOwner(slot);
+    return owner === undefined ? undefined : findShard(this.topology, owner.shard);
   }
 
   /** Finds the address of a node's client port; undefined for an unknown node. */
-  clientAddressOf(node: number): string | undefined {
-    return nodeOf(this.topology, node)?.clientAddress;
+  findClientAddress(node: number): string | undefined {
+    return findNode(this.topology, node)?.clientAddress;
   }
 
   /** Whom to ask about a shard that has no replica here, or none that answers. */
   remote(shard: ShardRecord): RemoteReplicas {
     let remote = this.remotes.get(shard.id);
     if (remote === undefined) {
-      remote = new RemoteReplicas(shard, this.own);
+      remote = new RemoteReplicas(shard, this.localNode);
       this.remotes.set(shard.id, remote);
     }
     return remote;
@@ -124,11 +125,11 @@ export class ClusterView {
 /** The nodes that have replicas of a shard, the most promising one first. */
 export class RemoteReplicas {
   private nodes: readonly NodeId[] = [];
-  private readonly own: NodeId | undefined;
+  private readonly localNode: NodeId | undefined;
 
-  constructor(shard: ShardRecord, own?: NodeId) {
-    this.own = own;
-    this.follow(shard);
+  constructor(shard: ShardRecord, localNode?: NodeId) {
+    this.localNode = localNode;
+    this.update(shard);
   }
 
   get bestNode(): NodeId | undefined {
@@ -136,8 +137,8 @@ export class RemoteReplicas {
   }
 
   /** Keeps the order in which the nodes are known to be worth asking. */
-  follow(shard: ShardRecord): void {
-    const now = shard.replicas.map(({ node }) => node).filter((node) => node !== this.own);
+  update(shard: ShardRecord): void {
+    const now = shard.replicas.map(({ node }) => node).filter((node) => node !== this.localNode);
     const known = this.nodes.filter((node) => now.includes(node));
     this.nodes = [...known, ...now.filter((node) => !known.includes(node))];
   }

@@ -10,48 +10,48 @@ import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
 import {
   decide,
-  groupsInQuestion,
-  type ShardReport,
-  type Sight,
+  listGroupsNeedingReports,
+  type MembershipReport,
+  type ConnectionState,
   type ClusterFacts,
 } from './decisions.js';
-import type { Metadata } from './metadata.js';
-import { MigrationWatch } from './migration/watch.js';
+import type { MetadataService } from './metadata.js';
+import { MigrationStallDetector } from './migration/watch.js';
 
 /** Between two rounds. Rounds do not overlap: one that takes longer skips the next. */
-const roundEveryMs = 1000;
+const roundIntervalMs = 1000;
 
 /** A shard without a leader must not make the round look like a stall. */
-const reportsWithinMs = roundEveryMs / 2;
+const reportTimeoutMs = roundIntervalMs / 2;
 
 /** The rest waits for the next round, and for newer reports. */
 const commandsPerRoundMax = 64;
 
 /** Different complaints that are remembered, so that each is logged once. */
-const complaintsMax = 1000;
+const loggedWarningsMax = 1000;
 
 export interface ControllerOptions {
   /** This one: it hears itself. */
   readonly node: NodeId;
-  readonly metadata: Pick<Metadata, 'isLeader' | 'memberNodes' | 'run'>;
+  readonly metadata: Pick<MetadataService, 'isLeader' | 'memberNodes' | 'run'>;
   readonly view: Pick<ClusterView, 'topology'>;
   readonly clock: Clock;
   readonly log: Log;
   readonly isConnected: (node: NodeId) => boolean;
   /** Asks a group's leader for its members; undefined without an answer. */
-  readonly report: (group: GroupId) => Promise<ShardReport | undefined>;
+  readonly requestReport: (group: GroupId) => Promise<MembershipReport | undefined>;
 }
 
 export class Controller {
   private readonly options: ControllerOptions;
-  private readonly seen = new Map<NodeId, Sight>();
-  private readonly complaints = new Set<string>();
-  private readonly migrations = new MigrationWatch();
+  private readonly connections = new Map<NodeId, ConnectionState>();
+  private readonly loggedWarnings = new Set<string>();
+  private readonly migrations = new MigrationStallDetector();
   /** Monotonic; undefined while somebody else leads. */
   private leadingSinceMs: number | undefined;
-  private tickedMs = 0;
-  private isBusy = false;
-  private stop: Cancel | undefined;
+  private lastTickMs = 0;
+  private isRoundRunning = false;
+  private stopTimer: Cancel | undefined;
 
   constructor(options: ControllerOptions) {
     this.options = options;
@@ -59,110 +59,113 @@ export class Controller {
 
   start(): void {
     const { clock } = this.options;
-    this.tickedMs = clock.monotonicMs();
-    this.stop ??= clock.every(roundEveryMs, () => {
+    this.lastTickMs = clock.monotonicMs();
+    this.stopTimer ??= clock.every(roundIntervalMs, () => {
       this.tick();
     });
   }
 
   /** A command that is under way comes to its own end; nothing follows it. */
   close(): void {
-    this.stop?.();
-    this.stop = undefined;
-    this.beginAnew();
+    this.stopTimer?.();
+    this.stopTimer = undefined;
+    this.resetObservations();
   }
 
   private tick(): void {
     const { clock, metadata, log } = this.options;
     const nowMs = clock.monotonicMs();
-    const pauseMs = nowMs - this.tickedMs;
-    this.tickedMs = nowMs;
+    const pauseMs = nowMs - this.lastTickMs;
+    this.lastTickMs = nowMs;
     if (!metadata.isLeader) {
-      this.beginAnew();
-      this.complaints.clear();
+      this.resetObservations();
+      this.loggedWarnings.clear();
       return;
     }
-    if (this.leadingSinceMs !== undefined && pauseMs > 2 * roundEveryMs) this.noticeStall(pauseMs);
+    if (this.leadingSinceMs !== undefined && pauseMs > 2 * roundIntervalMs)
+      this.handleStall(pauseMs);
     this.leadingSinceMs ??= nowMs;
-    this.look(nowMs);
-    for (const sentence of this.migrations.look(this.options.view.topology, nowMs))
-      log('warn', {}, sentence);
-    if (this.isBusy) return;
-    this.isBusy = true;
-    this.round()
+    this.observeConnections(nowMs);
+    for (const warning of this.migrations.detectStalls(this.options.view.topology, nowMs))
+      log('warn', {}, warning);
+    if (this.isRoundRunning) return;
+    this.isRoundRunning = true;
+    this.runRound()
       .catch((error: unknown) => {
         log('error', { error: messageOf(error) }, 'a round of the metadata leader failed');
       })
       .finally(() => {
-        this.isBusy = false;
+        this.isRoundRunning = false;
       });
   }
 
   /** Time that this node missed, because it stalled or was cut off, counts as no node's down-time (D06). */
-  private noticeStall(ms: number): void {
+  private handleStall(ms: number): void {
     const { log } = this.options;
     log(
       'warn',
       { ms: Math.round(ms) },
       'the metadata leader stalled: it measures the down-time of nodes from now on',
     );
-    this.beginAnew();
+    this.resetObservations();
   }
 
-  private beginAnew(): void {
+  private resetObservations(): void {
     this.leadingSinceMs = undefined;
-    this.migrations.beginAnew();
-    this.seen.clear();
+    this.migrations.reset();
+    this.connections.clear();
   }
 
-  private look(nowMs: number): void {
+  private observeConnections(nowMs: number): void {
     const { node: own, view, isConnected } = this.options;
     for (const { id } of view.topology.nodes) {
-      if (id === own || isConnected(id)) this.seen.set(id, { connected: true });
-      else if (this.seen.get(id)?.connected !== false)
-        this.seen.set(id, { connected: false, sinceMs: nowMs });
+      if (id === own || isConnected(id)) this.connections.set(id, { connected: true });
+      else if (this.connections.get(id)?.connected !== false)
+        this.connections.set(id, { connected: false, sinceMs: nowMs });
     }
   }
 
-  private async round(): Promise<void> {
+  private async runRound(): Promise<void> {
     const { clock } = this.options;
     const startedMs = clock.monotonicMs();
-    const facts = this.facts();
+    const facts = this.collectFacts();
     if (facts === undefined) return;
     // Commands of one round carry one time: so it is seen which of them has been tried.
     const wallMs = Math.floor(clock.wallMs());
-    const reports = await this.reportsOf(groupsInQuestion(facts));
+    const reports = await this.collectReports(listGroupsNeedingReports(facts));
     const tried = new Set<string>();
     while (tried.size < commandsPerRoundMax) {
       // Meanwhile leadership, connections and the topology may have changed: it is decided again.
-      const now = this.facts();
+      const now = this.collectFacts();
       if (now === undefined) break;
       const command = decide({ ...now, reports, wallMs }).find(
         (each) => !tried.has(JSON.stringify(each)),
       );
       if (command === undefined) break;
       tried.add(JSON.stringify(command));
-      if (!(await this.run(command))) break;
+      if (!(await this.runCommand(command))) break;
     }
     const tookMs = clock.monotonicMs() - startedMs;
-    if (tookMs > roundEveryMs && this.leadingSinceMs !== undefined) this.noticeStall(tookMs);
+    if (tookMs > roundIntervalMs && this.leadingSinceMs !== undefined) this.handleStall(tookMs);
   }
 
   /** Undefined when this node does not act, or not any more. */
-  private facts(): ClusterFacts | undefined {
+  private collectFacts(): ClusterFacts | undefined {
     const { metadata, view, clock } = this.options;
-    const { leadingSinceMs, seen } = this;
+    const { leadingSinceMs, connections } = this;
     if (leadingSinceMs === undefined || !metadata.isLeader) return undefined;
     const nowMs = clock.monotonicMs();
-    this.look(nowMs);
+    this.observeConnections(nowMs);
     const { memberNodes: metadataNodes } = metadata;
-    return { topology: view.topology, seen, nowMs, metadataNodes, leadingSinceMs };
+    return { topology: view.topology, connections, nowMs, metadataNodes, leadingSinceMs };
   }
 
   /** Collects the reports of the groups whose leaders answer in time. */
-  private reportsOf(groups: readonly GroupId[]): Promise<ReadonlyMap<GroupId, ShardReport>> {
-    const { clock, report } = this.options;
-    const reports = new Map<GroupId, ShardReport>();
+  private collectReports(
+    groups: readonly GroupId[],
+  ): Promise<ReadonlyMap<GroupId, MembershipReport>> {
+    const { clock, requestReport } = this.options;
+    const reports = new Map<GroupId, MembershipReport>();
     if (groups.length === 0) return Promise.resolve(reports);
     return new Promise((resolve) => {
       let waitingFor = groups.length;
@@ -170,51 +173,51 @@ export class Controller {
         cancel();
         resolve(new Map(reports));
       };
-      const cancel = clock.after(reportsWithinMs, finish);
-      const took = (group: GroupId, answer: ShardReport | undefined): void => {
+      const cancel = clock.after(reportTimeoutMs, finish);
+      const recordReport = (group: GroupId, answer: MembershipReport | undefined): void => {
         if (answer !== undefined) reports.set(group, answer);
         if (--waitingFor === 0) finish();
       };
       for (const group of groups)
-        report(group).then(
+        requestReport(group).then(
           (answer) => {
-            took(group, answer);
+            recordReport(group, answer);
           },
           (error: unknown) => {
-            this.complain({ group }, `group ${group} was not asked: ${messageOf(error)}`);
-            took(group, undefined);
+            this.warnOnce({ group }, `group ${group} was not asked: ${messageOf(error)}`);
+            recordReport(group, undefined);
           },
         );
     });
   }
 
   /** False: the round is over. */
-  private async run(command: MetaCommand): Promise<boolean> {
+  private async runCommand(command: MetaCommand): Promise<boolean> {
     const { metadata, log } = this.options;
     try {
       const { version } = await metadata.run(command);
-      log('info', { command, version }, sentenceOf(command));
+      log('info', { command, version }, describeCommand(command));
       return true;
     } catch (error) {
-      this.complain({ command }, `not done: ${sentenceOf(command)}: ${messageOf(error)}`);
+      this.warnOnce({ command }, `not done: ${describeCommand(command)}: ${messageOf(error)}`);
       // Refused: the topology has moved on, and the other commands have nothing to do with that.
       if (error instanceof KvError && error.code === 'KV_INVALID') return true;
       // It is not sure any more that this node leads.
-      this.beginAnew();
+      this.resetObservations();
       return false;
     }
   }
 
   /** Once: what is wrong now is likely to be wrong in a second, too. */
-  private complain(fields: Readonly<Record<string, unknown>>, message: string): void {
-    if (this.complaints.has(message)) return;
-    if (this.complaints.size >= complaintsMax) this.complaints.clear();
-    this.complaints.add(message);
+  private warnOnce(fields: Readonly<Record<string, unknown>>, message: string): void {
+    if (this.loggedWarnings.has(message)) return;
+    if (this.loggedWarnings.size >= loggedWarningsMax) this.loggedWarnings.clear();
+    this.loggedWarnings.add(message);
     this.options.log('warn', fields, message);
   }
 }
 
-function sentenceOf(command: MetaCommand): string {
+function describeCommand(command: MetaCommand): string {
   switch (command.kind) {
     case 'setNodeState':
       return `node ${command.node} is ${command.state}`;

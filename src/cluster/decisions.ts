@@ -12,16 +12,16 @@ import type { GroupId, NodeId, ReplicaId } from '../../raft/index.js';
 import { instanceLabel } from '../config/instance-label.js';
 import { applyCommand } from '../meta/apply-command.js';
 import type { MetaCommand } from '../meta/commands.js';
-import { runningDrain } from '../meta/operations.js';
+import { findRunningDrain } from '../meta/operations.js';
 import { placeReplacement } from '../meta/placement.js';
-import { namesOf } from '../meta/shard-reshaping.js';
+import { formatShardList } from '../meta/shard-reshaping.js';
 import {
-  hostOf,
+  getNodeHost,
   metadataGroup,
-  nodeOf,
-  presentReplicas,
-  replacementOf,
-  shardRecordOf,
+  findNode,
+  listPossibleMembers,
+  findRunningReplacement,
+  findShard,
   type NodeRecord,
   type OperationRecord,
   type Replacement,
@@ -29,19 +29,24 @@ import {
   type ShardRecord,
   type Topology,
 } from '../meta/topology.js';
-import { balancesInstances, instanceMoves } from './instance-spreading.js';
-import { nextMetadata, type MetadataFacts } from './metadata-members.js';
-import { decideReshapes } from './shard-reshapes.js';
-import { isAtRest, leaderMoves, nextReplicaMove, type ReplicaMove } from './spreading.js';
+import { shouldBalanceInstances, listInstanceMoves } from './instance-spreading.js';
+import { nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
+import { decideMergesAndSplits } from './shard-reshapes.js';
+import {
+  isReadyForBalancing,
+  planLeaderMoves,
+  nextReplicaMove,
+  type ReplicaMove,
+} from './spreading.js';
 
 /** Tells whether this node has a connection to another one. It counts itself as connected. */
-export type Sight =
+export type ConnectionState =
   | { readonly connected: true }
   /** `sinceMs`: monotonic time since when there is no connection. */
   | { readonly connected: false; readonly sinceMs: number };
 
 /** Members in the latest committed membership, reported by the shard's leader. */
-export interface ShardReport {
+export interface MembershipReport {
   /** All that count in a quorum: in a joint configuration also those about to leave. */
   readonly voters: readonly ReplicaId[];
   readonly learners: readonly ReplicaId[];
@@ -50,7 +55,7 @@ export interface ShardReport {
 export interface ClusterFacts {
   readonly topology: Topology;
   /** Connections by node. Nothing is decided about a node that is missing here. */
-  readonly seen: ReadonlyMap<NodeId, Sight>;
+  readonly connections: ReadonlyMap<NodeId, ConnectionState>;
   /** Monotonic time. */
   readonly nowMs: number;
   /**
@@ -62,17 +67,17 @@ export interface ClusterFacts {
   readonly leadingSinceMs: number;
 }
 
-export interface Situation extends ClusterFacts {
+export interface DecisionInput extends ClusterFacts {
   /** Reports of the shards whose leaders answered. */
-  readonly reports: ReadonlyMap<GroupId, ShardReport>;
+  readonly reports: ReadonlyMap<GroupId, MembershipReport>;
   /** Time for the commands, in milliseconds since 1970. */
   readonly wallMs: number;
 }
 
 /** Returns the commands in the order in which they must run. */
-export function decide(situation: Situation): readonly MetaCommand[] {
-  if (situation.topology.version === 0) return [];
-  const plan = new Plan(situation);
+export function decide(input: DecisionInput): readonly MetaCommand[] {
+  if (input.topology.version === 0) return [];
+  const plan = new CommandPlan(input);
   decideNodeStates(plan);
   for (const operation of plan.topology.operations)
     if (operation.state === 'running') decideReplacement(plan, operation);
@@ -83,32 +88,34 @@ export function decide(situation: Situation): readonly MetaCommand[] {
   for (const operation of plan.topology.operations)
     if (operation.state === 'running' && operation.kind === 'drainNode')
       decideDrain(plan, operation);
-  decideReshapes(plan);
-  decideInstances(plan);
-  decideSpreading(plan);
+  decideMergesAndSplits(plan);
+  decideInstanceBalancing(plan);
+  decideBalancing(plan);
   return plan.commands;
 }
 
 /** Finds the groups whose reports are needed for a decision: usually none. */
-export function groupsInQuestion(facts: ClusterFacts): readonly GroupId[] {
-  const isMetadata = wantedMetadata(facts) !== undefined;
-  const choices = instanceMoves(facts.topology).map(({ shard }) => shard);
-  const shards = new Set([...shardsInQuestion(facts), ...choices]);
+export function listGroupsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
+  const isMetadata = desiredMetadataNodes(facts) !== undefined;
+  const choices = listInstanceMoves(facts.topology).map(({ shard }) => shard);
+  const shards = new Set([...listShardsNeedingReports(facts), ...choices]);
   return [...(isMetadata ? [metadataGroup] : []), ...shards];
 }
 
-function shardsInQuestion(facts: ClusterFacts): readonly GroupId[] {
+function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
   const { topology } = facts;
   const running = runningReplacements(topology);
   const moving = new Set(running.map(({ shard }) => shard));
-  if (running.length >= repairsMaxOf(topology)) return [...moving];
+  if (running.length >= getRepairsMax(topology)) return [...moving];
   const leaving = new Set(
     topology.nodes
       .filter((node) => node.state === 'draining' || isLost(facts, node))
       .map(({ id }) => id),
   );
-  const isLacking = topology.shards.some(lacks);
-  const spreading = isAtRest(topology, Infinity) ? nextReplicaMove(topology)?.shard : undefined;
+  const hasUnderReplicatedShard = topology.shards.some(isUnderReplicated);
+  const spreading = isReadyForBalancing(topology, Infinity)
+    ? nextReplicaMove(topology)?.shard
+    : undefined;
   return topology.shards
     .filter((shard) => {
       if (
@@ -118,24 +125,27 @@ function shardsInQuestion(facts: ClusterFacts): readonly GroupId[] {
       )
         return true;
       // Replicas that were added count as repairs until they are voters.
-      return isLacking && (lacks(shard) || !shard.replicas.every((each) => isFounder(shard, each)));
+      return (
+        hasUnderReplicatedShard &&
+        (isUnderReplicated(shard) || !shard.replicas.every((each) => isFounder(shard, each)))
+      );
     })
     .map(({ id }) => id);
 }
 
 /** The commands so far, and the topology as they will leave it. */
-class Plan {
-  readonly situation: Situation;
+class CommandPlan {
+  readonly input: DecisionInput;
   readonly commands: MetaCommand[] = [];
   /** Topology after the commands so far. */
   topology: Topology;
 
-  constructor(situation: Situation) {
-    this.situation = situation;
-    this.topology = situation.topology;
+  constructor(input: DecisionInput) {
+    this.input = input;
+    this.topology = input.topology;
   }
 
-  run(command: MetaCommand): boolean {
+  tryCommand(command: MetaCommand): boolean {
     const { topology, result } = applyCommand(this.topology, { command });
     if (result.kind === 'refused' || !result.changed) return false;
     this.topology = topology;
@@ -143,16 +153,16 @@ class Plan {
     return true;
   }
 
-  end(id: number, state: OperationRecord['state'], progress: string): void {
-    this.run({ kind: 'endOperation', id, state, progress, nowMs: this.situation.wallMs });
+  updateOperation(id: number, state: OperationRecord['state'], progress: string): void {
+    this.tryCommand({ kind: 'endOperation', id, state, progress, nowMs: this.input.wallMs });
   }
 
   isConnected(id: NodeId): boolean {
-    return this.situation.seen.get(id)?.connected === true;
+    return this.input.connections.get(id)?.connected === true;
   }
 
   /** Topology for placing replicas: a node that is not connected counts as suspect. */
-  get placeable(): Topology {
+  get placementTopology(): Topology {
     const { nodes } = this.topology;
     return {
       ...this.topology,
@@ -163,11 +173,11 @@ class Plan {
   }
 
   /** Number of repairs that may start besides the running ones. */
-  get repairsLeft(): number {
-    const { reports } = this.situation;
+  get repairCapacity(): number {
+    const { reports } = this.input;
     const building = this.topology.shards.filter((shard) => {
       const report = reports.get(shard.id);
-      if (report === undefined || replacementOf(this.topology, shard.id) !== undefined)
+      if (report === undefined || findRunningReplacement(this.topology, shard.id) !== undefined)
         return false;
       // A node that is away builds no replica. Counting that one would delay its own replacement.
       return shard.replicas.some(
@@ -175,19 +185,19 @@ class Plan {
       );
     });
     const running = runningReplacements(this.topology).length + building.length;
-    return repairsMaxOf(this.topology) - running;
+    return getRepairsMax(this.topology) - running;
   }
 }
 
 // ---- nodes
 
-function decideNodeStates(plan: Plan): void {
-  const { situation } = plan;
-  for (const { id: node, state } of situation.topology.nodes) {
+function decideNodeStates(plan: CommandPlan): void {
+  const { input } = plan;
+  for (const { id: node, state } of input.topology.nodes) {
     if (state === 'removed' || state === 'draining') continue;
-    const next = nextState(situation, node, state);
+    const next = nextNodeState(input, node, state);
     if (next !== undefined)
-      plan.run({ kind: 'setNodeState', node, state: next, nowMs: situation.wallMs });
+      plan.tryCommand({ kind: 'setNodeState', node, state: next, nowMs: input.wallMs });
   }
 }
 
@@ -195,88 +205,104 @@ function decideNodeStates(plan: Plan): void {
  * Finds a node's new state; undefined: unchanged. A node that is down stays so until it is up, even under a
  * new leader.
  */
-function nextState(
+function nextNodeState(
   facts: ClusterFacts,
   node: NodeId,
   state: 'up' | 'suspect' | 'down',
 ): 'up' | 'suspect' | 'down' | undefined {
-  const sight = facts.seen.get(node);
-  if (sight === undefined) return undefined;
-  if (sight.connected) return 'up';
+  const connection = facts.connections.get(node);
+  if (connection === undefined) return undefined;
+  if (connection.connected) return 'up';
   const { suspectAfterMs = Infinity, downAfterMs = Infinity } = facts.topology.settings;
-  const silentMs = silenceOf(facts, node);
-  if (silentMs >= downAfterMs) return 'down';
-  return silentMs >= suspectAfterMs && state === 'up' ? 'suspect' : undefined;
+  const disconnectedMs = disconnectedForMs(facts, node);
+  if (disconnectedMs >= downAfterMs) return 'down';
+  return disconnectedMs >= suspectAfterMs && state === 'up' ? 'suspect' : undefined;
 }
 
 /**
  * Counts the milliseconds without a connection since this node leads; 0 for a connected or unknown node.
  */
-function silenceOf({ seen, nowMs, leadingSinceMs }: ClusterFacts, node: NodeId): number {
-  const sight = seen.get(node);
-  if (sight === undefined || sight.connected) return 0;
-  return Math.max(0, nowMs - Math.max(sight.sinceMs, leadingSinceMs));
+function disconnectedForMs(
+  { connections, nowMs, leadingSinceMs }: ClusterFacts,
+  node: NodeId,
+): number {
+  const connection = connections.get(node);
+  if (connection === undefined || connection.connected) return 0;
+  return Math.max(0, nowMs - Math.max(connection.sinceMs, leadingSinceMs));
 }
 
 /** Tells whether a node has been down for so long that its replicas are replaced. */
 function isLost(facts: ClusterFacts, { id, state }: NodeRecord): boolean {
   const { replaceAfterMs = Infinity } = facts.topology.settings;
-  return (state === 'down' || state === 'draining') && silenceOf(facts, id) >= replaceAfterMs;
+  return (
+    (state === 'down' || state === 'draining') && disconnectedForMs(facts, id) >= replaceAfterMs
+  );
 }
 
 // ---- running replacements
 
-function decideReplacement(plan: Plan, operation: OperationRecord): void {
+function decideReplacement(plan: CommandPlan, operation: OperationRecord): void {
   const { replacement } = operation;
   if (replacement === undefined) return;
-  const report = plan.situation.reports.get(replacement.shard);
-  const shard = shardRecordOf(plan.topology, replacement.shard);
+  const report = plan.input.reports.get(replacement.shard);
+  const shard = findShard(plan.topology, replacement.shard);
   if (report === undefined || shard === undefined) return;
   const { to } = replacement;
-  if (isSettled(shard, report)) {
-    plan.end(operation.id, 'done', `replica ${to.replica} on node ${to.node} has taken over`);
+  if (hasDesiredVoters(shard, report)) {
+    plan.updateOperation(
+      operation.id,
+      'done',
+      `replica ${to.replica} on node ${to.node} has taken over`,
+    );
     return;
   }
   const isVoter = report.voters.includes(to.replica);
   // Until its successor is a voter, the old replica has not begun to leave.
-  if (!isVoter && isBack(plan.topology, operation, replacement)) {
-    plan.end(operation.id, 'cancelled', `node ${replacement.from.node} is up again`);
+  if (!isVoter && hasOldNodeReturned(plan.topology, operation, replacement)) {
+    plan.updateOperation(operation.id, 'cancelled', `node ${replacement.from.node} is up again`);
     return;
   }
-  const failure = failureOf(plan, replacement, report);
-  const stage = stageOf(replacement, report);
+  const failure = findReplacementFailure(plan, replacement, report);
+  const stage = describeReplacementProgress(replacement, report);
   if (failure !== undefined)
-    plan.end(operation.id, 'failed', `${failure}: the cluster tries another node`);
-  else if (stage !== undefined) plan.end(operation.id, 'running', stage);
+    plan.updateOperation(operation.id, 'failed', `${failure}: the cluster tries another node`);
+  else if (stage !== undefined) plan.updateOperation(operation.id, 'running', stage);
 }
 
 /**
  * Tells whether the old replica's node has come up since the replacement began. If it was up all the time,
  * an operator or the balancing of nodes has moved the replica, and the replacement continues.
  */
-function isBack(topology: Topology, { sinceMs }: OperationRecord, { from }: Replacement): boolean {
-  const node = nodeOf(topology, from.node);
+function hasOldNodeReturned(
+  topology: Topology,
+  { sinceMs }: OperationRecord,
+  { from }: Replacement,
+): boolean {
+  const node = findNode(topology, from.node);
   return node?.state === 'up' && node.stateSinceMs >= sinceMs;
 }
 
 /** Names why the replacement cannot succeed; undefined: it still can. */
-function failureOf(
-  { situation, topology }: Plan,
+function findReplacementFailure(
+  { input, topology }: CommandPlan,
   { from, to }: Replacement,
-  { voters }: ShardReport,
+  { voters }: MembershipReport,
 ): string | undefined {
   // A failed replacement puts the old replica back, which is possible only while that still votes.
   if (!voters.includes(from.replica)) return undefined;
   const { downAfterMs = Infinity } = topology.settings;
-  if (silenceOf(situation, to.node) >= downAfterMs) return `node ${to.node} went down`;
-  const isDraining = nodeOf(topology, to.node)?.state === 'draining';
+  if (disconnectedForMs(input, to.node) >= downAfterMs) return `node ${to.node} went down`;
+  const isDraining = findNode(topology, to.node)?.state === 'draining';
   return isDraining && !voters.includes(to.replica)
     ? `node ${to.node} is being drained`
     : undefined;
 }
 
 /** Describes the progress of a replacement; undefined: the shard has not started it. */
-function stageOf({ from, to }: Replacement, { voters, learners }: ShardReport): string | undefined {
+function describeReplacementProgress(
+  { from, to }: Replacement,
+  { voters, learners }: MembershipReport,
+): string | undefined {
   if (voters.includes(to.replica))
     return `replica ${to.replica} is a voter, replica ${from.replica} is leaving`;
   return learners.includes(to.replica) ? `replica ${to.replica} is catching up` : undefined;
@@ -287,64 +313,64 @@ function stageOf({ from, to }: Replacement, { voters, learners }: ShardReport): 
 /** Time from the stop of a host's first instance to that of its last one, with a margin. */
 const hostStopMs = 10_000;
 
-type Reason = 'lost' | 'draining';
+type ReplacementReason = 'lost' | 'draining';
 
-interface Candidate {
+interface ReplacementCandidate {
   readonly shard: ShardRecord;
   readonly from: ReplicaRecord;
   /** Number of connected replicas. The lower it is, the more urgent is the repair. */
   readonly live: number;
 }
 
-function startReplacements(plan: Plan, reason: Reason): void {
-  let left = plan.repairsLeft;
+function startReplacements(plan: CommandPlan, reason: ReplacementReason): void {
+  let left = plan.repairCapacity;
   if (left <= 0) return;
   const leaving = new Set(
     plan.topology.nodes.filter((node) => isLeaving(plan, node, reason)).map(({ id }) => id),
   );
   if (leaving.size === 0) return;
   const candidates = plan.topology.shards
-    .map((shard) => candidateOf(plan, shard, leaving, reason))
+    .map((shard) => findReplacementCandidate(plan, shard, leaving, reason))
     .filter((candidate) => candidate !== undefined)
     .toSorted((a, b) => a.live - b.live);
-  const { wallMs: nowMs } = plan.situation;
+  const { wallMs: nowMs } = plan.input;
   for (const { shard, from } of candidates) {
     if (left <= 0) return;
-    const to = placeFor(plan, shard, from.node);
+    const to = chooseReplicaNode(plan, shard, from.node);
     if (to === undefined) continue;
     // Counted again, as a shard whose old replica no longer votes has counted as a repair before.
-    if (plan.run({ kind: 'replaceReplica', shard: shard.id, from: from.node, to, nowMs }))
-      left = plan.repairsLeft;
+    if (plan.tryCommand({ kind: 'replaceReplica', shard: shard.id, from: from.node, to, nowMs }))
+      left = plan.repairCapacity;
   }
 }
 
-function isLeaving({ situation }: Plan, node: NodeRecord, reason: Reason): boolean {
-  const lost = isLost(situation, node);
-  if (!lost && mayBeStopping(situation, node)) return false;
+function isLeaving({ input }: CommandPlan, node: NodeRecord, reason: ReplacementReason): boolean {
+  const lost = isLost(input, node);
+  if (!lost && mayHostBeStopping(input, node)) return false;
   return reason === 'lost' ? lost : node.state === 'draining' && !lost;
 }
 
 /** Tells whether an instance has only just gone. The rest of its host may follow, and must get no replica now. */
-function mayBeStopping(facts: ClusterFacts, { id, labels }: NodeRecord): boolean {
-  const isAway = facts.seen.get(id)?.connected === false;
-  return instanceLabel in labels && isAway && silenceOf(facts, id) < hostStopMs;
+function mayHostBeStopping(facts: ClusterFacts, { id, labels }: NodeRecord): boolean {
+  const isDisconnected = facts.connections.get(id)?.connected === false;
+  return instanceLabel in labels && isDisconnected && disconnectedForMs(facts, id) < hostStopMs;
 }
 
-function candidateOf(
-  plan: Plan,
+function findReplacementCandidate(
+  plan: CommandPlan,
   shard: ShardRecord,
   leaving: ReadonlySet<NodeId>,
-  reason: Reason,
-): Candidate | undefined {
+  reason: ReplacementReason,
+): ReplacementCandidate | undefined {
   const from = shard.replicas.find(({ node }) => leaving.has(node));
-  const report = plan.situation.reports.get(shard.id);
+  const report = plan.input.reports.get(shard.id);
   if (from === undefined || report === undefined) return undefined;
-  if (replacementOf(plan.topology, shard.id) !== undefined) return undefined;
+  if (findRunningReplacement(plan.topology, shard.id) !== undefined) return undefined;
   const others = shard.replicas.filter((each) => each !== from);
   if (!others.every(({ replica }) => report.voters.includes(replica))) return undefined;
   // The shard removes unnamed members by itself once all named ones vote. A lost replica that does not vote
   // never will: its replacement was cancelled during the last step, and then its node went away again.
-  if (hasStrangers(shard, report) && report.voters.includes(from.replica)) return undefined;
+  if (hasUnlistedMembers(shard, report) && report.voters.includes(from.replica)) return undefined;
   const live = others.filter(({ node }) => plan.isConnected(node)).length;
   // During a replacement there is one more voter, and the majority may be larger. So a drain waits until
   // all other replicas are connected, while a repair needs only a majority of them.
@@ -353,37 +379,47 @@ function candidateOf(
 }
 
 /** Adds replicas to shards that have too few because a node was removed by force. */
-function startAdditions(plan: Plan): void {
-  for (const shard of plan.topology.shards.filter(lacks)) {
-    const report = plan.situation.reports.get(shard.id);
-    if (report === undefined || replacementOf(plan.topology, shard.id) !== undefined) continue;
+function startAdditions(plan: CommandPlan): void {
+  for (const shard of plan.topology.shards.filter(isUnderReplicated)) {
+    const report = plan.input.reports.get(shard.id);
+    if (report === undefined || findRunningReplacement(plan.topology, shard.id) !== undefined)
+      continue;
     const live = shard.replicas.filter(({ node }) => plan.isConnected(node)).length;
-    if (!isSettled(shard, report) || 2 * live <= shard.replicas.length) continue;
-    if (plan.repairsLeft <= 0) return;
-    const node = placeFor(plan, shard);
-    if (node !== undefined) plan.run({ kind: 'addReplica', shard: shard.id, node });
+    if (!hasDesiredVoters(shard, report) || 2 * live <= shard.replicas.length) continue;
+    if (plan.repairCapacity <= 0) return;
+    const node = chooseReplicaNode(plan, shard);
+    if (node !== undefined) plan.tryCommand({ kind: 'addReplica', shard: shard.id, node });
   }
 }
 
-function placeFor(plan: Plan, shard: ShardRecord, leaving?: NodeId): NodeId | undefined {
-  const { placeable } = plan;
+function chooseReplicaNode(
+  plan: CommandPlan,
+  shard: ShardRecord,
+  leaving?: NodeId,
+): NodeId | undefined {
+  const { placementTopology } = plan;
   // Checked first, because placement counts all replicas, which is slow for a thousand shards that cannot
   // move.
-  if (!hasFreeHost(placeable, shard, leaving)) return undefined;
-  const wanted = successorOf(plan.topology, shard, leaving);
+  if (!hasFreeHost(placementTopology, shard, leaving)) return undefined;
+  const wanted = findDrainTarget(plan.topology, shard, leaving);
   // If the wanted node is away briefly, the replica waits for it.
-  if (wanted !== undefined) return nodeOf(placeable, wanted)?.state === 'up' ? wanted : undefined;
-  return placeReplacement(placeable, shard.id, leaving);
+  if (wanted !== undefined)
+    return findNode(placementTopology, wanted)?.state === 'up' ? wanted : undefined;
+  return placeReplacement(placementTopology, shard.id, leaving);
 }
 
 /** Finds the node to which the drain of `leaving` moves this shard's replica; undefined: any node. */
-function successorOf(topology: Topology, shard: ShardRecord, leaving?: NodeId): NodeId | undefined {
-  const to = leaving === undefined ? undefined : runningDrain(topology, leaving)?.to;
-  const node = to === undefined ? undefined : nodeOf(topology, to);
+function findDrainTarget(
+  topology: Topology,
+  shard: ShardRecord,
+  leaving?: NodeId,
+): NodeId | undefined {
+  const to = leaving === undefined ? undefined : findRunningDrain(topology, leaving)?.to;
+  const node = to === undefined ? undefined : findNode(topology, to);
   if (node === undefined || (node.state !== 'up' && node.state !== 'suspect')) return undefined;
-  const isTaken = presentReplicas(topology, shard).some(({ node: id }) => {
-    const other = nodeOf(topology, id);
-    return other !== undefined && id !== leaving && hostOf(other) === hostOf(node);
+  const isTaken = listPossibleMembers(topology, shard).some(({ node: id }) => {
+    const other = findNode(topology, id);
+    return other !== undefined && id !== leaving && getNodeHost(other) === getNodeHost(node);
   });
   return isTaken ? undefined : node.id;
 }
@@ -391,27 +427,30 @@ function successorOf(topology: Topology, shard: ShardRecord, leaving?: NodeId): 
 /** Tells whether a node is up on a host without another replica of the shard. */
 function hasFreeHost(topology: Topology, shard: ShardRecord, leaving?: NodeId): boolean {
   const taken = new Set<string>();
-  for (const { node: id } of presentReplicas(topology, shard)) {
-    const node = nodeOf(topology, id);
-    if (node !== undefined && id !== leaving) taken.add(hostOf(node));
+  for (const { node: id } of listPossibleMembers(topology, shard)) {
+    const node = findNode(topology, id);
+    if (node !== undefined && id !== leaving) taken.add(getNodeHost(node));
   }
   return topology.nodes.some(
-    (node) => node.state === 'up' && node.id !== leaving && !taken.has(hostOf(node)),
+    (node) => node.state === 'up' && node.id !== leaving && !taken.has(getNodeHost(node)),
   );
 }
 
 // ---- the metadata group
 
-function wantedMetadata(facts: ClusterFacts): readonly NodeId[] | undefined {
-  return nextMetadata(metadataFacts(facts, undefined));
+function desiredMetadataNodes(facts: ClusterFacts): readonly NodeId[] | undefined {
+  return nextMetadataNodes(buildMetadataFacts(facts, undefined));
 }
 
-function metadataFacts(facts: ClusterFacts, report: ShardReport | undefined): MetadataFacts {
-  const { topology, seen } = facts;
+function buildMetadataFacts(
+  facts: ClusterFacts,
+  report: MembershipReport | undefined,
+): MetadataFacts {
+  const { topology, connections } = facts;
   const voters = topology.metadata.filter(({ replica }) => report?.voters.includes(replica));
   return {
     topology,
-    isConnected: (node) => seen.get(node)?.connected === true,
+    isConnected: (node) => connections.get(node)?.connected === true,
     isLeaving: (node) => node.state === 'draining' || isLost(facts, node),
     isVoter: (id) => report === undefined || voters.some(({ node }) => node === id),
   };
@@ -421,101 +460,108 @@ function metadataFacts(facts: ClusterFacts, report: ShardReport | undefined): Me
  * Changes the metadata group one step at a time: all named members vote, except those that leave before
  * they could.
  */
-function decideMetadata(plan: Plan): void {
-  const { situation, topology } = plan;
-  const report = situation.reports.get(metadataGroup);
-  if (report === undefined || repairsMaxOf(topology) === 0) return;
-  const facts = metadataFacts({ ...situation, topology }, report);
+function decideMetadata(plan: CommandPlan): void {
+  const { input, topology } = plan;
+  const report = input.reports.get(metadataGroup);
+  if (report === undefined || getRepairsMax(topology) === 0) return;
+  const facts = buildMetadataFacts({ ...input, topology }, report);
   const pending = topology.nodes.filter(
     ({ id }) => topology.metadata.some(({ node }) => node === id) && !facts.isVoter(id),
   );
   const mayMove =
     pending.length > 0
       ? pending.every(facts.isLeaving)
-      : !hasStrangers({ replicas: topology.metadata }, report);
-  const nodes = mayMove ? nextMetadata(facts) : undefined;
-  if (nodes !== undefined) plan.run({ kind: 'setMetadata', nodes });
+      : !hasUnlistedMembers({ replicas: topology.metadata }, report);
+  const nodes = mayMove ? nextMetadataNodes(facts) : undefined;
+  if (nodes !== undefined) plan.tryCommand({ kind: 'setMetadata', nodes });
 }
 
 // ---- drains
 
-function decideDrain(plan: Plan, { id, node }: OperationRecord): void {
+function decideDrain(plan: CommandPlan, { id, node }: OperationRecord): void {
   const { topology } = plan;
   if (node === undefined) return;
   const left = topology.shards.filter((shard) =>
-    presentReplicas(topology, shard).some((each) => each.node === node),
+    listPossibleMembers(topology, shard).some((each) => each.node === node),
   );
   const hasMetadata = topology.metadata.some((each) => each.node === node);
   // The group may also be changing because of other nodes, which does not concern this drain.
-  const isLeaving = !hasMetadata && plan.situation.metadataNodes.includes(node);
+  const isLeaving = !hasMetadata && plan.input.metadataNodes.includes(node);
   if (left.length === 0 && !hasMetadata && !isLeaving) {
-    plan.end(id, 'done', 'the node has no replicas left: it can be removed');
+    plan.updateOperation(id, 'done', 'the node has no replicas left: it can be removed');
     return;
   }
   const parts = [
-    ...(left.length === 0 ? [] : [leftOf(plan, node, left)]),
+    ...(left.length === 0 ? [] : [describeDrainProgress(plan, node, left)]),
     ...(hasMetadata ? ['its metadata replica waits for a node on another host'] : []),
     ...(isLeaving ? ['its metadata replica is moving'] : []),
   ];
-  plan.end(id, 'running', parts.join('; '));
+  plan.updateOperation(id, 'running', parts.join('; '));
 }
 
-function leftOf(plan: Plan, node: NodeId, left: readonly ShardRecord[]): string {
-  const moving = left.filter(({ id }) => replacementOf(plan.topology, id)?.from.node === node);
-  const shards = namesOf(left.map(({ id }) => id));
+function describeDrainProgress(
+  plan: CommandPlan,
+  node: NodeId,
+  left: readonly ShardRecord[],
+): string {
+  const moving = left.filter(
+    ({ id }) => findRunningReplacement(plan.topology, id)?.from.node === node,
+  );
+  const shards = formatShardList(left.map(({ id }) => id));
   const start = `replicas left: ${left.length} (${shards}), moving: ${moving.length}`;
   if (moving.length > 0) return start;
-  if (repairsMaxOf(plan.topology) === 0) return `${start}; paused by the setting repairsMax`;
-  const isPlaced = left.some((shard) => hasFreeHost(plan.placeable, shard, node));
+  if (getRepairsMax(plan.topology) === 0) return `${start}; paused by the setting repairsMax`;
+  const isPlaced = left.some((shard) => hasFreeHost(plan.placementTopology, shard, node));
   return isPlaced ? start : `${start}; no node on another host is up: add one`;
 }
 
 // ---- balancing of replicas and leaders
 
 /** Balances the instances of each host, then all leaders. A host that is stopping gets no new move. */
-function decideInstances(plan: Plan): void {
-  if (!balancesInstances(plan.placeable)) return;
-  const { wallMs: nowMs } = plan.situation;
+function decideInstanceBalancing(plan: CommandPlan): void {
+  if (!shouldBalanceInstances(plan.placementTopology)) return;
+  const { wallMs: nowMs } = plan.input;
   for (;;) {
-    const moves = instanceMoves(plan.topology);
+    const moves = listInstanceMoves(plan.topology);
     if (moves.length === 0 && runningReplacements(plan.topology).length === 0)
-      plan.run({ kind: 'setLeaders', leaders: leaderMoves(plan.topology) });
-    const move = moves.find((each) => each.hasRoom && isReady(plan, each));
+      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology) });
+    const move = moves.find((each) => each.hasCapacity && isReadyToMove(plan, each));
     if (move === undefined) return;
     const { shard, from, to } = move;
-    if (!plan.run({ kind: 'replaceReplica', shard, from, to, nowMs })) return;
+    if (!plan.tryCommand({ kind: 'replaceReplica', shard, from, to, nowMs })) return;
   }
 }
 
 /** Balances replicas, then leaders, while there is nothing more urgent to do. */
-function decideSpreading(plan: Plan): void {
-  const { wallMs: nowMs } = plan.situation;
-  while (isAtRest(plan.topology, nowMs)) {
+function decideBalancing(plan: CommandPlan): void {
+  const { wallMs: nowMs } = plan.input;
+  while (isReadyForBalancing(plan.topology, nowMs)) {
     const move = nextReplicaMove(plan.topology);
     if (move === undefined) {
-      plan.run({ kind: 'setLeaders', leaders: leaderMoves(plan.topology) });
+      plan.tryCommand({ kind: 'setLeaders', leaders: planLeaderMoves(plan.topology) });
       return;
     }
-    if (!isReady(plan, move) || !plan.run({ kind: 'replaceReplica', ...move, nowMs })) return;
+    if (!isReadyToMove(plan, move) || !plan.tryCommand({ kind: 'replaceReplica', ...move, nowMs }))
+      return;
   }
 }
 
 /**
  * Tells whether all replicas of the shard vote and are connected, and whether the new node is connected.
  */
-function isReady(plan: Plan, { shard: id, to }: ReplicaMove): boolean {
-  const shard = shardRecordOf(plan.topology, id);
-  const report = plan.situation.reports.get(id);
-  if (shard === undefined || report === undefined || !isSettled(shard, report)) return false;
+function isReadyToMove(plan: CommandPlan, { shard: id, to }: ReplicaMove): boolean {
+  const shard = findShard(plan.topology, id);
+  const report = plan.input.reports.get(id);
+  if (shard === undefined || report === undefined || !hasDesiredVoters(shard, report)) return false;
   return [to, ...shard.replicas.map(({ node }) => node)].every((node) => plan.isConnected(node));
 }
 
 // ---- facts about shards
 
 /** Tells whether the shard's members are exactly the named ones, and all of them vote. */
-function isSettled(shard: Pick<ShardRecord, 'replicas'>, report: ShardReport): boolean {
+function hasDesiredVoters(shard: Pick<ShardRecord, 'replicas'>, report: MembershipReport): boolean {
   return (
-    !hasStrangers(shard, report) &&
+    !hasUnlistedMembers(shard, report) &&
     shard.replicas.every(({ replica }) => report.voters.includes(replica))
   );
 }
@@ -524,15 +570,15 @@ function isSettled(shard: Pick<ShardRecord, 'replicas'>, report: ShardReport): b
  * Tells whether the shard has a member that the topology does not name: it is leaving, or the report is
  * old.
  */
-function hasStrangers(
+function hasUnlistedMembers(
   { replicas }: Pick<ShardRecord, 'replicas'>,
-  { voters, learners }: ShardReport,
+  { voters, learners }: MembershipReport,
 ): boolean {
-  const isNamed = (id: ReplicaId): boolean => replicas.some(({ replica }) => replica === id);
-  return !voters.every(isNamed) || !learners.every(isNamed);
+  const isListed = (id: ReplicaId): boolean => replicas.some(({ replica }) => replica === id);
+  return !voters.every(isListed) || !learners.every(isListed);
 }
 
-function lacks({ replicas, replication }: ShardRecord): boolean {
+function isUnderReplicated({ replicas, replication }: ShardRecord): boolean {
   return replicas.length < replication;
 }
 
@@ -546,6 +592,6 @@ function runningReplacements({ operations }: Topology): readonly Replacement[] {
   );
 }
 
-function repairsMaxOf({ settings }: Topology): number {
+function getRepairsMax({ settings }: Topology): number {
   return settings['repairsMax'] ?? 0;
 }

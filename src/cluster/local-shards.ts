@@ -19,8 +19,8 @@ import type { Host } from '../group/host.js';
 import { firstLevel } from '../config/level.js';
 import {
   metadataGroup,
-  replacementOf,
-  shardRecordOf,
+  findRunningReplacement,
+  findShard,
   type ReplicaRecord,
   type ShardRecord,
   type Topology,
@@ -33,8 +33,8 @@ import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { goneTo, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { SlotOwner } from './cluster-view.js';
-import { movingWithinHost } from './instance-spreading.js';
-import { isSettled, nextStep } from './membership-keeper.js';
+import { listShardsMovingWithinHost } from './instance-spreading.js';
+import { isMembershipReconciled, nextMembershipStep } from './membership-keeper.js';
 
 export interface LocalShardsOptions {
   readonly node: NodeId;
@@ -77,7 +77,7 @@ export interface MetadataReplica {
     generation: Generation,
   ): Promise<LocalReplica>;
   /** Called before a replica is removed: from then on no request may reach it. */
-  drop(): void;
+  detach(): void;
 }
 
 /** Whom a group is to consist of. */
@@ -90,26 +90,26 @@ export interface LocalShard {
 }
 
 /** A leader is asked to hand over to a replica that is to lead this often at most, ms. */
-const handOverEveryMs = 3000;
+const leaderTransferIntervalMs = 3000;
 
 /** Between two looks at whether shards and members are those of the topology, ms. */
-const keepEveryMs = 1000;
+const reconcileIntervalMs = 1000;
 
 /**
  * The same for a replica that moves within a host. From the promotion of the new one to the removal of the old
  * one that host has two votes, and a shard of three replicas would stop with it.
  */
-const hurryEveryMs = 50;
+const fastReconcileIntervalMs = 50;
 
 /** Replicas created at once: they share syncs of the Raft log, and the groups that run have turns between. */
-const creationsMax = 64;
+const concurrentCreationsMax = 64;
 
 /**
  * So many looks without a leader a replica that is to go waits for its group to let it go, if by its own
  * log it still counts. One that was away when it was removed never hears of it; one that hears a leader is
  * still needed: its successor may never come to vote.
  */
-const farewellRounds = 10;
+const removalGraceRounds = 10;
 
 export class LocalShards {
   private readonly options: LocalShardsOptions;
@@ -120,22 +120,22 @@ export class LocalShards {
   private readonly opening = new Set<GroupId>();
   private topology: Topology | undefined;
   /** Creations and removals happen one after the other. */
-  private following: Promise<void> = Promise.resolve();
+  private reconcileQueue: Promise<void> = Promise.resolve();
   /** Looks in a row at a replica that the topology does not name, and that hears no leader. */
-  private readonly unnamed = new Map<ReplicaId, number>();
-  private readonly stops: readonly (() => void)[];
-  private stopHurrying: (() => void) | undefined;
+  private readonly orphanedRounds = new Map<ReplicaId, number>();
+  private readonly timerCancels: readonly (() => void)[];
+  private stopFastReconcile: (() => void) | undefined;
   private closed = false;
 
   constructor(options: LocalShardsOptions) {
     this.options = options;
     const { clock } = options;
-    this.stops = [
-      clock.every(handOverEveryMs, () => {
-        this.handOver();
+    this.timerCancels = [
+      clock.every(leaderTransferIntervalMs, () => {
+        this.transferToPreferredLeaders();
       }),
-      clock.every(keepEveryMs, () => {
-        this.keep();
+      clock.every(reconcileIntervalMs, () => {
+        this.reconcile();
       }),
     ];
   }
@@ -149,13 +149,13 @@ export class LocalShards {
    * when the topology wants another one in its place. Its group removes such a replica without a word, and it
    * would wait for a leader in vain. Until then it answers only while it leads.
    */
-  answering(id: GroupId): LocalShard | undefined {
+  findServingShard(id: GroupId): LocalShard | undefined {
     const local = this.shards.get(id);
     if (local === undefined || local.group.isRestoring) return undefined;
     const { replica, isLeader, membership } = local.group;
     if (isLeader) return local;
     const { topology } = this;
-    const isLeaving = topology !== undefined && !isNamed(topology, id, replica);
+    const isLeaving = topology !== undefined && !isDesiredMember(topology, id, replica);
     return isLeaving || !isVoter(membership.membership, replica) ? undefined : local;
   }
 
@@ -163,16 +163,16 @@ export class LocalShards {
    * A majority of the shard's replicas has room on its disk. Fewer could not keep what a write brings: the
    * others would stop one after the other, and the shard with them, where not even a delete frees space.
    */
-  hasRoom(id: GroupId): boolean {
+  hasDiskCapacity(id: GroupId): boolean {
     const group = this.shards.get(id)?.group;
     if (group === undefined) return true;
     const { membership } = group.membership;
     if (!membership.members.some(({ node }) => this.options.isDiskFull(node))) return true;
-    const isRoomAt = (replica: ReplicaId): boolean =>
+    const hasFreeDisk = (replica: ReplicaId): boolean =>
       membership.members.some(
         (member) => member.id === replica && !this.options.isDiskFull(member.node),
       );
-    return voteResult(membership, isRoomAt) === 'won';
+    return voteResult(membership, hasFreeDisk) === 'won';
   }
 
   all(): readonly LocalShard[] {
@@ -190,35 +190,35 @@ export class LocalShards {
    * The metadata group's first replicas, before there is a topology: not on a node that had one before,
    * which it lost since.
    */
-  async found(replica: ReplicaId, founders: readonly ReplicaRecord[]): Promise<void> {
+  async bootstrapMetadata(replica: ReplicaId, founders: readonly ReplicaRecord[]): Promise<void> {
     const { host } = this.options;
     if (this.replicas.has(metadataGroup) || replica <= host.removedFloor(metadataGroup)) return;
     await this.open(metadataGroup, replica, founders);
   }
 
   /** Creates what the topology gives to this node. Whatever fails stops the node. */
-  follow(topology: Topology): void {
+  applyTopology(topology: Topology): void {
     this.topology = topology;
-    this.align(topology);
-    this.hurry(topology);
+    this.reconcileReplicas(topology);
+    this.scheduleFastReconcile(topology);
   }
 
   close(): void {
     this.closed = true;
-    for (const stop of this.stops) stop();
-    this.stopHurrying?.();
+    for (const stop of this.timerCancels) stop();
+    this.stopFastReconcile?.();
     for (const { shard } of this.shards.values()) shard.close();
   }
 
   // ---- replicas on this node
 
-  private align(topology: Topology): void {
-    this.following = this.following
+  private reconcileReplicas(topology: Topology): void {
+    this.reconcileQueue = this.reconcileQueue
       .then(async () => {
-        for (const id of this.departing(topology)) await this.remove(id);
-        const arriving = this.arriving(topology);
-        for (let at = 0; at < arriving.length; at += creationsMax) {
-          const some = arriving.slice(at, at + creationsMax);
+        for (const id of this.listReplicasToRemove(topology)) await this.remove(id);
+        const toCreate = this.listReplicasToCreate(topology);
+        for (let at = 0; at < toCreate.length; at += concurrentCreationsMax) {
+          const some = toCreate.slice(at, at + concurrentCreationsMax);
           await Promise.all(some.map((each) => this.create(each)));
         }
       })
@@ -230,9 +230,11 @@ export class LocalShards {
   }
 
   /** Named on this node, and neither here nor removed from here before (rule D01). */
-  private arriving(topology: Topology): readonly { record: GroupRecord; own: ReplicaRecord }[] {
+  private listReplicasToCreate(
+    topology: Topology,
+  ): readonly { record: GroupRecord; own: ReplicaRecord }[] {
     const { node, host } = this.options;
-    return groupRecords(topology).flatMap((record) => {
+    return listGroupRecords(topology).flatMap((record) => {
       const own = record.replicas.find((each) => each.node === node);
       const isHere = this.replicas.has(record.id) || this.opening.has(record.id);
       if (own === undefined || this.closed || isHere) return [];
@@ -258,18 +260,18 @@ export class LocalShards {
   }
 
   /** Replicas that no longer belong here, and that no replacement waits for. */
-  private departing(topology: Topology): readonly GroupId[] {
+  private listReplicasToRemove(topology: Topology): readonly GroupId[] {
     if (this.closed) return [];
     return [...this.replicas]
       .filter(([id, group]) => {
         // The shard is gone, with a word about it: there is nothing left to lead.
         if (topology.removedShards.includes(id)) return true;
-        if (!isUnnamed(topology, id, group.replica) || group.isLeader) return false;
+        if (!isOrphaned(topology, id, group.replica) || group.isLeader) return false;
         const { membership, outdatedBy } = group.status();
-        const looks = this.unnamed.get(group.replica) ?? 0;
+        const rounds = this.orphanedRounds.get(group.replica) ?? 0;
         // One of a generation that is over counts nowhere, whatever its own log says.
         if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
-        return looks >= farewellRounds;
+        return rounds >= removalGraceRounds;
       })
       .map(([id]) => id);
   }
@@ -278,8 +280,8 @@ export class LocalShards {
     const group = this.replicas.get(id);
     if (group === undefined) return;
     this.replicas.delete(id);
-    this.unnamed.delete(group.replica);
-    if (id === metadataGroup) this.options.metadata.drop();
+    this.orphanedRounds.delete(group.replica);
+    if (id === metadataGroup) this.options.metadata.detach();
     this.shards.get(id)?.shard.close();
     this.shards.delete(id);
     await this.options.host.removeGroup(id);
@@ -316,7 +318,7 @@ export class LocalShards {
       createMachine: (prefix) => {
         machine = new ShardMachine(engine, prefix, clock);
         machine.onOwnership = (slot, state) => {
-          const owner = ownerTold(id, state);
+          const owner = ownerFromSlotState(id, state);
           if (owner !== undefined) onOwner(slot, owner);
         };
         return machine;
@@ -324,7 +326,7 @@ export class LocalShards {
     });
     if (machine === undefined) throw new Error(`shard ${id} was opened without its state machine`);
     const initialSlots = (): ShardRecord['birthSlots'] | undefined =>
-      this.topology === undefined ? undefined : shardRecordOf(this.topology, id)?.birthSlots;
+      this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
     const level = (): number => this.topology?.level ?? firstLevel;
     const shard = new Shard({ group, machine, clock, log, onFatal, initialSlots, level });
     this.shards.set(id, { id, group, shard });
@@ -333,53 +335,60 @@ export class LocalShards {
 
   // ---- members, and who leads
 
-  private keep(): void {
+  private reconcile(): void {
     const { topology } = this;
     if (topology === undefined) return;
     for (const group of this.replicas.values()) {
       const { id, replica, leaderNode } = group;
-      const isUnwanted = isUnnamed(topology, id, replica);
+      const isUnwanted = isOrphaned(topology, id, replica);
       // A replica that was removed while it was away and quiet would never hear of it from a leader.
       if (isUnwanted) group.rouse();
       const isAlone = isUnwanted && leaderNode === undefined;
-      if (isAlone) this.unnamed.set(replica, (this.unnamed.get(replica) ?? 0) + 1);
-      else this.unnamed.delete(replica);
+      if (isAlone) this.orphanedRounds.set(replica, (this.orphanedRounds.get(replica) ?? 0) + 1);
+      else this.orphanedRounds.delete(replica);
     }
-    for (const record of groupRecords(topology)) {
+    for (const record of listGroupRecords(topology)) {
       const group = this.replicas.get(record.id);
       const { generation = 0 } = record;
       // A group of a lower generation must stop, even if its whole majority came back (D07).
       group?.learnGeneration(generation);
       // If the group has a higher one, the record names the members from before the recovery.
       if (group?.isLeader === true && group.generation === generation)
-        this.keepMembers(group, record, topology);
+        this.reconcileMembership(group, record, topology);
     }
-    if (this.departing(topology).length > 0 || this.arriving(topology).length > 0)
-      this.align(topology);
+    if (
+      this.listReplicasToRemove(topology).length > 0 ||
+      this.listReplicasToCreate(topology).length > 0
+    )
+      this.reconcileReplicas(topology);
   }
 
-  private hurry(topology: Topology): void {
-    this.stopHurrying?.();
-    const records = movingWithinHost(topology);
+  private scheduleFastReconcile(topology: Topology): void {
+    this.stopFastReconcile?.();
+    const records = listShardsMovingWithinHost(topology);
     if (records.length === 0 || this.closed) return;
-    this.stopHurrying = this.options.clock.every(hurryEveryMs, () => {
+    this.stopFastReconcile = this.options.clock.every(fastReconcileIntervalMs, () => {
       for (const record of records) {
         const group = this.replicas.get(record.id);
         if (group?.isLeader === true && group.generation === (record.generation ?? 0))
-          this.keepMembers(group, record, topology);
+          this.reconcileMembership(group, record, topology);
       }
     });
   }
 
-  private keepMembers(
+  private reconcileMembership(
     group: LocalReplica,
     { id, replicas }: GroupRecord,
     topology: Topology,
   ): void {
-    if (isSettled(group.membership.membership, replicas)) return;
+    if (isMembershipReconciled(group.membership.membership, replicas)) return;
     const { isConnected, log } = this.options;
-    const issuedBelow = topology.next.replica;
-    const step = nextStep(group.status(), { replicas, issuedBelow, isConnected });
+    const nextReplicaId = topology.next.replica;
+    const step = nextMembershipStep(group.status(), {
+      replicas,
+      nextReplicaId,
+      isConnected,
+    });
     if (step?.kind === 'handOver') {
       group.transferLeadership(step.to);
     } else if (step?.kind === 'change') {
@@ -396,16 +405,16 @@ export class LocalShards {
    * Leaders are spread as replicas are: the first one of each shard leads when it can. A node whose disk is
    * nearly full may have to stop: it leads nothing that another replica can lead.
    */
-  private handOver(): void {
+  private transferToPreferredLeaders(): void {
     const { node, isConnected, isDiskFull } = this.options;
     for (const { id, group } of this.shards.values()) {
       if (!group.isLeader) continue;
-      const replicas = (this.topology && shardRecordOf(this.topology, id)?.replicas) ?? [];
+      const replicas = (this.topology && findShard(this.topology, id)?.replicas) ?? [];
       const wanted = isDiskFull(node) ? replicas : replicas.slice(0, 1);
-      const able = wanted.filter((each) => each.node !== node && !isDiskFull(each.node));
-      if (able.length === 0) continue;
+      const eligible = wanted.filter((each) => each.node !== node && !isDiskFull(each.node));
+      if (eligible.length === 0) continue;
       const { progress, commitIndex } = group.status();
-      const next = able.find(
+      const next = eligible.find(
         ({ replica, node: other }) =>
           isConnected(other) &&
           progress.some(
@@ -418,7 +427,7 @@ export class LocalShards {
 }
 
 /** Whose a slot is by the word of this shard; undefined: it is not, or not any more, for it to say. */
-export function ownerTold(shard: GroupId, state: SlotState): SlotOwner | undefined {
+export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner | undefined {
   const { epoch } = state;
   if (isServing(state)) return { shard, epoch };
   const target = goneTo(state);
@@ -426,7 +435,7 @@ export function ownerTold(shard: GroupId, state: SlotState): SlotOwner | undefin
 }
 
 /** The topology founds no replica of the metadata group: that group's founders made the topology. */
-function groupRecords({ metadata, generation = 0, shards }: Topology): readonly GroupRecord[] {
+function listGroupRecords({ metadata, generation = 0, shards }: Topology): readonly GroupRecord[] {
   return [{ id: metadataGroup, replicas: metadata, founders: [], generation }, ...shards];
 }
 
@@ -434,13 +443,16 @@ function groupRecords({ metadata, generation = 0, shards }: Topology): readonly 
  * The topology has no place for the replica, neither as a member nor as one that is being replaced.
  * Not so when it does not know the id yet: then it is older than the replica.
  */
-function isUnnamed(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
-  return !isNamed(topology, id, replica) && replacementOf(topology, id)?.from.replica !== replica;
+function isOrphaned(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
+  return (
+    !isDesiredMember(topology, id, replica) &&
+    findRunningReplacement(topology, id)?.from.replica !== replica
+  );
 }
 
 /** The replica is to stay. */
-function isNamed(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
+function isDesiredMember(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
   if (replica >= topology.next.replica) return true;
-  const named = id === metadataGroup ? topology.metadata : shardRecordOf(topology, id)?.replicas;
-  return named?.some((each) => each.replica === replica) === true;
+  const desired = id === metadataGroup ? topology.metadata : findShard(topology, id)?.replicas;
+  return desired?.some((each) => each.replica === replica) === true;
 }

@@ -20,11 +20,11 @@ import {
 } from '../../raft/index.js';
 import type { ReplicaRecord } from '../meta/topology.js';
 
-export interface WantedMembers {
+export interface DesiredMembers {
   /** Replicas in the shard's record. */
   readonly replicas: readonly ReplicaRecord[];
   /** `next.replica` of the same topology: ids from here on are of a later one. */
-  readonly issuedBelow: number;
+  readonly nextReplicaId: number;
   readonly isConnected: (node: NodeId) => boolean;
 }
 
@@ -33,7 +33,7 @@ export type MembershipStep =
   /** The leader itself must leave: another one continues from here. */
   | { readonly kind: 'handOver'; readonly to: ReplicaId };
 
-type Staying = Pick<WantedMembers, 'replicas' | 'isConnected'>;
+type RemainingMembers = Pick<DesiredMembers, 'replicas' | 'isConnected'>;
 
 type LeaderStatus = Pick<
   RaftStatus,
@@ -41,7 +41,10 @@ type LeaderStatus = Pick<
 >;
 
 /** Tells whether the voters are exactly those named, so that no step is left. Cheap. */
-export function isSettled(membership: Membership, replicas: readonly ReplicaRecord[]): boolean {
+export function isMembershipReconciled(
+  membership: Membership,
+  replicas: readonly ReplicaRecord[],
+): boolean {
   return (
     !isJoint(membership) &&
     membership.members.length === replicas.length &&
@@ -50,56 +53,59 @@ export function isSettled(membership: Membership, replicas: readonly ReplicaReco
 }
 
 /** Decides the next step; undefined if there is none, or none is possible now. */
-export function nextStep(status: LeaderStatus, wanted: WantedMembers): MembershipStep | undefined {
-  if (!mayChange(status) || isOutdated(status, wanted)) return undefined;
+export function nextMembershipStep(
+  status: LeaderStatus,
+  desired: DesiredMembers,
+): MembershipStep | undefined {
+  if (!canChangeMembership(status) || isTopologyOutdated(status, desired)) return undefined;
   const { index: basedOn, membership } = status.membership;
   const unchanged = { basedOn, addVoters: [], addLearners: [], remove: [] };
   const present = new Set(membership.members.map(({ id }) => id));
-  const inTheWay = membership.members.filter((member) => isInTheWay(member, wanted));
-  if (inTheWay.length > 0) {
-    const stay = membership.members.filter(
-      (member) => membership.incoming.includes(member.id) && !inTheWay.includes(member),
+  const blocking = membership.members.filter((member) => blocksDesiredReplica(member, desired));
+  if (blocking.length > 0) {
+    const remainingVoters = membership.members.filter(
+      (member) => membership.incoming.includes(member.id) && !blocking.includes(member),
     );
-    return removal(
+    return planRemoval(
       status,
-      inTheWay.map(({ id }) => id),
-      stay.map(({ id, node }) => ({ replica: id, node })),
-      wanted,
+      blocking.map(({ id }) => id),
+      remainingVoters.map(({ id, node }) => ({ replica: id, node })),
+      desired,
     );
   }
-  const missing = wanted.replicas.filter(({ replica }) => !present.has(replica));
+  const missing = desired.replicas.filter(({ replica }) => !present.has(replica));
   if (missing.length > 0) {
     const addLearners = missing.map(({ replica, node }) => ({ id: replica, node }));
     return { kind: 'change', change: { ...unchanged, addLearners } };
   }
-  if (!wanted.replicas.every(({ replica }) => membership.incoming.includes(replica)))
+  if (!desired.replicas.every(({ replica }) => membership.incoming.includes(replica)))
     return undefined;
-  const named = new Set(wanted.replicas.map(({ replica }) => replica));
+  const named = new Set(desired.replicas.map(({ replica }) => replica));
   const remove = [...present].filter((id) => !named.has(id));
-  return remove.length === 0 ? undefined : removal(status, remove, wanted.replicas, wanted);
+  return remove.length === 0 ? undefined : planRemoval(status, remove, desired.replicas, desired);
 }
 
 /** An old replica where another one is to be. */
-function isInTheWay({ id, node }: Member, { replicas }: WantedMembers): boolean {
+function blocksDesiredReplica({ id, node }: Member, { replicas }: DesiredMembers): boolean {
   const inPlace = replicas.find((each) => each.node === node);
   return inPlace !== undefined && inPlace.replica !== id;
 }
 
 /** `stay`: the voters afterwards. */
-function removal(
+function planRemoval(
   status: LeaderStatus,
   remove: readonly ReplicaId[],
-  stay: readonly ReplicaRecord[],
-  { isConnected }: WantedMembers,
+  remainingVoters: readonly ReplicaRecord[],
+  { isConnected }: DesiredMembers,
 ): MembershipStep | undefined {
-  const staying = { replicas: stay, isConnected };
-  if (!majorityIsLive(status, staying)) return undefined;
-  if (remove.includes(status.id)) return handOver(status, staying);
+  const remaining = { replicas: remainingVoters, isConnected };
+  if (!isMajorityConnected(status, remaining)) return undefined;
+  if (remove.includes(status.id)) return planLeadershipTransfer(status, remaining);
   const basedOn = status.membership.index;
   return { kind: 'change', change: { basedOn, addVoters: [], addLearners: [], remove } };
 }
 
-function mayChange({ role, transferTo, membership, commitIndex }: LeaderStatus): boolean {
+function canChangeMembership({ role, transferTo, membership, commitIndex }: LeaderStatus): boolean {
   return (
     role === 'leader' &&
     transferTo === noReplica &&
@@ -109,15 +115,20 @@ function mayChange({ role, transferTo, membership, commitIndex }: LeaderStatus):
 }
 
 /** A member has an id that the topology does not know yet: it would undo what a later one asked for. */
-function isOutdated(
+function isTopologyOutdated(
   { membership }: LeaderStatus,
-  { replicas, issuedBelow }: WantedMembers,
+  { replicas, nextReplicaId }: DesiredMembers,
 ): boolean {
-  return replicas.length === 0 || membership.membership.members.some(({ id }) => id >= issuedBelow);
+  return (
+    replicas.length === 0 || membership.membership.members.some(({ id }) => id >= nextReplicaId)
+  );
 }
 
 /** Those who stay can decide: otherwise a removal would never commit, and cost the group its quorum. */
-function majorityIsLive({ id }: LeaderStatus, { replicas, isConnected }: Staying): boolean {
+function isMajorityConnected(
+  { id }: LeaderStatus,
+  { replicas, isConnected }: RemainingMembers,
+): boolean {
   const live = replicas.filter(({ replica, node }) => replica === id || isConnected(node));
   return live.length > replicas.length / 2;
 }
@@ -126,9 +137,9 @@ function majorityIsLive({ id }: LeaderStatus, { replicas, isConnected }: Staying
  * To the one that has most, and by equal logs to the first one named. It must have all that is
  * committed: no proposals are taken while the next leader catches up.
  */
-function handOver(
+function planLeadershipTransfer(
   { progress, commitIndex }: LeaderStatus,
-  { replicas, isConnected }: Staying,
+  { replicas, isConnected }: RemainingMembers,
 ): MembershipStep | undefined {
   let best: { readonly to: ReplicaId; readonly match: number } | undefined;
   for (const { replica, node } of replicas) {

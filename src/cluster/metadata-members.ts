@@ -4,14 +4,14 @@
  * drained. Pure.
  */
 import type { NodeId } from '../../raft/index.js';
-import { runningDrain } from '../meta/operations.js';
-import { hostOf, nodeOf, type NodeRecord, type Topology } from '../meta/topology.js';
+import { findRunningDrain } from '../meta/operations.js';
+import { getNodeHost, findNode, type NodeRecord, type Topology } from '../meta/topology.js';
 
 /**
  * Beyond five another replica costs more time than it brings safety, and one more than an odd number
  * lets no more of them fail.
  */
-const sizes = [5, 3];
+const groupSizes = [5, 3];
 
 export interface MetadataFacts {
   readonly topology: Topology;
@@ -27,38 +27,40 @@ export interface MetadataFacts {
  * be done about that now. Those that leave are replaced one after the other, because with each there is
  * one voter more for a while. So all those who stay must be there.
  */
-export function nextMetadata(facts: MetadataFacts): readonly NodeId[] | undefined {
+export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | undefined {
   const { topology, isConnected, isLeaving, isVoter } = facts;
-  const present = topology.metadata.flatMap(({ node }) => nodeOf(topology, node) ?? []);
-  const stay = present.filter((node) => !isLeaving(node));
-  if (!stay.every(({ id }) => isConnected(id))) return undefined;
+  const present = topology.metadata.flatMap(({ node }) => findNode(topology, node) ?? []);
+  const remaining = present.filter((node) => !isLeaving(node));
+  if (!remaining.every(({ id }) => isConnected(id))) return undefined;
   const leaving = present.filter(isLeaving);
-  const gone = leaving.find(({ id }) => !isVoter(id)) ?? leaving[0];
-  const preferred = gone === undefined ? undefined : runningDrain(topology, gone.id)?.to;
-  const others = newHosts(facts, stay, preferred);
+  const nextToLeave = leaving.find(({ id }) => !isVoter(id)) ?? leaving[0];
+  const preferred =
+    nextToLeave === undefined ? undefined : findRunningDrain(topology, nextToLeave.id)?.to;
+  const others = listCandidatesOnNewHosts(facts, remaining, preferred);
   const [substitute] = others;
-  const size = sizes.find((each) => each <= stay.length + others.length) ?? 0;
-  if (gone !== undefined && substitute !== undefined)
-    return present.map((node) => (node === gone ? substitute : node).id);
-  if (gone !== undefined) return size === 0 ? undefined : stay.slice(0, size).map(({ id }) => id);
-  const more = others.slice(0, Math.max(0, size - stay.length));
-  return more.length === 0 ? undefined : [...stay, ...more].map(({ id }) => id);
+  const size = groupSizes.find((each) => each <= remaining.length + others.length) ?? 0;
+  if (nextToLeave !== undefined && substitute !== undefined)
+    return present.map((node) => (node === nextToLeave ? substitute : node).id);
+  if (nextToLeave !== undefined)
+    return size === 0 ? undefined : remaining.slice(0, size).map(({ id }) => id);
+  const more = others.slice(0, Math.max(0, size - remaining.length));
+  return more.length === 0 ? undefined : [...remaining, ...more].map(({ id }) => id);
 }
 
 /** One node of each host where none of those is: the preferred one first, then those with more weight. */
-function newHosts(
+function listCandidatesOnNewHosts(
   { topology, isConnected }: MetadataFacts,
-  stay: readonly NodeRecord[],
+  remaining: readonly NodeRecord[],
   preferred: NodeId | undefined,
 ): readonly NodeRecord[] {
-  const taken = new Set(stay.map(hostOf));
+  const taken = new Set(remaining.map(getNodeHost));
   const candidates = topology.nodes
     .filter(({ id, state }) => state === 'up' && isConnected(id))
     .toSorted((a, b) => b.weight - a.weight || a.id - b.id)
     .toSorted((a, b) => Number(b.id === preferred) - Number(a.id === preferred));
   return candidates.filter((node) => {
-    const isNew = !taken.has(hostOf(node));
-    taken.add(hostOf(node));
+    const isNew = !taken.has(getNodeHost(node));
+    taken.add(getNodeHost(node));
     return isNew;
   });
 }

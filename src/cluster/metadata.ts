@@ -15,26 +15,26 @@ import {
   type MetaResult,
 } from '../meta/meta-machine.js';
 import {
-  generationOf,
+  getGroupGeneration,
   metadataGroup,
-  noCluster,
+  emptyTopology,
   type ReplicaRecord,
   type Topology,
 } from '../meta/topology.js';
 import type { LocalReplica, MetadataReplica } from './local-shards.js';
-import { proposalOf, type LeaderSight } from './proposal.js';
-import { doneBefore } from './repetition.js';
+import { prepareProposal, type LeaderState } from './proposal.js';
+import { findPreviousResult } from './repetition.js';
 
-type Done = Extract<MetaResult, { kind: 'done' }>;
+type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
 type AppliedCommand = Extract<ProposeOutcome<MetaResult>, { kind: 'applied' }>;
 
-export interface MetadataOptions {
+export interface MetadataServiceOptions {
   readonly host: Pick<Host, 'addGroup'>;
   readonly engine: Engine;
   /** Client address of a node; empty when it is not known. */
-  readonly addressOf: (node: number) => string;
-  readonly levelOf: LeaderSight['levelOf'];
-  readonly hasTls: LeaderSight['hasTls'];
+  readonly getClientAddress: (node: number) => string;
+  readonly getNodeLevel: LeaderState['getNodeLevel'];
+  readonly hasTls: LeaderState['hasTls'];
   /** Told of each new topology that this node's replica has applied, with its rights. */
   readonly onTopology: (topology: Topology, rights: Rights) => void;
 }
@@ -42,12 +42,12 @@ export interface MetadataOptions {
 /** Attempts for a command that is checked at one version of the topology, while others change it. */
 const attemptsMax = 10;
 
-export class Metadata implements MetadataReplica {
-  private readonly options: MetadataOptions;
+export class MetadataService implements MetadataReplica {
+  private readonly options: MetadataServiceOptions;
   private group: Group<MetaResult> | undefined;
   private machine: MetaMachine | undefined;
 
-  constructor(options: MetadataOptions) {
+  constructor(options: MetadataServiceOptions) {
     this.options = options;
   }
 
@@ -74,13 +74,13 @@ export class Metadata implements MetadataReplica {
     return group;
   }
 
-  drop(): void {
+  detach(): void {
     this.group = undefined;
     this.machine = undefined;
   }
 
   /** This node's replica hears from the group, and so of every change; otherwise others must tell. */
-  get isInformed(): boolean {
+  get hasKnownLeader(): boolean {
     return this.group?.leaderNode !== undefined;
   }
 
@@ -105,7 +105,7 @@ export class Metadata implements MetadataReplica {
    * changed), KV_UNIMPLEMENTED below the cluster level that it needs, KV_UNKNOWN_OUTCOME when leadership
    * was lost.
    */
-  async run(command: MetaCommand, ifVersion = 0): Promise<Done> {
+  async run(command: MetaCommand, ifVersion = 0): Promise<SuccessResult> {
     for (let attempt = 1; ; attempt++) {
       const { result } = await this.propose(command, ifVersion);
       if (result.kind === 'done') return result;
@@ -113,16 +113,16 @@ export class Metadata implements MetadataReplica {
       const before =
         result.reason === 'futureVersion'
           ? undefined
-          : doneBefore(this.topology, command, this.machine?.rights);
+          : findPreviousResult(this.topology, command, this.machine?.rights);
       if (before !== undefined) return before;
       // Checked at a version that has passed since, though the caller asked for none.
-      const isOvertaken = result.reason === 'versionMoved' && ifVersion === 0;
-      if (!isOvertaken || attempt === attemptsMax) throw invalid(result.message);
+      const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
+      if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
     }
   }
 
   /** The index at which every replica takes the hash of its state. Rejects as `run` does. */
-  async takeHash(): Promise<LogIndex> {
+  async proposeHash(): Promise<LogIndex> {
     const { index } = await this.propose({ kind: 'hash' }, 0);
     return index;
   }
@@ -131,46 +131,46 @@ export class Metadata implements MetadataReplica {
    * It was recovered by force, and its own topology does not say so yet (rule D07): what only the lost
    * had is not leapt over yet, and an id given out now may have been given out before (rule D01).
    */
-  private get isHeldBack(): boolean {
+  private get isRecoveryUnrecorded(): boolean {
     const topology = this.machine?.topology;
     if (this.group === undefined || topology === undefined || topology.version === 0) return false;
-    return this.group.generation > generationOf(topology, metadataGroup);
+    return this.group.generation > getGroupGeneration(topology, metadataGroup);
   }
 
   private get topology(): Topology {
-    return this.machine?.topology ?? noCluster;
+    return this.machine?.topology ?? emptyTopology;
   }
 
   private propose(command: MetaCommand, ifVersion: number): Promise<AppliedCommand> {
     return new Promise((resolve, reject) => {
       const { group } = this;
       if (group?.isLeader !== true) {
-        reject(this.notLeader());
+        reject(this.notLeaderError());
         return;
       }
-      const endsIt = command.kind === 'recoverGroup' && command.group === metadataGroup;
-      if (this.isHeldBack && !endsIt) {
-        reject(notRecordedYet());
+      const recordsRecovery = command.kind === 'recoverGroup' && command.group === metadataGroup;
+      if (this.isRecoveryUnrecorded && !recordsRecovery) {
+        reject(recoveryUnrecordedError());
         return;
       }
-      const { levelOf, hasTls } = this.options;
-      const sight = { topology: this.topology, levelOf, hasTls };
-      const proposal = proposalOf({ command, ifVersion }, sight);
+      const { getNodeLevel, hasTls } = this.options;
+      const leaderState = { topology: this.topology, getNodeLevel, hasTls };
+      const proposal = prepareProposal({ command, ifVersion }, leaderState);
       const version = proposal.ifVersion === 0 ? undefined : proposal.ifVersion;
       const bytes = encodeMetaCommand(proposal.command, version);
       group.propose(bytes, (outcome) => {
         if (outcome.kind === 'applied') {
           resolve(outcome);
         } else if (outcome.kind === 'unknown') {
-          reject(leadershipLost());
+          reject(leadershipLostError());
         } else {
-          reject(this.notLeader());
+          reject(this.notLeaderError());
         }
       });
     });
   }
 
-  private notLeader(): KvError {
+  private notLeaderError(): KvError {
     const leaderNode = this.leaderNode ?? 0;
     if (leaderNode === 0) {
       return new KvError('the metadata group has no leader that this node knows: try again', {
@@ -179,7 +179,7 @@ export class Metadata implements MetadataReplica {
         retryAfterMs: 200,
       });
     }
-    const leaderAddress = this.options.addressOf(leaderNode);
+    const leaderAddress = this.options.getClientAddress(leaderNode);
     return new KvError(
       `this node does not lead the metadata group: ask node ${leaderNode} at ${leaderAddress}`,
       { code: 'KV_NOT_LEADER', outcome: 'notApplied', leaderNode, leaderAddress },
@@ -187,7 +187,7 @@ export class Metadata implements MetadataReplica {
   }
 }
 
-function notRecordedYet(): KvError {
+function recoveryUnrecordedError(): KvError {
   return new KvError('the metadata group was recovered, and has not recorded it yet: try again', {
     code: 'KV_UNAVAILABLE',
     outcome: 'notApplied',
@@ -195,7 +195,7 @@ function notRecordedYet(): KvError {
   });
 }
 
-function leadershipLost(): KvError {
+function leadershipLostError(): KvError {
   return new KvError(
     'the metadata group lost its leader meanwhile: check the result, then try again',
     {

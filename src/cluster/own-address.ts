@@ -9,53 +9,57 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { messageOf } from '../errors.js';
 
-const lookEveryMs = 1000;
+const checkIntervalMs = 1000;
 
-export interface OwnAddressOptions {
+export interface AddressAnnouncerOptions {
   readonly clock: Clock;
   readonly log: Log;
   /** As other nodes and clients are to reach this node. */
   readonly own: Pick<CommandOf<'moveNode'>, 'directoryId' | 'peerAddress' | 'clientAddress'>;
   readonly topology: () => Topology;
   /** Rejects when the metadata group does not take the command. */
-  readonly tell: (command: CommandOf<'moveNode'>) => Promise<void>;
+  readonly proposeMetaCommand: (command: CommandOf<'moveNode'>) => Promise<void>;
 }
 
-export class OwnAddress {
+export class AddressAnnouncer {
   readonly close: Cancel;
-  private readonly options: OwnAddressOptions;
-  private isTelling = false;
+  private readonly options: AddressAnnouncerOptions;
+  private isAnnouncing = false;
   /** Logged last: it is tried again every second. */
-  private trouble = '';
+  private lastLoggedError = '';
 
-  constructor(options: OwnAddressOptions) {
+  constructor(options: AddressAnnouncerOptions) {
     this.options = options;
-    this.close = options.clock.every(lookEveryMs, () => {
-      if (!this.isTelling && hasMoved(options.topology(), options.own)) void this.tell();
+    this.close = options.clock.every(checkIntervalMs, () => {
+      if (!this.isAnnouncing && hasAddressChanged(options.topology(), options.own))
+        void this.announce();
     });
   }
 
-  private async tell(): Promise<void> {
-    const { own, topology, tell, log } = this.options;
-    this.isTelling = true;
+  private async announce(): Promise<void> {
+    const { own, topology, proposeMetaCommand, log } = this.options;
+    this.isAnnouncing = true;
     try {
-      const tooLow = belowLevel('a new address of a node', { has: topology().level, needs: 4 });
-      if (tooLow !== undefined) throw tooLow;
-      await tell({ kind: 'moveNode', ...own });
+      const levelError = belowLevel('a new address of a node', { has: topology().level, needs: 4 });
+      if (levelError !== undefined) throw levelError;
+      await proposeMetaCommand({ kind: 'moveNode', ...own });
       log('info', { ...own }, 'told the cluster the new addresses of this node');
     } catch (error) {
       const reason = messageOf(error);
-      if (reason !== this.trouble)
+      if (reason !== this.lastLoggedError)
         log('warn', { ...own, reason }, 'the cluster knows other addresses of this node');
-      this.trouble = reason;
+      this.lastLoggedError = reason;
     } finally {
-      this.isTelling = false;
+      this.isAnnouncing = false;
     }
   }
 }
 
 /** The topology has this node, at another address. */
-export function hasMoved({ nodes }: Topology, own: OwnAddressOptions['own']): boolean {
+export function hasAddressChanged(
+  { nodes }: Topology,
+  own: AddressAnnouncerOptions['own'],
+): boolean {
   const known = nodes.find(({ directoryId }) => directoryId === own.directoryId);
   if (known === undefined || known.state === 'removed') return false;
   return known.peerAddress !== own.peerAddress || known.clientAddress !== own.clientAddress;

@@ -4,9 +4,9 @@
  */
 import { invalid, KvError } from '../errors.js';
 import { belowLevel, firstLevel, programLevel } from '../config/level.js';
-import { versionOf, type CommandOf, type MetaCommand } from '../meta/commands.js';
+import { requiredCommandVersion, type CommandOf, type MetaCommand } from '../meta/commands.js';
 import { openMigrations } from '../meta/migrations.js';
-import { nameOfPin, samePin } from '../meta/pins.js';
+import { describePin, findPinByKey } from '../meta/pins.js';
 import type { Topology } from '../meta/topology.js';
 
 export interface Proposal {
@@ -15,29 +15,33 @@ export interface Proposal {
   readonly ifVersion: number;
 }
 
-export interface LeaderSight {
+export interface LeaderState {
   readonly topology: Topology;
   /** The highest cluster level that a node's program knows; undefined: the node is not connected. */
-  readonly levelOf: (node: number) => number | undefined;
+  readonly getNodeLevel: (node: number) => number | undefined;
   /** This node takes TLS. The others do too, or it would not be connected to them. */
   readonly hasTls: boolean;
 }
 
 /** The command as it is to be proposed. Throws KvError for one that must not be. */
-export function proposalOf({ command, ifVersion }: Proposal, sight: LeaderSight): Proposal {
-  const { topology } = sight;
+export function prepareProposal(
+  { command, ifVersion }: Proposal,
+  leaderState: LeaderState,
+): Proposal {
+  const { topology } = leaderState;
   checkAddresses(command);
-  if (command.kind === 'init') return { command: withLevel(command, sight), ifVersion };
+  if (command.kind === 'init')
+    return { command: withInitialLevel(command, leaderState), ifVersion };
   if (command.kind === 'setLevel') {
     const present = topology.nodes.filter(({ state }) => state !== 'removed');
-    checkLevels(present, command.level, sight);
+    checkNodeLevels(present, command.level, leaderState);
     // A node that joins meanwhile was not asked.
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
   }
-  const needs = Math.max(firstLevel, versionOf(command));
+  const needs = Math.max(firstLevel, requiredCommandVersion(command));
   const error = belowLevel(`'${command.kind}'`, { has: topology.level, needs });
   if (error !== undefined) throw error;
-  if (command.kind === 'enableRights') checkTrust(command, sight);
+  if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
   if (command.kind === 'unpinKeys') {
     checkUnpin(command, topology);
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
@@ -46,9 +50,9 @@ export function proposalOf({ command, ifVersion }: Proposal, sight: LeaderSight)
 }
 
 /** With rights a node trusts another one by its certificate alone: without one each would refuse what others pass on. */
-function checkTrust(
+function checkTlsForPermissions(
   { enabled }: CommandOf<'enableRights'>,
-  { topology, hasTls }: LeaderSight,
+  { topology, hasTls }: LeaderState,
 ): void {
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   if (!enabled || hasTls || present.length < 2) return;
@@ -74,47 +78,51 @@ function checkAddresses(command: MetaCommand): void {
 
 /** A pin that is on its way would be left where it arrives, or the migration would move nothing. */
 function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
-  const pin = samePin(topology, command);
+  const pin = findPinByKey(topology, command);
   if (pin?.state !== 'pinned') return;
   const migration = openMigrations(topology).find(({ slots }) =>
     slots.some(({ first, last }) => pin.slot >= first && pin.slot <= last),
   );
   if (migration === undefined) return;
   throw invalid(
-    `${nameOfPin(pin)} is on its way to shard ${migration.target} (migration ${migration.id}): wait until it ` +
+    `${describePin(pin)} is on its way to shard ${migration.target} (migration ${migration.id}): wait until it ` +
       `is there, or cancel that (quorate migration cancel ${migration.id}), then unpin it`,
   );
 }
 
 /** A new cluster begins with the highest level that all its nodes know. */
-function withLevel(command: CommandOf<'init'>, { topology, levelOf }: LeaderSight): MetaCommand {
+function withInitialLevel(
+  command: CommandOf<'init'>,
+  { topology, getNodeLevel }: LeaderState,
+): MetaCommand {
   const { level: _, ...plain } = command;
   if (topology.version > 0) return plain;
   const levels = command.nodes.map(({ id }) => {
-    const level = levelOf(id);
+    const level = getNodeLevel(id);
     if (level !== undefined) return level;
     throw unavailable(`node ${id} has not connected yet: start it, then try again`);
   });
   const level = Math.min(programLevel, ...levels);
-  const error = belowLevel('a restore', { has: level, needs: versionOf(plain) });
+  const error = belowLevel('a restore', { has: level, needs: requiredCommandVersion(plain) });
   if (error !== undefined && plain.restoring !== undefined) throw error;
   return level > firstLevel ? { ...plain, level } : plain;
 }
 
 /** Throws with the nodes that are in the way. */
-function checkLevels(
+function checkNodeLevels(
   nodes: readonly { readonly id: number }[],
   level: number,
-  { levelOf }: LeaderSight,
+  { getNodeLevel }: LeaderState,
 ): void {
-  const levels = nodes.map(({ id }) => ({ id, knows: levelOf(id) }));
-  const old = levels.filter(({ knows = level }) => knows < level);
-  const silent = levels.filter(({ knows }) => knows === undefined);
+  const levels = nodes.map(({ id }) => ({ id, supported: getNodeLevel(id) }));
+  const old = levels.filter(({ supported = level }) => supported < level);
+  const disconnected = levels.filter(({ supported }) => supported === undefined);
   const reasons = [
     ...old.map(
-      ({ id, knows }) => `node ${id} runs a program that knows level ${knows}: install a newer one`,
+      ({ id, supported }) =>
+        `node ${id} runs a program that knows level ${supported}: install a newer one`,
     ),
-    ...silent.map(({ id }) => `node ${id} is not connected: start it, or remove it`),
+    ...disconnected.map(({ id }) => `node ${id} is not connected: start it, or remove it`),
   ];
   if (reasons.length === 0) return;
   const message = `the cluster cannot have level ${level} yet; ${reasons.join('; ')}`;

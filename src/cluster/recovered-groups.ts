@@ -6,12 +6,12 @@
 import { isJoint, type GroupId, type RaftStatus } from '../../raft/index.js';
 import type { HostedGroup } from '../group/host.js';
 import type { CommandOf } from '../meta/commands.js';
-import { generationOf } from '../meta/topology.js';
+import { getGroupGeneration } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
 
-export interface RecoveredGroupsOptions {
+export interface RecoveryReporterOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly host: { readonly allGroups: () => readonly RecoveredGroup[] };
@@ -23,39 +23,42 @@ export interface RecoveredGroupsOptions {
 /** What is looked at in a group. */
 type RecoveredGroup = Pick<HostedGroup, 'id' | 'isLeader' | 'generation' | 'status'>;
 
-const everyMs = 1000;
+const checkIntervalMs = 1000;
 
-export class RecoveredGroups {
-  private readonly options: RecoveredGroupsOptions;
-  private readonly stop: Cancel;
-  private readonly telling = new Set<GroupId>();
+export class RecoveryReporter {
+  private readonly options: RecoveryReporterOptions;
+  private readonly stopTimer: Cancel;
+  private readonly reportsInFlight = new Set<GroupId>();
 
-  constructor(options: RecoveredGroupsOptions) {
+  constructor(options: RecoveryReporterOptions) {
     this.options = options;
-    this.stop = options.clock.every(everyMs, () => {
-      this.look();
+    this.stopTimer = options.clock.every(checkIntervalMs, () => {
+      this.reportRecoveries();
     });
   }
 
   close(): void {
-    this.stop();
+    this.stopTimer();
   }
 
-  private look(): void {
+  private reportRecoveries(): void {
     const { host, view } = this.options;
     const { topology } = view;
     if (topology.version === 0) return;
     for (const group of host.allGroups()) {
-      if (!group.isLeader || this.telling.has(group.id)) continue;
-      if (group.generation <= generationOf(topology, group.id)) continue;
-      const members = membersOf(group.status());
-      if (members.length > 0) void this.tell(group, members);
+      if (!group.isLeader || this.reportsInFlight.has(group.id)) continue;
+      if (group.generation <= getGroupGeneration(topology, group.id)) continue;
+      const members = listCommittedMembers(group.status());
+      if (members.length > 0) void this.reportRecovery(group, members);
     }
   }
 
-  private async tell({ id: group, generation }: RecoveredGroup, members: Members): Promise<void> {
+  private async reportRecovery(
+    { id: group, generation }: RecoveredGroup,
+    members: Members,
+  ): Promise<void> {
     const { log, run } = this.options;
-    this.telling.add(group);
+    this.reportsInFlight.add(group);
     try {
       const kind = 'recoverGroup';
       const command: CommandOf<typeof kind> = { kind, group, generation, members };
@@ -69,7 +72,7 @@ export class RecoveredGroups {
       // The metadata group has no leader yet, or knows this node no more: said again in a second.
       log('warn', { group, generation, error: String(error) }, 'the recovery is not known yet');
     } finally {
-      this.telling.delete(group);
+      this.reportsInFlight.delete(group);
     }
   }
 }
@@ -81,7 +84,7 @@ type Members = CommandOf<'recoverGroup'>['members'];
  * must not take those for strangers that were added since. The leader stays whatever happens, then
  * those that were added last, then those that are only being built.
  */
-function membersOf({ id, membership, commitIndex }: RaftStatus): Members {
+function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Members {
   const { index, membership: now } = membership;
   if (index > commitIndex || isJoint(now)) return [];
   const rank = (member: number): number =>

@@ -6,7 +6,7 @@ import type { Rights } from '../auth/rights.js';
 import { applyCommand } from '../meta/apply-command.js';
 import type { CommandOf, MetaCommand, MetaResult } from '../meta/commands.js';
 import {
-  shardRecordOf,
+  findShard,
   type MigrationState,
   type OperationRecord,
   type Topology,
@@ -14,43 +14,43 @@ import {
 import { joinSpans, partsOf, problemOfSpans, type SlotSpan } from '../slots/slot-spans.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 
-type Done = Extract<MetaResult, { kind: 'done' }>;
+type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
 
 /** The reply to a command that was refused, if all that it asks for is so already or under way. */
-export function doneBefore(
+export function findPreviousResult(
   topology: Topology,
   command: MetaCommand,
   rights?: Rights,
-): Done | undefined {
+): SuccessResult | undefined {
   // At any version: the first request has changed the one that it was meant for.
   const { result } = applyCommand(topology, { command }, rights);
   if (result.kind === 'done') return result.changed ? undefined : result;
-  const issued = begunBefore(topology, command);
+  const issued = findPreviousIds(topology, command);
   return issued && { kind: 'done', changed: false, version: topology.version, issued };
 }
 
-function begunBefore(topology: Topology, command: MetaCommand): IssuedIds | undefined {
+function findPreviousIds(topology: Topology, command: MetaCommand): IssuedIds | undefined {
   switch (command.kind) {
     case 'startMigrations':
-      return sameMigrations(topology, command);
+      return findSameMigrations(topology, command);
     case 'mergeShard':
     case 'splitShard':
-      return sameReshape(topology, command);
+      return findSameMergeOrSplit(topology, command);
     case 'replaceReplica':
-      return sameReplacement(topology, command);
+      return findSameReplacement(topology, command);
     default:
       return undefined;
   }
 }
 
-const givenUp: ReadonlySet<MigrationState> = new Set<MigrationState>([
+const abortedStates: ReadonlySet<MigrationState> = new Set<MigrationState>([
   'cancelling',
   'cancelled',
   'failing',
   'failed',
 ]);
 
-function sameMigrations(
+function findSameMigrations(
   topology: Topology,
   { moves }: CommandOf<'startMigrations'>,
 ): IssuedIds | undefined {
@@ -61,17 +61,17 @@ function sameMigrations(
     // A later one may have taken the slots elsewhere since.
     const last = topology.migrations.findLast((each) => partsOf(each.slots, joined).length > 0);
     if (last?.source !== source || last.target !== target) return undefined;
-    if (!areEqual(last.slots, joined) || givenUp.has(last.state)) return undefined;
+    if (!areSpansEqual(last.slots, joined) || abortedStates.has(last.state)) return undefined;
     migrations.push(last.id);
   }
   return migrations.length === 0 ? undefined : { migrations };
 }
 
-function areEqual(some: readonly SlotSpan[], others: readonly SlotSpan[]): boolean {
+function areSpansEqual(some: readonly SlotSpan[], others: readonly SlotSpan[]): boolean {
   return JSON.stringify(some) === JSON.stringify(others);
 }
 
-function sameReshape(
+function findSameMergeOrSplit(
   topology: Topology,
   command: CommandOf<'mergeShard'> | CommandOf<'splitShard'>,
 ): IssuedIds | undefined {
@@ -80,7 +80,7 @@ function sameReshape(
   );
   if (operation?.kind !== command.kind) return undefined;
   const { id, migrations = [] } = operation;
-  const targets = targetsOf(topology, operation);
+  const targets = listTargetShards(topology, operation);
   const isSame =
     command.kind === 'mergeShard'
       ? targets.join() === command.into.join()
@@ -88,7 +88,10 @@ function sameReshape(
   return isSame ? { operation: id, migrations } : undefined;
 }
 
-function targetsOf(topology: Topology, { migrations = [] }: OperationRecord): readonly number[] {
+function listTargetShards(
+  topology: Topology,
+  { migrations = [] }: OperationRecord,
+): readonly number[] {
   return topology.migrations
     .filter(({ id }) => migrations.includes(id))
     .map(({ target }) => target);
@@ -99,12 +102,12 @@ function haveReplication(
   targets: readonly number[],
   { shard, replication }: CommandOf<'splitShard'>,
 ): boolean {
-  const wanted = replication ?? shardRecordOf(topology, shard)?.replication;
-  return targets.every((id) => shardRecordOf(topology, id)?.replication === wanted);
+  const wanted = replication ?? findShard(topology, shard)?.replication;
+  return targets.every((id) => findShard(topology, id)?.replication === wanted);
 }
 
 /** One that has ended: while it runs, `apply` says so itself. */
-function sameReplacement(
+function findSameReplacement(
   topology: Topology,
   { shard, from, to }: CommandOf<'replaceReplica'>,
 ): IssuedIds | undefined {
@@ -113,8 +116,8 @@ function sameReplacement(
   const { from: old, to: fresh } = last.replacement;
   if (old.node !== from || fresh.node !== to) return undefined;
   // It may have been undone since: then this is a new request.
-  const replicas = shardRecordOf(topology, shard)?.replicas ?? [];
-  const holds = replicas.some(({ replica }) => replica === fresh.replica);
-  if (!holds || replicas.some(({ node }) => node === from)) return undefined;
+  const replicas = findShard(topology, shard)?.replicas ?? [];
+  const hasNewReplica = replicas.some(({ replica }) => replica === fresh.replica);
+  if (!hasNewReplica || replicas.some(({ node }) => node === from)) return undefined;
   return { replica: fresh.replica, operation: last.id };
 }

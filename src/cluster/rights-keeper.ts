@@ -11,40 +11,40 @@ import { KvError, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
-const askEveryMs = 300;
+const fetchRetryMs = 300;
 /** Attempts in vain before the log names the problem: about 3 s. */
 const attemptsBeforeWarning = 10;
 const fileName = 'rights.json';
 
-export interface RightsKeeperOptions {
+export interface PermissionCacheOptions {
   readonly clock: Clock;
   readonly log: Log;
   /** The copy of an earlier run. */
-  readonly kept: Rights | undefined;
+  readonly stored: Rights | undefined;
   readonly write: (rights: Rights) => void;
   /** Map version of the last change of the rights, as far as this node knows. */
-  readonly wanted: () => number;
+  readonly requiredVersion: () => number;
   /** Client addresses of the nodes with the metadata group. */
   readonly addresses: () => readonly string[];
   /** Rejects with KvError. */
-  readonly ask: (address: string) => Promise<Rights>;
+  readonly fetchPermissions: (address: string) => Promise<Rights>;
 }
 
-export class RightsKeeper {
+export class PermissionCache {
   /** Version 0 while they were never changed, or are not known yet. */
   known: Rights;
   /** Called with each change. */
   onChange: () => void = () => undefined;
-  private readonly options: RightsKeeperOptions;
+  private readonly options: PermissionCacheOptions;
   /** False: this node has heard of rights, and never of what they are. */
   private hasCopy: boolean;
-  private isAsking = false;
+  private isFetching = false;
   private closed = false;
 
-  constructor(options: RightsKeeperOptions) {
+  constructor(options: PermissionCacheOptions) {
     this.options = options;
-    this.known = options.kept ?? noRights;
-    this.hasCopy = options.kept !== undefined;
+    this.known = options.stored ?? noRights;
+    this.hasCopy = options.stored !== undefined;
   }
 
   /**
@@ -52,11 +52,11 @@ export class RightsKeeper {
    * has seen the cluster without any, that is its last copy.
    */
   get areMissing(): boolean {
-    return !this.hasCopy && this.options.wanted() > 0;
+    return !this.hasCopy && this.options.requiredVersion() > 0;
   }
 
   get isCurrent(): boolean {
-    return this.known.version === this.options.wanted();
+    return this.known.version === this.options.requiredVersion();
   }
 
   /** For those who ask this node. Throws KvError while it has only an older copy. */
@@ -68,13 +68,13 @@ export class RightsKeeper {
   }
 
   /** Called after each change of the topology. `local`: the rights in this node's replica of the metadata group. */
-  follow(local?: Rights): void {
+  refresh(local?: Rights): void {
     if (this.isCurrent) {
       this.hasCopy = true;
       return;
     }
-    if (local !== undefined) this.take(local);
-    if (!this.isCurrent && !this.isAsking) void this.ask();
+    if (local !== undefined) this.adopt(local);
+    if (!this.isCurrent && !this.isFetching) void this.fetchUntilCurrent();
     this.onChange();
   }
 
@@ -83,23 +83,23 @@ export class RightsKeeper {
   }
 
   /** Others may be older, or from before a forced recovery of the metadata group. */
-  private take(rights: Rights): void {
-    if (rights.version !== this.options.wanted()) return;
+  private adopt(rights: Rights): void {
+    if (rights.version !== this.options.requiredVersion()) return;
     this.known = rights;
     this.hasCopy = true;
     this.options.write(rights);
     this.onChange();
   }
 
-  private async ask(): Promise<void> {
-    const { clock, log, addresses, ask } = this.options;
-    this.isAsking = true;
+  private async fetchUntilCurrent(): Promise<void> {
+    const { clock, log, addresses, fetchPermissions } = this.options;
+    this.isFetching = true;
     for (let attempt = 0; !this.isCurrent && !this.closed; attempt++) {
       const all = addresses();
       const address = all[attempt % Math.max(1, all.length)];
       let reason = 'no node with the metadata group is known';
       try {
-        if (address !== undefined) this.take(await ask(address));
+        if (address !== undefined) this.adopt(await fetchPermissions(address));
         reason = `${address ?? ''} does not have them yet`;
       } catch (error) {
         reason = messageOf(error);
@@ -108,15 +108,15 @@ export class RightsKeeper {
       if (attempt === attemptsBeforeWarning)
         log('warn', { reason }, 'cannot get the changed rights of users: the last copy is in use');
       await new Promise<void>((resolve) => {
-        clock.after(askEveryMs, resolve);
+        clock.after(fetchRetryMs, resolve);
       });
     }
-    this.isAsking = false;
+    this.isFetching = false;
   }
 }
 
 /** Undefined when there is no copy, or none that can be read: then others are asked. */
-export function readRightsCopy(directory: string): Rights | undefined {
+export function readPermissionsFile(directory: string): Rights | undefined {
   try {
     // Written by this program, whole or not at all.
     return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Rights;
@@ -126,6 +126,6 @@ export function readRightsCopy(directory: string): Rights | undefined {
 }
 
 /** Throws when the directory cannot be written. */
-export function writeRightsCopy(directory: string, rights: Rights): void {
+export function writePermissionsFile(directory: string, rights: Rights): void {
   writeFileDurably(join(directory, fileName), JSON.stringify(rights), 0o600);
 }

@@ -2,7 +2,7 @@
 import type { HostedGroup } from '../group/host.js';
 import type { ShardSample } from '../observe/metrics.js';
 
-export function sampleOf(group: HostedGroup): ShardSample {
+export function sampleGroupMetrics(group: HostedGroup): ShardSample {
   const { role, term, commitIndex, appliedIndex, lastIndex, progress } = group.status();
   const matches = progress.filter(({ id }) => id !== group.replica).map(({ match }) => match);
   return {

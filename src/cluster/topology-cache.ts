@@ -11,44 +11,44 @@ import type { Cancel, Clock } from '../observe/clock.js';
 const fileName = 'topology.json';
 
 /** Between two writes: each writes the whole, which takes the event loop 40 ms at 16,384 shards. */
-const writeEveryMs = 1000;
+const writeIntervalMs = 1000;
 
 /**
  * Keeps the newest topology: the first is written at once, later ones at most once a second. A node that
  * is killed in between begins with an older one, as one that was away does.
  */
-export class TopologyKeeper {
+export class TopologyCacheWriter {
   private readonly clock: Clock;
   private readonly write: (topology: Topology) => void;
-  private waiting: Topology | undefined;
+  private pending: Topology | undefined;
   /** Set for a second after each write. */
-  private stopPause: Cancel | undefined;
+  private cancelCooldown: Cancel | undefined;
 
   constructor(clock: Clock, write: (topology: Topology) => void) {
     this.clock = clock;
     this.write = write;
   }
 
-  keep(topology: Topology): void {
-    this.waiting = topology;
-    if (this.stopPause === undefined) this.writeWaiting();
+  save(topology: Topology): void {
+    this.pending = topology;
+    if (this.cancelCooldown === undefined) this.writePending();
   }
 
   /** What waits is written. */
   close(): void {
-    this.stopPause?.();
-    if (this.waiting !== undefined) this.write(this.waiting);
-    this.waiting = undefined;
+    this.cancelCooldown?.();
+    if (this.pending !== undefined) this.write(this.pending);
+    this.pending = undefined;
   }
 
-  private writeWaiting(): void {
-    const { waiting } = this;
-    this.stopPause = undefined;
-    if (waiting === undefined) return;
-    this.waiting = undefined;
-    this.write(waiting);
-    this.stopPause = this.clock.after(writeEveryMs, () => {
-      this.writeWaiting();
+  private writePending(): void {
+    const { pending } = this;
+    this.cancelCooldown = undefined;
+    if (pending === undefined) return;
+    this.pending = undefined;
+    this.write(pending);
+    this.cancelCooldown = this.clock.after(writeIntervalMs, () => {
+      this.writePending();
     });
   }
 }

@@ -15,27 +15,27 @@ export const stopSignals = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
 /** Time after which an instance that does not stop is killed. */
 export const stopMsMax = 30_000;
 
-export interface Question {
+export interface SupervisorRequest {
   readonly id: number;
   readonly knownVersion: number;
   /** Command of the metadata group to run before the answer. */
   readonly command: object | undefined;
 }
 
-export type Report =
+export type InstanceMessage =
   | { readonly kind: 'serving'; readonly node: number }
   /** `topology`: only one that is newer than the known version. */
   | { readonly kind: 'answer'; readonly id: number; readonly topology: Topology | undefined }
   | { readonly kind: 'refusal'; readonly id: number; readonly reason: string };
 
 /** Returns the options of this process if a supervisor has started it. */
-export function optionsFromSupervisor(): Config | undefined {
+export function readSupervisorOptions(): Config | undefined {
   const text = process.env[optionsVariable];
   return text === undefined ? undefined : (JSON.parse(text) as Config);
 }
 
 /** Ends this instance with its supervisor: the system closes the channel even after SIGKILL. */
-export function followSupervisor(clock: Clock, log: Log): void {
+export function exitWithSupervisor(clock: Clock, log: Log): void {
   const stop = (): void => {
     log('warn', {}, 'the supervisor has ended: this instance stops');
     clock.after(stopMsMax, () => process.kill(process.pid, 'SIGKILL'));
@@ -46,13 +46,16 @@ export function followSupervisor(clock: Clock, log: Log): void {
 }
 
 /** Answers the supervisor, and resolves when this instance is to stop. */
-export function answerSupervisor(node: QuorateNode, log: Log): Promise<void> {
-  const send = (report: Report): void => {
-    process.send?.(report, (error: Error | null) => {
+export function serveSupervisor(node: QuorateNode, log: Log): Promise<void> {
+  const send = (message: InstanceMessage): void => {
+    process.send?.(message, (error: Error | null) => {
       if (error !== null) log('warn', { error: error.message }, 'cannot answer the supervisor');
     });
   };
-  process.on('message', (question: Question) => void answer(node, question).then(send));
+  process.on(
+    'message',
+    (request: SupervisorRequest) => void handleRequest(node, request).then(send),
+  );
   return new Promise((resolve) => {
     // Not `once`: a signal to the process group arrives twice, directly and through the supervisor.
     for (const signal of stopSignals) process.on(signal, resolve);
@@ -60,7 +63,10 @@ export function answerSupervisor(node: QuorateNode, log: Log): Promise<void> {
   });
 }
 
-async function answer(node: QuorateNode, { id, knownVersion, command }: Question): Promise<Report> {
+async function handleRequest(
+  node: QuorateNode,
+  { id, knownVersion, command }: SupervisorRequest,
+): Promise<InstanceMessage> {
   try {
     if (command !== undefined) await node.changeCluster(command);
   } catch (error) {

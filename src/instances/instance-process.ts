@@ -4,13 +4,19 @@ import type { Config } from '../config/config.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { optionsVariable, stopMsMax, stopSignals, type Question, type Report } from './channel.js';
+import {
+  optionsVariable,
+  stopMsMax,
+  stopSignals,
+  type SupervisorRequest,
+  type InstanceMessage,
+} from './channel.js';
 
 /** Pause before a restart. It doubles with each run that is shorter than `steadyMs`. */
-const pauseMsMin = 1000;
-const pauseMsMax = 30_000;
-const steadyMs = 60_000;
-const answerMsMax = 10_000;
+const restartDelayMsMin = 1000;
+const restartDelayMsMax = 30_000;
+const stableRunMs = 60_000;
+const requestTimeoutMs = 10_000;
 
 export interface InstanceOptions {
   readonly instance: number;
@@ -28,14 +34,17 @@ export class InstanceProcess {
   /** Id of its node while it serves. */
   node: number | undefined;
   private readonly options: InstanceOptions;
-  private readonly waiting = new Map<number, (outcome: Topology | Error | undefined) => void>();
+  private readonly pendingRequests = new Map<
+    number,
+    (outcome: Topology | Error | undefined) => void
+  >();
   private child: ChildProcess | undefined;
   private stopped: Promise<boolean> | undefined;
   private onStarted: ((serves: boolean) => void) | undefined;
   private onStopped: ((isClean: boolean) => void) | undefined;
   private cancelRestart: Cancel | undefined;
-  private pauseMs = pauseMsMin;
-  private questions = 0;
+  private restartDelayMs = restartDelayMsMin;
+  private lastRequestId = 0;
   private hasServed = false;
   private hasFailed = false;
 
@@ -48,21 +57,21 @@ export class InstanceProcess {
   }
 
   /** Runs the command, if any, and returns the topology if it is newer. Rejects with the reason. */
-  ask(knownVersion: number, command?: object): Promise<Topology | undefined> {
+  request(knownVersion: number, command?: object): Promise<Topology | undefined> {
     const { clock, instance } = this.options;
-    const question: Question = { id: ++this.questions, knownVersion, command };
+    const message: SupervisorRequest = { id: ++this.lastRequestId, knownVersion, command };
     return new Promise((resolve, reject) => {
       const finish = (outcome: Topology | Error | undefined): void => {
         cancel();
-        this.waiting.delete(question.id);
+        this.pendingRequests.delete(message.id);
         if (outcome instanceof Error) reject(outcome);
         else resolve(outcome);
       };
-      const cancel = clock.after(answerMsMax, () => {
-        finish(new Error(`instance ${instance} has not answered within ${answerMsMax} ms`));
+      const cancel = clock.after(requestTimeoutMs, () => {
+        finish(new Error(`instance ${instance} has not answered within ${requestTimeoutMs} ms`));
       });
-      this.waiting.set(question.id, finish);
-      this.child?.send(question, (error) => {
+      this.pendingRequests.set(message.id, finish);
+      this.child?.send(message, (error) => {
         if (error !== null) finish(error);
       });
     });
@@ -97,25 +106,25 @@ export class InstanceProcess {
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
     });
     this.child = child;
-    child.on('message', (report: Report) => {
-      this.take(report);
+    child.on('message', (message: InstanceMessage) => {
+      this.handleMessage(message);
     });
     child.on('error', (error) => {
       log('error', { instance, error: error.message }, 'cannot start or signal an instance');
     });
     child.once('close', (code, signal) => {
-      if (clock.monotonicMs() - startedMs >= steadyMs) this.pauseMs = pauseMsMin;
-      this.onEnd(code, signal);
+      if (clock.monotonicMs() - startedMs >= stableRunMs) this.restartDelayMs = restartDelayMsMin;
+      this.handleExit(code, signal);
     });
   }
 
-  private take(report: Report): void {
+  private handleMessage(message: InstanceMessage): void {
     const { instance, log } = this.options;
-    if (report.kind !== 'serving') {
-      const outcome = report.kind === 'answer' ? report.topology : new Error(report.reason);
-      this.waiting.get(report.id)?.(outcome);
+    if (message.kind !== 'serving') {
+      const outcome = message.kind === 'answer' ? message.topology : new Error(message.reason);
+      this.pendingRequests.get(message.id)?.(outcome);
     } else if (this.stopped === undefined) {
-      const { node } = report;
+      const { node } = message;
       this.node = node;
       this.hasServed = true;
       log('info', { instance, node, pid: this.child?.pid }, `instance ${instance} serves`);
@@ -123,26 +132,26 @@ export class InstanceProcess {
     }
   }
 
-  private onEnd(code: number | null, signal: string | null): void {
+  private handleExit(code: number | null, signal: string | null): void {
     const { instance, clock, log } = this.options;
-    const what = `instance ${instance} has ended with ${signal ?? `exit code ${code}`}`;
+    const description = `instance ${instance} has ended with ${signal ?? `exit code ${code}`}`;
     this.child = undefined;
     this.node = undefined;
     // A node that does not serve yet has no signal handler, and nothing to hand over.
     this.hasFailed = code !== 0 && !stopSignals.some((each) => each === signal);
-    for (const finish of this.waiting.values()) finish(new Error(what));
+    for (const finish of this.pendingRequests.values()) finish(new Error(description));
     this.onStarted?.(false);
     // The first start of instance 1 checks options and directory for all: its failure ends the service.
     if (this.stopped !== undefined || (instance === 1 && !this.hasServed)) {
-      if (this.hasFailed) log('error', { instance }, what);
+      if (this.hasFailed) log('error', { instance }, description);
       this.onStopped?.(!this.hasFailed);
       return;
     }
     const level = this.hasFailed ? 'error' : 'info';
-    log(level, { instance }, `${what}: it starts again in ${this.pauseMs / 1000} s`);
-    this.cancelRestart = clock.after(this.pauseMs, () => {
+    log(level, { instance }, `${description}: it starts again in ${this.restartDelayMs / 1000} s`);
+    this.cancelRestart = clock.after(this.restartDelayMs, () => {
       this.start();
     });
-    this.pauseMs = Math.min(pauseMsMax, 2 * this.pauseMs);
+    this.restartDelayMs = Math.min(restartDelayMsMax, 2 * this.restartDelayMs);
   }
 }

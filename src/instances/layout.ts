@@ -12,20 +12,20 @@ import type { Config } from '../config/config.js';
  */
 const portStep = 4;
 const portMax = 65_535;
-const everyInterface = new Set(['0.0.0.0', '::']);
+const wildcardHosts = new Set(['0.0.0.0', '::']);
 
 export interface InstancePort extends Address {
   readonly instance: number;
   readonly option: keyof Config;
   /** False for the default Redis port: a node starts without it. */
-  readonly isNeeded: boolean;
+  readonly isRequired: boolean;
 }
 
-export function folderOf(dataDirectory: string, instance: number): string {
+export function instanceDirectory(dataDirectory: string, instance: number): string {
   return instance === 1 ? dataDirectory : join(dataDirectory, `instance-${instance}`);
 }
 
-export function configOf(host: Config, instance: number): Config {
+export function instanceConfig(host: Config, instance: number): Config {
   if (instance === 1) return host;
   const shift = (address: Address): Address =>
     address.port === 0 ? address : { ...address, port: address.port + portStep * (instance - 1) };
@@ -36,7 +36,7 @@ export function configOf(host: Config, instance: number): Config {
     nodeId: 0,
     initialCluster: [],
     join: [...new Set([...known.map(formatAddress), ...host.join])],
-    dataDirectory: folderOf(host.dataDirectory, instance),
+    dataDirectory: instanceDirectory(host.dataDirectory, instance),
     clientAddress: shift(host.clientAddress),
     peerAddress: shift(host.peerAddress),
     httpAddress: shift(host.httpAddress),
@@ -47,8 +47,8 @@ export function configOf(host: Config, instance: number): Config {
 }
 
 /** Lists where an instance listens. */
-export function portsOf(host: Config, instance: number): readonly InstancePort[] {
-  const config = configOf(host, instance);
+export function listInstancePorts(host: Config, instance: number): readonly InstancePort[] {
+  const config = instanceConfig(host, instance);
   const { clientAddress: client, listenHost } = config;
   const redis = { ...client, port: client.port - redisPortDistance };
   return (
@@ -57,19 +57,21 @@ export function portsOf(host: Config, instance: number): readonly InstancePort[]
     const address = config[option] ?? (option === 'redisAddress' ? redis : 'off');
     if (address === 'off' || address.port <= 0) return [];
     const at = listenHost === '' || option === 'httpAddress' ? address.host : listenHost;
-    return { instance, option, host: at, port: address.port, isNeeded: address !== redis };
+    return { instance, option, host: at, port: address.port, isRequired: address !== redis };
   });
 }
 
 /** Names what keeps these instances from running side by side. */
-export function layoutProblems(host: Config, instances: readonly number[]): readonly string[] {
+export function validateLayout(host: Config, instances: readonly number[]): readonly string[] {
   if (instances.length === 1) return [];
-  const ports = instances.flatMap((instance) => portsOf(host, instance));
-  return [otherAnnouncement(host), portProblem(ports)].filter((each) => each !== undefined);
+  const ports = instances.flatMap((instance) => listInstancePorts(host, instance));
+  return [checkAnnouncedAddresses(host), checkPortConflicts(ports)].filter(
+    (each) => each !== undefined,
+  );
 }
 
 /** Refuses a first node that listens elsewhere than it announces: a node that joins has one address for both. */
-function otherAnnouncement(host: Config): string | undefined {
+function checkAnnouncedAddresses(host: Config): string | undefined {
   const member = host.initialCluster.find(({ node }) => node === host.nodeId);
   if (member === undefined) return undefined;
   const listed = [member.peer, member.client].map(formatAddress).join('/');
@@ -81,13 +83,13 @@ function otherAnnouncement(host: Config): string | undefined {
   );
 }
 
-function portProblem(ports: readonly InstancePort[]): string | undefined {
+function checkPortConflicts(ports: readonly InstancePort[]): string | undefined {
   const name = ({ option, instance }: InstancePort): string => `${option} of instance ${instance}`;
   const rule = `each instance adds ${portStep} to every port`;
   for (const [at, own] of ports.entries()) {
     if (own.port > portMax)
       return `instances: ${name(own)} would have port ${own.port}, as ${rule}: choose a lower port`;
-    const other = ports.slice(0, at).find((each) => overlap(each, own));
+    const other = ports.slice(0, at).find((each) => addressesConflict(each, own));
     if (other !== undefined)
       return (
         `instances: ${name(own)} and ${name(other)} would share port ${own.port}, as ${rule}: ` +
@@ -97,7 +99,7 @@ function portProblem(ports: readonly InstancePort[]): string | undefined {
   return undefined;
 }
 
-function overlap(a: Address, b: Address): boolean {
+function addressesConflict(a: Address, b: Address): boolean {
   if (a.port !== b.port) return false;
-  return a.host === b.host || everyInterface.has(a.host) || everyInterface.has(b.host);
+  return a.host === b.host || wildcardHosts.has(a.host) || wildcardHosts.has(b.host);
 }

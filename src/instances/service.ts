@@ -1,16 +1,21 @@
 /** `quorate server --instances`: checks the options, then supervises the instances until a signal stops them. */
 import { ConfigInvalid, type Config } from '../config/config.js';
 import { stopSignals } from './channel.js';
-import { storedInstances } from './folders.js';
-import { layoutProblems, portsOf } from './layout.js';
-import { checkPorts, fittingCount, machineResources, wantedCount } from './resources.js';
+import { listStoredInstances } from './folders.js';
+import { validateLayout, listInstancePorts } from './layout.js';
+import {
+  checkPortsFree,
+  countFittingInstances,
+  detectResources,
+  resolveInstanceCount,
+} from './resources.js';
 import { Supervisor, type SupervisorOptions } from './supervisor.js';
 
 export type InstancePlan = Pick<SupervisorOptions, 'count' | 'instances'>;
 
 /** Finds the instances to run; undefined: one node in this process. Throws ConfigInvalid. */
 export function planInstances(config: Config): InstancePlan | undefined {
-  const stored = storedInstances(config.dataDirectory);
+  const stored = listStoredInstances(config.dataDirectory);
   if (config.instances === undefined) {
     if (stored.length === 0) return undefined;
     // A forgotten option must neither leave nodes down nor move their data.
@@ -19,10 +24,10 @@ export function planInstances(config: Config): InstancePlan | undefined {
         `--instances ${stored.at(-1)}, or move their data to other nodes with --instances 1`,
     ]);
   }
-  const count = wantedCount(config, machineResources());
+  const count = resolveInstanceCount(config, detectResources());
   const wanted = Array.from({ length: count }, (_, at) => at + 1);
   const instances = [...new Set([...wanted, ...stored])];
-  const problems = layoutProblems(config, instances);
+  const problems = validateLayout(config, instances);
   if (problems.length > 0) throw new ConfigInvalid(problems);
   return { count, instances };
 }
@@ -30,8 +35,8 @@ export function planInstances(config: Config): InstancePlan | undefined {
 /** Resolves when all instances have ended: with true if none of them has failed. */
 export async function runInstances(options: SupervisorOptions): Promise<boolean> {
   const { config, count, instances, log } = options;
-  const resources = machineResources();
-  const fitting = fittingCount(config, resources);
+  const resources = detectResources();
+  const fitting = countFittingInstances(config, resources);
   log('info', { instances: count, ...resources }, 'starting the instances of this host');
   if (count > fitting)
     log(
@@ -40,7 +45,7 @@ export async function runInstances(options: SupervisorOptions): Promise<boolean>
       `this machine has cores and memory for ${fitting} of ${count} instances: lower --instances, or ` +
         '--engine-memory-mib, which each of them takes',
     );
-  await checkPorts(instances.flatMap((instance) => portsOf(config, instance)));
+  await checkPortsFree(instances.flatMap((instance) => listInstancePorts(config, instance)));
   const supervisor = new Supervisor(options);
   const signalled = new Promise((resolve) => {
     for (const signal of stopSignals) process.on(signal, resolve);

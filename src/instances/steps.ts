@@ -3,7 +3,7 @@
  * that was killed continues wherever the last one stopped.
  */
 import { instanceLabel } from '../config/instance-label.js';
-import { runningDrain } from '../meta/operations.js';
+import { findRunningDrain } from '../meta/operations.js';
 import type { NodeRecord, Topology } from '../meta/topology.js';
 
 export type Labels = NodeRecord['labels'];
@@ -16,21 +16,21 @@ export interface InstanceFacts {
   /** Its node; undefined: it has not joined. */
   readonly node: NodeRecord | undefined;
   /** Node of instance 1, whose `host` label counts for all. */
-  readonly first: NodeRecord;
+  readonly firstNode: NodeRecord;
   /** Labels from the options. */
   readonly labels: Labels;
   /** True if a supervisor has begun to drain it. */
   readonly isLeaving: boolean;
 }
 
-export type Step =
+export type InstanceStep =
   | { readonly kind: 'none' | 'join' | 'delete' }
   | { readonly kind: 'label'; readonly node: number; readonly labels: Labels }
   | { readonly kind: 'drain' | 'undrain' | 'remove'; readonly node: number }
   | { readonly kind: 'wait' | 'stop'; readonly reason: string };
 
-export function nextStep(facts: InstanceFacts): Step {
-  const { instance, count, node, first, isLeaving } = facts;
+export function nextInstanceStep(facts: InstanceFacts): InstanceStep {
+  const { instance, count, node, firstNode, isLeaving } = facts;
   if (node === undefined) return joinStep(facts);
   if (node.state === 'removed') {
     if (instance > count || isLeaving) return { kind: 'delete' };
@@ -40,7 +40,10 @@ export function nextStep(facts: InstanceFacts): Step {
   if (instance > count) return leaveStep(facts.topology, node);
   if (isLeaving) return { kind: 'undrain', node: node.id };
   const host =
-    first.labels['host'] ?? node.labels['host'] ?? facts.labels['host'] ?? `node-${first.id}`;
+    firstNode.labels['host'] ??
+    node.labels['host'] ??
+    facts.labels['host'] ??
+    `node-${firstNode.id}`;
   if (node.labels['host'] === host && node.labels[instanceLabel] === String(instance))
     return { kind: 'none' };
   const labels = { ...facts.labels, ...node.labels, host, [instanceLabel]: String(instance) };
@@ -48,27 +51,30 @@ export function nextStep(facts: InstanceFacts): Step {
 }
 
 /** Waits for the label of instance 1: without it the cluster would count this machine as two hosts. */
-function joinStep({ first }: InstanceFacts): Step {
-  if (first.labels['host'] === undefined || first.state === 'removed') return { kind: 'none' };
+function joinStep({ firstNode }: InstanceFacts): InstanceStep {
+  if (firstNode.labels['host'] === undefined || firstNode.state === 'removed')
+    return { kind: 'none' };
   return { kind: 'join' };
 }
 
-function leaveStep(topology: Topology, { id, state }: NodeRecord): Step {
+function leaveStep(topology: Topology, { id, state }: NodeRecord): InstanceStep {
   if (state !== 'draining') return { kind: 'drain', node: id };
-  const drain = runningDrain(topology, id);
+  const drain = findRunningDrain(topology, id);
   if (drain === undefined) return { kind: 'remove', node: id };
-  const away = topology.nodes.filter((node) => node.state === 'suspect' || node.state === 'down');
+  const unavailable = topology.nodes.filter(
+    (node) => node.state === 'suspect' || node.state === 'down',
+  );
   const parts = [`node ${id} serves until its replicas have moved`, drain.progress];
-  if (away.length > 0)
+  if (unavailable.length > 0)
     parts.push(
       'a replica moves only while the others of its shard are up: start or replace node ' +
-        away.map((node) => node.id).join(', '),
+        unavailable.map((node) => node.id).join(', '),
     );
   return { kind: 'wait', reason: parts.filter((part) => part !== '').join('; ') };
 }
 
 /** Lists those of the nodes that are receiving a replica from another one of them. */
-export function receiversAmong(
+export function listReceivingNodes(
   { operations }: Topology,
   nodes: readonly number[],
 ): readonly number[] {

@@ -11,9 +11,9 @@ import {
   commandVersion,
   type MetaCommand,
   type MetaResult,
-  type ReceivedCommand,
+  type DecodedCommand,
 } from './commands.js';
-import { changed, isRefusal, refused, unchanged, type Effect } from './effect.js';
+import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
 import {
   applyEndMigration,
   applyFailMigration,
@@ -22,7 +22,7 @@ import {
   applyStartMigrations,
   applyThrottleMigration,
 } from './migration-commands.js';
-import { promoted } from './migrations.js';
+import { startQueuedMigrations } from './migrations.js';
 import { applyPinFilled, applyPinGone, applyPinKeys, applyUnpinKeys } from './pin-commands.js';
 import {
   applyAddNode,
@@ -36,9 +36,9 @@ import {
 } from './node-commands.js';
 import { applyEndOperation } from './operations.js';
 import { applyRecoverGroup } from './recovery-command.js';
-import { isRightsCommand, type RightsCommand } from './rights-commands.js';
-import { changeRights } from './rights.js';
-import { problemOfSetting } from './settings.js';
+import { isPermissionCommand, type PermissionCommand } from './rights-commands.js';
+import { changePermissions } from './rights.js';
+import { validateSetting } from './settings.js';
 import {
   applyAddReplica,
   applyCreateShard,
@@ -50,9 +50,9 @@ import {
 import { applyMergeShard, applyRemoveShard, applySplitShard } from './shard-reshaping.js';
 import type { Topology } from './topology.js';
 
-type TopologyCommand = Exclude<MetaCommand, RightsCommand>;
+type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
 
-export interface Application {
+export interface CommandApplication {
   readonly topology: Topology;
   readonly rights: Rights;
   readonly result: MetaResult;
@@ -60,14 +60,14 @@ export interface Application {
 
 export function applyCommand(
   topology: Topology,
-  { command, ifVersion, version: written = commandVersion }: ReceivedCommand,
+  { command, ifVersion, version: encodedVersion = commandVersion }: DecodedCommand,
   rights: Rights = noRights,
-): Application {
+): CommandApplication {
   const effect =
-    problemOfVersion(topology, ifVersion) ??
-    (isRightsCommand(command)
-      ? applyRights(topology, rights, command)
-      : effectOf(topology, command, written));
+    checkMapVersion(topology, ifVersion) ??
+    (isPermissionCommand(command)
+      ? applyPermissionCommand(topology, rights, command)
+      : applyTopologyCommand(topology, command, encodedVersion));
   const { version } = topology;
   switch (effect.kind) {
     case 'refused':
@@ -81,11 +81,13 @@ export function applyCommand(
     case 'changed': {
       // The command may have raised the version itself: a recovery does, by more than one.
       const next = effect.topology.version + 1;
-      const changedTopology = { ...promoted(effect.topology), version: next };
-      const isOfRights = effect.rights !== undefined;
+      const changedTopology = { ...startQueuedMigrations(effect.topology), version: next };
+      const changesPermissions = effect.rights !== undefined;
       return {
-        topology: isOfRights ? { ...changedTopology, rightsVersion: next } : changedTopology,
-        rights: isOfRights ? { ...effect.rights, version: next } : rights,
+        topology: changesPermissions
+          ? { ...changedTopology, rightsVersion: next }
+          : changedTopology,
+        rights: changesPermissions ? { ...effect.rights, version: next } : rights,
         result: { kind: 'done', changed: true, version: next, issued: effect.issued },
       };
     }
@@ -93,33 +95,37 @@ export function applyCommand(
 }
 
 /** Refuses a command that was decided on another version of the topology. */
-function problemOfVersion(
+function checkMapVersion(
   { version }: Topology,
   ifVersion: number | undefined,
-): Effect | undefined {
+): CommandEffect | undefined {
   if (ifVersion === undefined || ifVersion === version) return undefined;
   return ifVersion > version
-    ? refused(
+    ? rejected(
         'futureVersion',
         `the command expects map version ${ifVersion}, but this cluster has only ${version}: the ` +
           'number comes from another cluster or from before a restore; read the topology again',
       )
-    : refused(
+    : rejected(
         'versionMoved',
         `the command expects map version ${ifVersion}, but the cluster has changed since and has ` +
           `${version}: read the topology again, and repeat the command if it still fits`,
       );
 }
 
-const noClusterYet = refused(
+const noClusterRejection = rejected(
   'noCluster',
   'no cluster exists yet: create one with `quorate cluster init`',
 );
 
 /** Applies one command. `written` is the command's version (D16). */
-function effectOf(topology: Topology, command: TopologyCommand, written: number): Effect {
+function applyTopologyCommand(
+  topology: Topology,
+  command: TopologyCommand,
+  encodedVersion: number,
+): CommandEffect {
   if (command.kind === 'init') return applyInit(topology, command);
-  if (topology.version === 0) return noClusterYet;
+  if (topology.version === 0) return noClusterRejection;
   if (command.kind === 'hash') return unchanged();
   switch (command.kind) {
     case 'addNode':
@@ -148,13 +154,13 @@ function effectOf(topology: Topology, command: TopologyCommand, written: number)
     case 'createShard':
       return applyCreateShard(topology, command);
     case 'setSetting':
-      return applySetSetting(topology, command, written);
+      return applySetSetting(topology, command, encodedVersion);
     case 'endOperation':
       return applyEndOperation(topology, command);
     case 'setMetadata':
       return applySetMetadata(topology, command);
     case 'recoverGroup':
-      return applyRecoverGroup(topology, command, written);
+      return applyRecoverGroup(topology, command, encodedVersion);
     case 'startMigrations':
       return applyStartMigrations(topology, command);
     case 'setMigration':
@@ -188,25 +194,29 @@ function effectOf(topology: Topology, command: TopologyCommand, written: number)
   }
 }
 
-function applyRights(topology: Topology, rights: Rights, command: RightsCommand): Effect {
-  if (topology.version === 0) return noClusterYet;
-  const next = changeRights(rights, command);
-  if (isRefusal(next)) return next;
+function applyPermissionCommand(
+  topology: Topology,
+  rights: Rights,
+  command: PermissionCommand,
+): CommandEffect {
+  if (topology.version === 0) return noClusterRejection;
+  const next = changePermissions(rights, command);
+  if (isRejection(next)) return next;
   return next === rights ? unchanged() : { kind: 'changed', topology, rights: next, issued: {} };
 }
 
-function applySetLevel(topology: Topology, level: number): Effect {
+function applySetLevel(topology: Topology, level: number): CommandEffect {
   return level > topology.level ? changed({ ...topology, level }) : unchanged();
 }
 
 function applySetSetting(
   topology: Topology,
   { name, value }: { readonly name: string; readonly value: number },
-  written: number,
-): Effect {
+  encodedVersion: number,
+): CommandEffect {
   const { settings } = topology;
-  const problem = problemOfSetting(settings, { name, value }, written);
-  if (problem !== undefined) return refused('badSetting', problem);
+  const problem = validateSetting(settings, { name, value }, encodedVersion);
+  if (problem !== undefined) return rejected('badSetting', problem);
   if (settings[name] === value) return unchanged();
   return changed({ ...topology, settings: { ...settings, [name]: value } });
 }

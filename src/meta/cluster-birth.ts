@@ -4,11 +4,11 @@ import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import { firstLevel } from '../config/level.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import { slotCount } from '../slots/slot.js';
-import type { CommandOf, Refusal } from './commands.js';
-import { changed, isRefusal, refused, unchanged, type Effect } from './effect.js';
-import { addressTaken, nodesMax, problemOfNode, sortedLabels } from './node-commands.js';
+import type { CommandOf, Rejection } from './commands.js';
+import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
+import { checkAddressesFree, nodesMax, validateNode, sortedLabels } from './node-commands.js';
 import { Placement } from './placement.js';
-import { firstSettings } from './settings.js';
+import { initialSettings } from './settings.js';
 import type { ReplicaRecord, ShardRecord, Topology } from './topology.js';
 
 export const shardCountMax = 1024;
@@ -16,75 +16,76 @@ export const replicationMax = 7;
 /** Largest id that `init` may contain. The upper half is left for ids that are issued later. */
 const idMax = 0x7fff_ffff;
 
-type Init = CommandOf<'init'>;
+type InitCommand = CommandOf<'init'>;
 
-export function applyInit(topology: Topology, command: Init): Effect {
-  const birth = digest(command);
+export function applyInit(topology: Topology, command: InitCommand): CommandEffect {
+  const birth = digestInitCommand(command);
   if (topology.version > 0) {
     return topology.birth === birth
       ? unchanged()
-      : refused(
+      : rejected(
           'initTwice',
           `cluster '${topology.clusterId}' exists already, at map version ${topology.version}: ` +
             'change it with other commands, or start with empty data directories',
         );
   }
-  const problem = problemOfInit(command);
+  const problem = validateInit(command);
   if (problem !== undefined) return problem;
-  const nodes = withNodes(topology, command);
-  if (isRefusal(nodes)) return nodes;
-  const placement = Placement.of(nodes);
+  const nodes = withInitialNodes(topology, command);
+  if (isRejection(nodes)) return nodes;
+  const placement = Placement.fromTopology(nodes);
   if (command.replication > placement.hostCount)
-    return notEnoughHosts(command.replication, placement.hostCount);
-  return changed(withShards({ ...nodes, birth }, command, placement));
+    return rejectTooFewHosts(command.replication, placement.hostCount);
+  return changed(withInitialShards({ ...nodes, birth }, command, placement));
 }
 
-export function problemOfReplication(replication: number): Refusal | undefined {
+export function validateReplication(replication: number): Rejection | undefined {
   if (Number.isInteger(replication) && replication >= 1 && replication <= replicationMax)
     return undefined;
-  return refused(
+  return rejected(
     'badReplication',
     `replication must be an integer from 1 to ${replicationMax}, got ${replication}`,
   );
 }
 
-export function notEnoughHosts(replication: number, hosts: number): Refusal {
-  return refused(
+export function rejectTooFewHosts(replication: number, hosts: number): Rejection {
+  return rejected(
     'notEnoughHosts',
     `a replication of ${replication} needs ${replication} hosts, but nodes are up on only ${hosts}: ` +
       `add nodes on other hosts, or use a replication of ${hosts} or less`,
   );
 }
 
-function problemOfInit({ clusterId, shards, replication }: Init): Refusal | undefined {
+function validateInit({ clusterId, shards, replication }: InitCommand): Rejection | undefined {
   if (!/^[A-Za-z0-9._-]{1,64}$/.test(clusterId))
-    return refused(
+    return rejected(
       'badClusterId',
       `cluster id must be 1 to 64 letters, digits, dots, dashes or underscores, got '${clusterId}'`,
     );
   if (!Number.isInteger(shards) || shards < 1 || shards > shardCountMax)
-    return refused(
+    return rejected(
       'badShardCount',
       `shards must be an integer from 1 to ${shardCountMax}, got ${shards}`,
     );
-  return problemOfReplication(replication);
+  return validateReplication(replication);
 }
 
-function withNodes(topology: Topology, command: Init): Topology | Refusal {
+function withInitialNodes(topology: Topology, command: InitCommand): Topology | Rejection {
   if (command.nodes.length > nodesMax)
-    return refused(
+    return rejected(
       'tooManyNodes',
       `a cluster has at most ${nodesMax} nodes, got ${command.nodes.length}`,
     );
   let next = topology;
   for (const { id, labels, ...node } of command.nodes) {
-    if (!isId(id)) return refused('badNode', `node id must be from 1 to ${idMax}, got ${id}`);
+    if (!isValidInitialId(id))
+      return rejected('badNode', `node id must be from 1 to ${idMax}, got ${id}`);
     if (next.nodes.some((each) => each.id === id))
-      return refused('badNode', `node id ${id} is given twice: give each node its own id`);
+      return rejected('badNode', `node id ${id} is given twice: give each node its own id`);
     const problem =
-      problemOfNode({ ...node, labels }, { anonymous: true }) ??
-      twiceTheDirectory(next, node.directoryId) ??
-      addressTaken(next, node);
+      validateNode({ ...node, labels }, { allowsEmptyDirectoryId: true }) ??
+      checkDirectoryUnique(next, node.directoryId) ??
+      checkAddressesFree(next, node);
     if (problem !== undefined) return problem;
     const record = {
       ...node,
@@ -96,15 +97,15 @@ function withNodes(topology: Topology, command: Init): Topology | Refusal {
     next = { ...next, nodes: [...next.nodes, record] };
   }
   const nodes = next.nodes.toSorted((a, b) => a.id - b.id);
-  const metadata = firstMetadata({ ...next, nodes }, command);
-  if (isRefusal(metadata)) return metadata;
+  const metadata = buildInitialMetadataReplicas({ ...next, nodes }, command);
+  if (isRejection(metadata)) return metadata;
   return {
     ...next,
     clusterId: command.clusterId,
     level: command.level ?? firstLevel,
     nodes,
     metadata,
-    settings: firstSettings(),
+    settings: initialSettings(),
     next: {
       ...next.next,
       node: (nodes.at(-1)?.id ?? 0) + 1,
@@ -114,68 +115,89 @@ function withNodes(topology: Topology, command: Init): Topology | Refusal {
   };
 }
 
-function twiceTheDirectory(topology: Topology, directoryId: string): Refusal | undefined {
-  const twin = topology.nodes.find((node) => node.directoryId === directoryId);
-  if (directoryId === '' || twin === undefined) return undefined;
-  return refused(
+function checkDirectoryUnique(topology: Topology, directoryId: string): Rejection | undefined {
+  const duplicate = topology.nodes.find((node) => node.directoryId === directoryId);
+  if (directoryId === '' || duplicate === undefined) return undefined;
+  return rejected(
     'badNode',
-    `data directory ${directoryId} belongs to node ${twin.id} already: ` +
+    `data directory ${directoryId} belongs to node ${duplicate.id} already: ` +
       'give each node its own data directory, never a copy',
   );
 }
 
-function firstMetadata(
+function buildInitialMetadataReplicas(
   topology: Topology,
-  { metadata }: Init,
-): readonly [ReplicaRecord, ...ReplicaRecord[]] | Refusal {
-  const bad = (message: string): Refusal => refused('badMetadata', message);
+  { metadata }: InitCommand,
+): readonly [ReplicaRecord, ...ReplicaRecord[]] | Rejection {
+  const rejectMetadata = (message: string): Rejection => rejected('badMetadata', message);
   const replicas: ReplicaRecord[] = [];
   for (const { replica, node } of metadata) {
-    if (!isId(replica)) return bad(`replica id must be from 1 to ${idMax}, got ${replica}`);
+    if (!isValidInitialId(replica))
+      return rejectMetadata(`replica id must be from 1 to ${idMax}, got ${replica}`);
     if (!topology.nodes.some(({ id }) => id === node))
-      return bad(`metadata replica ${replica} is on node ${node}, but no such node is given`);
+      return rejectMetadata(
+        `metadata replica ${replica} is on node ${node}, but no such node is given`,
+      );
     if (replicas.some((each) => each.replica === replica || each.node === node))
-      return bad(`metadata replica ${replica} on node ${node} repeats a replica id or a node`);
+      return rejectMetadata(
+        `metadata replica ${replica} on node ${node} repeats a replica id or a node`,
+      );
     replicas.push({ replica: replicaId(replica), node: nodeId(node) });
   }
   const [first, ...others] = replicas;
   if (first === undefined || replicas.length > replicationMax)
-    return bad(`the metadata group needs 1 to ${replicationMax} replicas, got ${replicas.length}`);
+    return rejectMetadata(
+      `the metadata group needs 1 to ${replicationMax} replicas, got ${replicas.length}`,
+    );
   return [first, ...others];
 }
 
 /** Number of the migration that brings all slots of a backup. */
-export const restoreMigration = 1;
+export const restoreMigrationId = 1;
 
 /**
  * Creates the shards, and divides the slots among them evenly, within one slot. Where a backup will be restored, the
  * slot map says which shard gets a slot, and a migration brings it.
  */
-function withShards(topology: Topology, command: Init, placement: Placement): Topology {
+function withInitialShards(
+  topology: Topology,
+  command: InitCommand,
+  placement: Placement,
+): Topology {
   const { shards: count, replication, restoring } = command;
   let { replica } = topology.next;
   const slots: SlotRange[] = [];
-  const issue = (node: NodeId): ReplicaRecord => ({ replica: replicaId(replica++), node });
+  const allocateReplica = (node: NodeId): ReplicaRecord => ({
+    replica: replicaId(replica++),
+    node,
+  });
   const shards = placement.placeShards(count, replication).map((nodes, at): ShardRecord => {
-    const replicas = nodes.map(issue);
+    const replicas = nodes.map(allocateReplica);
     const first = Math.floor((at * slotCount) / count);
     const last = Math.floor(((at + 1) * slotCount) / count) - 1;
     const birthSlots = restoring === undefined ? [{ first, last }] : [];
     slots.push({ first, last, shard: groupId(at + 1), epoch: 1 });
     return { id: groupId(at + 1), replicas, replication, founders: replicas, birthSlots };
   });
-  const migration = topology.next.migration + (restoring === undefined ? 0 : restoreMigration);
+  const migration = topology.next.migration + (restoring === undefined ? 0 : restoreMigrationId);
   const next = { ...topology.next, replica, migration, shard: count + 1 };
   return { ...topology, shards, slots, next };
 }
 
-function isId(id: number): boolean {
+function isValidInitialId(id: number): boolean {
   return Number.isInteger(id) && id >= 1 && id <= idMax;
 }
 
 /** Hashes what the operator chose, but not time and level, which differ when the command is repeated. */
-function digest({ clusterId, nodes, metadata, shards, replication, restoring }: Init): string {
-  const said = [
+function digestInitCommand({
+  clusterId,
+  nodes,
+  metadata,
+  shards,
+  replication,
+  restoring,
+}: InitCommand): string {
+  const operatorChoices = [
     clusterId,
     nodes
       .toSorted((a, b) => a.id - b.id)
@@ -192,5 +214,5 @@ function digest({ clusterId, nodes, metadata, shards, replication, restoring }: 
     replication,
     ...(restoring === undefined ? [] : [restoring]),
   ];
-  return createHash('sha256').update(JSON.stringify(said)).digest('hex').slice(0, 32);
+  return createHash('sha256').update(JSON.stringify(operatorChoices)).digest('hex').slice(0, 32);
 }

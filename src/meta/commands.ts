@@ -8,8 +8,8 @@
  * command of the wrong shape must not reach the log, and encoding checks it as well.
  */
 import { z } from 'zod';
-import { isRightsCommand, rightsCommands } from './rights-commands.js';
-import { settingSince } from './settings.js';
+import { isPermissionCommand, permissionCommands } from './rights-commands.js';
+import { getSettingVersion } from './settings.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 import { messageOf } from '../errors.js';
 
@@ -34,13 +34,13 @@ const nodeFields = {
   labels,
   weight: number,
 };
-const firstNode = z.strictObject({ id: number, ...nodeFields }).readonly();
+const initialNode = z.strictObject({ id: number, ...nodeFields }).readonly();
 const replica = z.strictObject({ replica: number, node: number }).readonly();
 
 const init = z.strictObject({
   kind: z.literal('init'),
   clusterId: text,
-  nodes: z.array(firstNode).readonly(),
+  nodes: z.array(initialNode).readonly(),
   /** Voters that the metadata group has already, with the ids of its Raft membership. */
   metadata: z.array(replica).readonly(),
   shards: number,
@@ -250,7 +250,7 @@ const commandSchema = z
     moveNode,
     setLevel,
     setLeaders,
-    ...rightsCommands,
+    ...permissionCommands,
   ])
   .readonly();
 
@@ -292,14 +292,14 @@ const envelopeSchema = z
 export type MetaCommand = z.output<typeof commandSchema>;
 export type CommandOf<K extends MetaCommand['kind']> = Extract<MetaCommand, { readonly kind: K }>;
 
-export interface ReceivedCommand {
+export interface DecodedCommand {
   readonly command: MetaCommand;
   /** Version that the command was written with, which decides its meaning; undefined: the newest. */
   readonly version?: number;
   readonly ifVersion?: number;
 }
 
-export type RefusalReason =
+export type RejectionReason =
   | 'noCluster'
   | 'initTwice'
   | 'badClusterId'
@@ -355,9 +355,9 @@ export type RefusalReason =
 /**
  * Refusal of a command, which has changed nothing. The message names the thing, the limit and the remedy.
  */
-export interface Refusal {
+export interface Rejection {
   readonly kind: 'refused';
-  readonly reason: RefusalReason;
+  readonly reason: RejectionReason;
   readonly message: string;
 }
 
@@ -369,7 +369,7 @@ export type MetaResult =
       readonly version: number;
       readonly issued: IssuedIds;
     }
-  | (Refusal & { readonly version: number });
+  | (Rejection & { readonly version: number });
 
 /** Reads an operator's command and adds the time. Throws if it is not a command. */
 export function parseMetaCommand(fields: unknown, now: number): MetaCommand {
@@ -382,7 +382,7 @@ export function parseMetaCommand(fields: unknown, now: number): MetaCommand {
 /** Encodes a command. Throws for one of the wrong shape, such as a weight that is not a number. */
 export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uint8Array {
   const envelope = envelopeSchema.parse({
-    version: versionOf(command),
+    version: requiredCommandVersion(command),
     ...(ifVersion === undefined ? {} : { ifVersion }),
     command,
   });
@@ -390,33 +390,33 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
 }
 
 /** Chooses the version that a command is written with. */
-export function versionOf(command: MetaCommand): number {
-  if (isOfVersion4(command)) return 4;
+export function requiredCommandVersion(command: MetaCommand): number {
+  if (requiresVersion4(command)) return 4;
   if (kindsOfVersion3.has(command.kind)) return 3;
   if (command.kind === 'recoverGroup' && command.group === 0) return 3;
   if (kindsOfVersion2.has(command.kind)) return 2;
-  return command.kind === 'setSetting' ? settingSince(command.name) : 1;
+  return command.kind === 'setSetting' ? getSettingVersion(command.name) : 1;
 }
 
-function isOfVersion4(command: MetaCommand): boolean {
+function requiresVersion4(command: MetaCommand): boolean {
   return (
     kindsOfVersion4.has(command.kind) ||
-    isRightsCommand(command) ||
+    isPermissionCommand(command) ||
     (command.kind === 'init' && (command.level ?? command.restoring) !== undefined)
   );
 }
 
 /** Decodes a command. Throws if this program does not know it, and the node must then stop (D16). */
-export function decodeMetaCommand(bytes: Uint8Array): ReceivedCommand {
+export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
   try {
     const received = envelopeSchema.parse(JSON.parse(Buffer.from(bytes).toString('utf8')));
     const { kind } = received.command;
     // No program writes this: one that has only such a version does not know the kind.
-    const isNewer =
+    const isKindTooNew =
       (received.version < 2 && kindsOfVersion2.has(kind)) ||
       (received.version < 3 && kindsOfVersion3.has(kind)) ||
-      (received.version < 4 && isOfVersion4(received.command));
-    if (isNewer) throw new Error(`version ${received.version} has no command ${kind}`);
+      (received.version < 4 && requiresVersion4(received.command));
+    if (isKindTooNew) throw new Error(`version ${received.version} has no command ${kind}`);
     return received;
   } catch (error) {
     const reason = messageOf(error);

@@ -1,10 +1,10 @@
 /** The effect of one command on the topology, before the map version rises, and shared refusals. */
 import type { Rights } from '../auth/rights.js';
-import type { Refusal, RefusalReason } from './commands.js';
+import type { Rejection, RejectionReason } from './commands.js';
 import {
-  hostOf,
-  nodeOf,
-  shardRecordOf,
+  getNodeHost,
+  findNode,
+  findShard,
   type NodeRecord,
   type ReplicaRecord,
   type ShardRecord,
@@ -12,7 +12,7 @@ import {
 } from './topology.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 
-export type Effect =
+export type CommandEffect =
   | {
       readonly kind: 'changed';
       readonly topology: Topology;
@@ -21,34 +21,34 @@ export type Effect =
       readonly issued: IssuedIds;
     }
   | { readonly kind: 'unchanged'; readonly issued: IssuedIds }
-  | Refusal;
+  | Rejection;
 
-export function changed(topology: Topology, issued: IssuedIds = {}): Effect {
+export function changed(topology: Topology, issued: IssuedIds = {}): CommandEffect {
   return { kind: 'changed', topology, issued };
 }
 
-export function unchanged(issued: IssuedIds = {}): Effect {
+export function unchanged(issued: IssuedIds = {}): CommandEffect {
   return { kind: 'unchanged', issued };
 }
 
-export function refused(reason: RefusalReason, message: string): Refusal {
+export function rejected(reason: RejectionReason, message: string): Rejection {
   return { kind: 'refused', reason, message };
 }
 
-export function isRefusal(value: object): value is Refusal {
+export function isRejection(value: object): value is Rejection {
   return 'kind' in value && value.kind === 'refused';
 }
 
 /** Finds a node, or refuses one that is unknown or removed. */
-export function presentNode(topology: Topology, id: number): NodeRecord | Refusal {
-  const node = nodeOf(topology, id);
+export function requireNode(topology: Topology, id: number): NodeRecord | Rejection {
+  const node = findNode(topology, id);
   if (node === undefined)
-    return refused(
+    return rejected(
       'unknownNode',
       `cluster '${topology.clusterId}' has no node ${id}: list the nodes to see their ids`,
     );
   if (node.state === 'removed')
-    return refused(
+    return rejected(
       'nodeRemoved',
       `node ${id} was removed, and its id is never used again: ` +
         'clear its data directory and let it join as a new node',
@@ -57,10 +57,10 @@ export function presentNode(topology: Topology, id: number): NodeRecord | Refusa
 }
 
 /** Finds a node that can get replicas, or refuses it. */
-export function receivingNode(topology: Topology, id: number): NodeRecord | Refusal {
-  const node = presentNode(topology, id);
-  if (isRefusal(node) || node.state === 'up') return node;
-  return refused(
+export function requireUpNode(topology: Topology, id: number): NodeRecord | Rejection {
+  const node = requireNode(topology, id);
+  if (isRejection(node) || node.state === 'up') return node;
+  return rejected(
     'nodeNotUp',
     `node ${id} is ${node.state} and cannot get replicas: choose a node that is up, or ` +
       (node.state === 'draining' ? 'undrain this one first' : 'restart this one first'),
@@ -68,34 +68,34 @@ export function receivingNode(topology: Topology, id: number): NodeRecord | Refu
 }
 
 /** Refuses `node` if another replica is on its host, as one failure would stop both. */
-export function companion(
+export function checkHostAntiAffinity(
   topology: Topology,
   replicas: readonly ReplicaRecord[],
   node: NodeRecord,
-  what: string,
-): Refusal | undefined {
-  const host = hostOf(node);
+  groupName: string,
+): Rejection | undefined {
+  const host = getNodeHost(node);
   for (const { node: id } of replicas) {
-    const other = nodeOf(topology, id);
-    if (other === undefined || hostOf(other) !== host) continue;
+    const other = findNode(topology, id);
+    if (other === undefined || getNodeHost(other) !== host) continue;
     if (other.id === node.id)
-      return refused(
+      return rejected(
         'sharedHost',
-        `node ${node.id} has a replica of ${what} already: choose a node that has none`,
+        `node ${node.id} has a replica of ${groupName} already: choose a node that has none`,
       );
-    return refused(
+    return rejected(
       'sharedHost',
-      `node ${node.id} shares ${host} with node ${other.id}, which has a replica of ${what} ` +
+      `node ${node.id} shares ${host} with node ${other.id}, which has a replica of ${groupName} ` +
         'already: choose a node on another host',
     );
   }
   return undefined;
 }
 
-export function presentShard(topology: Topology, id: number): ShardRecord | Refusal {
+export function requireShard(topology: Topology, id: number): ShardRecord | Rejection {
   return (
-    shardRecordOf(topology, id) ??
-    refused(
+    findShard(topology, id) ??
+    rejected(
       'unknownShard',
       `cluster '${topology.clusterId}' has no shard ${id}: list the shards to see their ids`,
     )

@@ -13,16 +13,16 @@ export function isSameJson(a: unknown, b: unknown): boolean {
 
 /** Hashes a value to 32 bits, against accidents only. Nodes compare it, so it must stay the same in all releases. */
 export function jsonHash(value: unknown): number {
-  if (typeof value === 'number') return mix(mix(1, value), value / 2 ** 32);
+  if (typeof value === 'number') return mixHash(mixHash(1, value), value / 2 ** 32);
   if (Array.isArray(value))
-    return value.reduce<number>((hash, each) => mix(hash, jsonHash(each)), 2);
-  if (!isRecord(value)) return textHash(String(value));
+    return value.reduce<number>((hash, each) => mixHash(hash, jsonHash(each)), 2);
+  if (!isRecord(value)) return hashString(String(value));
   let sum = 0;
   for (const name in value) {
     const field = value[name];
-    if (field !== undefined) sum = (sum + mix(textHash(name), jsonHash(field))) | 0;
+    if (field !== undefined) sum = (sum + mixHash(hashString(name), jsonHash(field))) | 0;
   }
-  return mix(3, sum);
+  return mixHash(3, sum);
 }
 
 function isRecord(value: unknown): value is Readonly<Record<string, unknown>> {
@@ -30,14 +30,14 @@ function isRecord(value: unknown): value is Readonly<Record<string, unknown>> {
 }
 
 /** Hashes a text as FNV-1a does. */
-function textHash(text: string): number {
+function hashString(text: string): number {
   let hash = 0x811c9dc5 | 0;
   for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193);
   return hash;
 }
 
 /** Adds the low 32 bits of `value` to a hash, with the final step of MurmurHash3. */
-function mix(hash: number, value: number): number {
+function mixHash(hash: number, value: number): number {
   let bits = Math.imul(hash, 0x9e3779b1) ^ value;
   bits = Math.imul(bits ^ (bits >>> 16), 0x85ebca6b);
   bits = Math.imul(bits ^ (bits >>> 13), 0xc2b2ae35);

@@ -8,35 +8,35 @@
  */
 import type { NodeId } from '../../raft/index.js';
 
-interface Node {
+interface LeaderLoad {
   readonly id: NodeId;
   readonly weight: number;
-  leads: number;
+  leaderCount: number;
 }
 
 /** A chain of changes: each shard gets its leader on the node `to`, which leads the next one until then. */
-type Chain = readonly { readonly shard: number; readonly to: Node }[];
+type TransferChain = readonly { readonly shard: number; readonly to: LeaderLoad }[];
 
 /**
  * Returns the same lists of replicas, each with its new leader first. In `shards` the first replica is
  * the leader so far. This ends, because each chain lowers the sum of leads squared by weight.
  */
-export function spreadLeaders(
+export function balanceLeaders(
   shards: readonly (readonly NodeId[])[],
   weights: ReadonlyMap<NodeId, number>,
 ): readonly (readonly NodeId[])[] {
-  const nodes = new Map([...weights].map(([id, weight]) => [id, { id, weight, leads: 0 }]));
+  const nodes = new Map([...weights].map(([id, weight]) => [id, { id, weight, leaderCount: 0 }]));
   const leaders = shards.map(([first]) => (first === undefined ? undefined : nodes.get(first)));
-  for (const leader of leaders) if (leader !== undefined) leader.leads++;
+  for (const leader of leaders) if (leader !== undefined) leader.leaderCount++;
   for (
-    let chain = findChain(shards, leaders, nodes);
+    let chain = findTransferChain(shards, leaders, nodes);
     chain.length > 0;
-    chain = findChain(shards, leaders, nodes)
+    chain = findTransferChain(shards, leaders, nodes)
   ) {
     for (const { shard, to } of chain) {
       const before = leaders[shard];
-      if (before !== undefined) before.leads--;
-      to.leads++;
+      if (before !== undefined) before.leaderCount--;
+      to.leaderCount++;
       leaders[shard] = to;
     }
   }
@@ -47,31 +47,33 @@ export function spreadLeaders(
 }
 
 /** Finds a chain that starts at the node with the most leaders for its weight; empty: none helps. */
-function findChain(
+function findTransferChain(
   shards: readonly (readonly NodeId[])[],
-  leaders: readonly (Node | undefined)[],
-  nodes: ReadonlyMap<NodeId, Node>,
-): Chain {
-  const steps = stepsFrom(shards, leaders, nodes);
-  const sources = [...nodes.values()].toSorted((a, b) => gain(b, -0.5) - gain(a, -0.5));
+  leaders: readonly (LeaderLoad | undefined)[],
+  nodes: ReadonlyMap<NodeId, LeaderLoad>,
+): TransferChain {
+  const steps = buildTransferGraph(shards, leaders, nodes);
+  const sources = [...nodes.values()].toSorted(
+    (a, b) => leadersPerWeight(b, -0.5) - leadersPerWeight(a, -0.5),
+  );
   for (const source of sources) {
-    const chain = chainFrom(source, steps);
+    const chain = findChainFrom(source, steps);
     if (chain.length > 0) return chain;
   }
   return [];
 }
 
 /** For each leader: the nodes that could lead one of its shards instead, each with such a shard. */
-function stepsFrom(
+function buildTransferGraph(
   shards: readonly (readonly NodeId[])[],
-  leaders: readonly (Node | undefined)[],
-  nodes: ReadonlyMap<NodeId, Node>,
-): ReadonlyMap<Node, ReadonlyMap<Node, number>> {
-  const steps = new Map<Node, Map<Node, number>>();
+  leaders: readonly (LeaderLoad | undefined)[],
+  nodes: ReadonlyMap<NodeId, LeaderLoad>,
+): ReadonlyMap<LeaderLoad, ReadonlyMap<LeaderLoad, number>> {
+  const steps = new Map<LeaderLoad, Map<LeaderLoad, number>>();
   shards.forEach((replicas, shard) => {
     const leader = leaders[shard];
     if (leader === undefined) return;
-    const others = steps.get(leader) ?? new Map<Node, number>();
+    const others = steps.get(leader) ?? new Map<LeaderLoad, number>();
     steps.set(leader, others);
     for (const id of replicas) {
       const other = nodes.get(id);
@@ -82,20 +84,25 @@ function stepsFrom(
 }
 
 /** Finds, breadth first, a shortest chain to the reachable node with the fewest leaders for its weight. */
-function chainFrom(source: Node, steps: ReadonlyMap<Node, ReadonlyMap<Node, number>>): Chain {
-  const chains = new Map<Node, Chain>([[source, []]]);
+function findChainFrom(
+  source: LeaderLoad,
+  steps: ReadonlyMap<LeaderLoad, ReadonlyMap<LeaderLoad, number>>,
+): TransferChain {
+  const chains = new Map<LeaderLoad, TransferChain>([[source, []]]);
   let target = source;
   for (const [from, chain] of chains) {
     for (const [to, shard] of steps.get(from) ?? []) {
       if (chains.has(to)) continue;
       chains.set(to, [...chain, { shard, to }]);
-      if (target === source || gain(to, 0.5) < gain(target, 0.5)) target = to;
+      if (target === source || leadersPerWeight(to, 0.5) < leadersPerWeight(target, 0.5))
+        target = to;
     }
   }
-  const evensOut = target !== source && gain(target, 0.5) < gain(source, -0.5);
-  return evensOut ? (chains.get(target) ?? []) : [];
+  const improvesBalance =
+    target !== source && leadersPerWeight(target, 0.5) < leadersPerWeight(source, -0.5);
+  return improvesBalance ? (chains.get(target) ?? []) : [];
 }
 
-function gain({ leads, weight }: Node, step: number): number {
-  return (leads + step) / weight;
+function leadersPerWeight({ leaderCount, weight }: LeaderLoad, step: number): number {
+  return (leaderCount + step) / weight;
 }

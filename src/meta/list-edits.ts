@@ -2,7 +2,7 @@
 import { isSameJson } from './json-values.js';
 
 /** Replaces `remove` records of the old list, from index `at` on. The edits of a list ascend. */
-export interface Edit<T> {
+export interface ListEdit<T> {
   readonly at: number;
   readonly remove: number;
   readonly insert: readonly T[];
@@ -12,11 +12,11 @@ export interface Edit<T> {
  * Finds edits that turn `before` into `after`. They are right for any lists, and minimal if both ascend by key.
  * A record that both lists share costs one comparison of pointers.
  */
-export function editsBetween<T>(
+export function diffLists<T>(
   before: readonly T[],
   after: readonly T[],
-  keyOf: (record: T) => number,
-): readonly Edit<T>[] {
+  getKey: (record: T) => number,
+): readonly ListEdit<T>[] {
   const edits: { at: number; remove: number; insert: T[] }[] = [];
   if (before === after) return edits;
   for (let at = 0, to = 0; at < before.length || to < after.length;) {
@@ -32,7 +32,7 @@ export function editsBetween<T>(
       edit = { at, remove: 0, insert: [] };
       edits.push(edit);
     }
-    if (now === undefined || (old !== undefined && keyOf(old) <= keyOf(now))) {
+    if (now === undefined || (old !== undefined && getKey(old) <= getKey(now))) {
       edit.remove += 1;
       at += 1;
     } else {
@@ -44,7 +44,7 @@ export function editsBetween<T>(
 }
 
 /** Applies edits. The result shares the other records with `before`, and is `before` if there is no edit. */
-export function edited<T>(before: readonly T[], edits: readonly Edit<T>[]): readonly T[] {
+export function applyEdits<T>(before: readonly T[], edits: readonly ListEdit<T>[]): readonly T[] {
   if (edits.length === 0) return before;
   const parts: (readonly T[])[] = [];
   let next = 0;
@@ -57,10 +57,10 @@ export function edited<T>(before: readonly T[], edits: readonly Edit<T>[]): read
   return new Array<T>().concat(...parts, before.slice(next));
 }
 
-export function insertedBy<T>(edits: readonly Edit<T>[]): T[] {
+export function listInserted<T>(edits: readonly ListEdit<T>[]): T[] {
   return edits.flatMap(({ insert }) => insert);
 }
 
-export function removedBy<T>(edits: readonly Edit<T>[], before: readonly T[]): T[] {
+export function listRemoved<T>(edits: readonly ListEdit<T>[], before: readonly T[]): T[] {
   return edits.flatMap(({ at, remove }) => before.slice(at, at + remove));
 }

@@ -14,9 +14,19 @@ import { noRights, type Rights } from '../auth/rights.js';
 import type { Applied, Leadership, StateMachine } from '../group/state-machine.js';
 import { applyCommand } from './apply-command.js';
 import { decodeMetaCommand, type MetaResult } from './commands.js';
-import { behindRights, changedRights, joinRights, rightsStart } from './rights.js';
-import { behindPieces, changedPieces, joinPieces, pieceStart } from './topology-pieces.js';
-import { noCluster, type Topology } from './topology.js';
+import {
+  permissionKeysEnd,
+  diffPermissionRecords,
+  decodePermissions,
+  permissionKeysStart,
+} from './rights.js';
+import {
+  topologyKeysEnd,
+  diffTopologyRecords,
+  decodeTopology,
+  topologyKeysStart,
+} from './topology-pieces.js';
+import { emptyTopology, type Topology } from './topology.js';
 
 export {
   encodeMetaCommand,
@@ -28,7 +38,7 @@ export {
 export class MetaMachine implements StateMachine<MetaResult> {
   readonly range: KeyRange;
   /** The topology as of the last batch that is in the engine. Version 0: no cluster exists yet. */
-  topology: Topology = noCluster;
+  topology: Topology = emptyTopology;
   /** The rights, as of the same batch. */
   rights: Rights = noRights;
   onLeading: (leadership: Leadership) => void = () => undefined;
@@ -38,8 +48,8 @@ export class MetaMachine implements StateMachine<MetaResult> {
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
   /** The topology after the batch that is being written. */
-  private next: Topology = noCluster;
-  private nextRights: Rights = noRights;
+  private pendingTopology: Topology = emptyTopology;
+  private pendingPermissions: Rights = noRights;
 
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
@@ -48,29 +58,40 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   async load(): Promise<void> {
-    this.nextRights = joinRights(await this.pieces(rightsStart, behindRights));
-    this.next = joinPieces(await this.pieces(pieceStart, behindPieces));
+    this.pendingPermissions = decodePermissions(
+      await this.readRecords(permissionKeysStart, permissionKeysEnd),
+    );
+    this.pendingTopology = decodeTopology(
+      await this.readRecords(topologyKeysStart, topologyKeysEnd),
+    );
     this.publish();
   }
 
   /** Pieces from the name `first` up to the name `behind`, in order. */
-  private async pieces(first: string, behind: string): Promise<(readonly [string, string])[]> {
-    const start = this.key(first);
-    const nameStart = start.byteLength - first.length;
-    const view = this.engine.iterate({ start, end: this.key(behind), pageBytesMax: 256 * 1024 });
-    const pieces: (readonly [string, string])[] = [];
+  private async readRecords(
+    firstKey: string,
+    endKey: string,
+  ): Promise<(readonly [string, string])[]> {
+    const start = this.engineKey(firstKey);
+    const nameStart = start.byteLength - firstKey.length;
+    const iterator = this.engine.iterate({
+      start,
+      end: this.engineKey(endKey),
+      pageBytesMax: 256 * 1024,
+    });
+    const records: (readonly [string, string])[] = [];
     try {
-      for (let page = await view.next(); page.length > 0; page = await view.next()) {
+      for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
         for (const { key, value } of page)
-          pieces.push([
+          records.push([
             Buffer.from(key.subarray(nameStart)).toString('latin1'),
             Buffer.from(value).toString('utf8'),
           ]);
       }
     } finally {
-      await view.close();
+      await iterator.close();
     }
-    return pieces;
+    return records;
   }
 
   apply(entries: readonly Entry[], batch: EngineBatch): Promise<Applied<MetaResult>> {
@@ -80,16 +101,16 @@ export class MetaMachine implements StateMachine<MetaResult> {
       ({ topology, rights } = application);
       return application.result;
     });
-    const pieces = [
-      ...changedRights(this.rights, rights),
-      ...changedPieces(this.topology, topology),
+    const records = [
+      ...diffPermissionRecords(this.rights, rights),
+      ...diffTopologyRecords(this.topology, topology),
     ];
-    for (const [name, text] of pieces) {
-      if (text === undefined) batch.delete(this.key(name));
-      else batch.put(this.key(name), Buffer.from(text, 'utf8'));
+    for (const [name, text] of records) {
+      if (text === undefined) batch.delete(this.engineKey(name));
+      else batch.put(this.engineKey(name), Buffer.from(text, 'utf8'));
     }
-    this.next = topology;
-    this.nextRights = rights;
+    this.pendingTopology = topology;
+    this.pendingPermissions = rights;
     return Promise.resolve({ results, clears: [] });
   }
 
@@ -106,13 +127,13 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   private publish(): void {
-    if (this.topology === this.next) return;
-    this.topology = this.next;
-    this.rights = this.nextRights;
+    if (this.topology === this.pendingTopology) return;
+    this.topology = this.pendingTopology;
+    this.rights = this.pendingPermissions;
     this.onTopology(this.topology, this.rights);
   }
 
-  private key(name: string): Uint8Array {
+  private engineKey(name: string): Uint8Array {
     return machineKey(this.prefix, name);
   }
 }

@@ -1,18 +1,32 @@
 /** Applies commands about migrations, from operators and from source shards (states: migrations.ts). */
-import type { CommandOf, Refusal } from './commands.js';
-import { changed, isRefusal, presentShard, refused, unchanged, type Effect } from './effect.js';
+import type { CommandOf, Rejection } from './commands.js';
 import {
-  cancelled,
-  ended,
-  handedOver,
+  changed,
+  isRejection,
+  requireShard,
+  rejected,
+  unchanged,
+  type CommandEffect,
+} from './effect.js';
+import {
+  markCancelled,
+  markEnded,
+  reassignSlots,
   isEnded,
   openMigrations,
   reasonLengthMax,
-  slotsLeft,
+  countRemainingSlots,
   withMigration,
 } from './migrations.js';
-import { runningReshape } from './operations.js';
-import { homeOf, isBetween, nameOfPin, ownerOf, pinUnderWay, rangesWithPins } from './pins.js';
+import { findRunningMergeOrSplit } from './operations.js';
+import {
+  hashSlotOfPin,
+  isPinInTransition,
+  describePin,
+  findSlotOwner,
+  findPinInTransition,
+  rangesWithPins,
+} from './pins.js';
 import {
   countSlots,
   joinSpans,
@@ -25,12 +39,12 @@ import {
 import type { MigrationRecord, PinRecord, ShardRecord, Topology } from './topology.js';
 
 /** Limit of migrations that have not ended. */
-export const openMax = 1000;
+export const openMigrationsMax = 1000;
 /** Lowest speed, as a slot of any size would take days below it. 0 stands for the setting. */
-const throttleMin = 1024;
-const throttleMax = 10_000_000_000;
+const bytesPerSecondMin = 1024;
+const bytesPerSecondMax = 10_000_000_000;
 
-export interface Move {
+export interface SlotMove {
   readonly slots: readonly SlotSpan[];
   readonly source: number;
   readonly target: number;
@@ -39,62 +53,62 @@ export interface Move {
 export function applyStartMigrations(
   topology: Topology,
   { moves, nowMs }: CommandOf<'startMigrations'>,
-): Effect {
+): CommandEffect {
   if (moves.length === 0)
-    return refused('badMove', 'no moves are given: name slots, their shard and a target shard');
+    return rejected('badMove', 'no moves are given: name slots, their shard and a target shard');
   const started = startMigrations(topology, moves, nowMs);
-  return isRefusal(started) ? started : changed(started.topology, { migrations: started.ids });
+  return isRejection(started) ? started : changed(started.topology, { migrations: started.ids });
 }
 
 /** Creates a migration for each move, or refuses all of them. */
 export function startMigrations(
   topology: Topology,
-  moves: readonly Move[],
+  moves: readonly SlotMove[],
   nowMs: number,
-): { readonly topology: Topology; readonly ids: readonly number[] } | Refusal {
+): { readonly topology: Topology; readonly ids: readonly number[] } | Rejection {
   const open = openMigrations(topology);
-  if (open.length + moves.length > openMax)
-    return refused(
+  if (open.length + moves.length > openMigrationsMax)
+    return rejected(
       'tooManyMigrations',
       `${open.length} migrations are open, and ${moves.length} more would exceed the limit of ` +
-        `${openMax}: wait until some have ended`,
+        `${openMigrationsMax}: wait until some have ended`,
     );
-  const fresh: MigrationRecord[] = [];
+  const created: MigrationRecord[] = [];
   for (const move of moves) {
-    const id = topology.next.migration + fresh.length;
-    const migration = checkedMove(topology, { move, id, nowMs }, [...open, ...fresh]);
-    if (isRefusal(migration)) return migration;
-    fresh.push(migration);
+    const id = topology.next.migration + created.length;
+    const migration = createMigration(topology, { move, id, nowMs }, [...open, ...created]);
+    if (isRejection(migration)) return migration;
+    created.push(migration);
   }
   return {
     topology: {
       ...topology,
-      migrations: [...topology.migrations, ...fresh],
-      next: { ...topology.next, migration: topology.next.migration + fresh.length },
+      migrations: [...topology.migrations, ...created],
+      next: { ...topology.next, migration: topology.next.migration + created.length },
     },
-    ids: fresh.map(({ id }) => id),
+    ids: created.map(({ id }) => id),
   };
 }
 
-function checkedMove(
+function createMigration(
   topology: Topology,
-  { move, id, nowMs }: { readonly move: Move; readonly id: number; readonly nowMs: number },
+  { move, id, nowMs }: { readonly move: SlotMove; readonly id: number; readonly nowMs: number },
   open: readonly MigrationRecord[],
-): MigrationRecord | Refusal {
+): MigrationRecord | Rejection {
   const problem = problemOfSpans(move.slots);
-  if (problem !== undefined) return refused('badSlots', problem);
-  const source = presentShard(topology, move.source);
-  if (isRefusal(source)) return source;
-  const target = presentShard(topology, move.target);
-  if (isRefusal(target)) return target;
+  if (problem !== undefined) return rejected('badSlots', problem);
+  const source = requireShard(topology, move.source);
+  if (isRejection(source)) return source;
+  const target = requireShard(topology, move.target);
+  if (isRejection(target)) return target;
   if (source.id === target.id)
-    return refused('badMove', `shard ${source.id} is both source and target: name another target`);
+    return rejected('badMove', `shard ${source.id} is both source and target: name another target`);
   const slots = joinSpans(move.slots);
   const taken =
-    slotTaken(slots, open) ??
-    notOwned(topology, slots, source) ??
-    leavingTarget(topology, target) ??
-    pinBetween(topology, slots, target);
+    checkSlotsNotMigrating(slots, open) ??
+    checkSlotsOwned(topology, slots, source) ??
+    checkTargetNotMerging(topology, target) ??
+    checkNoPinInTransition(topology, slots, target);
   if (taken !== undefined) return taken;
   return {
     id,
@@ -114,14 +128,14 @@ function checkedMove(
   };
 }
 
-function slotTaken(
+function checkSlotsNotMigrating(
   slots: readonly SlotSpan[],
   open: readonly MigrationRecord[],
-): Refusal | undefined {
-  for (const { id, source, target, slots: theirs } of open) {
-    const [both] = partsOf(theirs, slots);
+): Rejection | undefined {
+  for (const { id, source, target, slots: migratingSlots } of open) {
+    const [both] = partsOf(migratingSlots, slots);
     if (both === undefined) continue;
-    return refused(
+    return rejected(
       'slotMigrating',
       `migration ${id} already moves slot ${both.first} from shard ${source} to shard ${target}: ` +
         'wait until it ends, or cancel it',
@@ -130,37 +144,40 @@ function slotTaken(
   return undefined;
 }
 
-function notOwned(
+function checkSlotsOwned(
   topology: Topology,
   slots: readonly SlotSpan[],
   { id }: ShardRecord,
-): Refusal | undefined {
+): Rejection | undefined {
   const parts = partsOf(rangesWithPins(topology), slots);
   const other = parts.find(({ shard }) => shard !== id);
-  if (other === undefined) return noSuchPin(slots, parts);
-  return refused(
+  if (other === undefined) return checkPinsExist(slots, parts);
+  return rejected(
     'notOwner',
     `slot ${other.first} belongs to shard ${other.shard}, not to shard ${id}: name its owner as ` +
       'the source',
   );
 }
 
-function noSuchPin(slots: readonly SlotSpan[], found: readonly SlotSpan[]): Refusal | undefined {
+function checkPinsExist(
+  slots: readonly SlotSpan[],
+  found: readonly SlotSpan[],
+): Rejection | undefined {
   if (countSlots(found) === countSlots(slots)) return undefined;
   const known = new Set([...slotsOf(found)]);
   const missing = [...slotsOf(slots)].find((slot) => !known.has(slot));
-  return refused(
+  return rejected(
     'badSlots',
     `there is no pin ${missing}: slots are 0 to 16383, and quorate slot map lists the pins above them`,
   );
 }
 
 /** Refuses what must wait until a pin has its keys, or its hash slot has them again. */
-export function waitForPin(pin: PinRecord): Refusal {
+export function rejectPinInTransition(pin: PinRecord): Rejection {
   const isUnpinning = pin.state === 'unpinning';
-  return refused(
+  return rejected(
     'slotMigrating',
-    `pin ${pin.slot} (${nameOfPin(pin)}) of slot ${homeOf(pin)} is being ` +
+    `pin ${pin.slot} (${describePin(pin)}) of slot ${hashSlotOfPin(pin)} is being ` +
       (isUnpinning
         ? 'unpinned: wait until that ends, or repeat quorate slot unpin if it makes no progress'
         : 'pinned: wait until that ends'),
@@ -168,43 +185,53 @@ export function waitForPin(pin: PinRecord): Refusal {
 }
 
 /** Keeps a pin and its hash slot in one shard while keys move between them. */
-function pinBetween(
+function checkNoPinInTransition(
   topology: Topology,
   slots: readonly SlotSpan[],
   { id }: ShardRecord,
-): Refusal | undefined {
-  const under = pinUnderWay(topology, slots);
-  if (under !== undefined) return waitForPin(under);
-  const own = topology.pins.find(
+): Rejection | undefined {
+  const pinOfSlot = findPinInTransition(topology, slots);
+  if (pinOfSlot !== undefined) return rejectPinInTransition(pinOfSlot);
+  const movedPin = topology.pins.find(
     (pin) =>
-      isBetween(pin) && slots.some(({ first, last }) => pin.slot >= first && pin.slot <= last),
+      isPinInTransition(pin) &&
+      slots.some(({ first, last }) => pin.slot >= first && pin.slot <= last),
   );
   // A pin that is being unpinned can move only to the shard of its hash slot.
-  const isHome = own?.state === 'unpinning' && ownerOf(topology, homeOf(own)) === id;
-  return own === undefined || isHome ? undefined : waitForPin(own);
+  const targetsHashSlotOwner =
+    movedPin?.state === 'unpinning' && findSlotOwner(topology, hashSlotOfPin(movedPin)) === id;
+  return movedPin === undefined || targetsHashSlotOwner
+    ? undefined
+    : rejectPinInTransition(movedPin);
 }
 
 /** Refuses a target that is being merged, as its new slots would have to leave again. */
-export function leavingTarget(topology: Topology, { id }: ShardRecord): Refusal | undefined {
-  const merge = runningReshape(topology, id);
+export function checkTargetNotMerging(
+  topology: Topology,
+  { id }: ShardRecord,
+): Rejection | undefined {
+  const merge = findRunningMergeOrSplit(topology, id);
   if (merge?.kind !== 'mergeShard') return undefined;
-  return refused(
+  return rejected(
     'operationRunning',
     `shard ${id} is being merged and will be removed (operation ${merge.id}): name another target`,
   );
 }
 
-export function applySetMigration(topology: Topology, command: CommandOf<'setMigration'>): Effect {
+export function applySetMigration(
+  topology: Topology,
+  command: CommandOf<'setMigration'>,
+): CommandEffect {
   const { id, action, reason, nowMs } = command;
-  const migration = knownMigration(topology, id);
-  if (isRefusal(migration)) return migration;
+  const migration = requireMigration(topology, id);
+  if (isRejection(migration)) return migration;
   const { state } = migration;
   if (action === 'cancel' && state === 'cancelled') return unchanged();
-  if (isEnded(migration)) return endedAlready(migration);
+  if (isEnded(migration)) return rejectEndedMigration(migration);
   if (action === 'cancel')
-    return changedIf(topology, migration, cancelled(migration, reason, nowMs));
+    return updateMigrationIfChanged(topology, migration, markCancelled(migration, reason, nowMs));
   if (state === 'cancelling' || state === 'failing')
-    return refused(
+    return rejected(
       'migrationEnded',
       `migration ${id} is ${state} and cannot be paused or resumed: wait until it has ended, then ` +
         'start a new one',
@@ -225,20 +252,21 @@ export function applySetMigration(topology: Topology, command: CommandOf<'setMig
 export function applyThrottleMigration(
   topology: Topology,
   { id, bytesPerSecond }: CommandOf<'throttleMigration'>,
-): Effect {
-  const migration = knownMigration(topology, id);
-  if (isRefusal(migration)) return migration;
-  if (isEnded(migration)) return endedAlready(migration);
-  const isGood =
+): CommandEffect {
+  const migration = requireMigration(topology, id);
+  if (isRejection(migration)) return migration;
+  if (isEnded(migration)) return rejectEndedMigration(migration);
+  const isValid =
     Number.isInteger(bytesPerSecond) &&
-    (bytesPerSecond === 0 || (bytesPerSecond >= throttleMin && bytesPerSecond <= throttleMax));
-  if (!isGood)
-    return refused(
+    (bytesPerSecond === 0 ||
+      (bytesPerSecond >= bytesPerSecondMin && bytesPerSecond <= bytesPerSecondMax));
+  if (!isValid)
+    return rejected(
       'badThrottle',
-      `bytes per second must be an integer from ${throttleMin} to ${throttleMax}, or 0 to use the ` +
+      `bytes per second must be an integer from ${bytesPerSecondMin} to ${bytesPerSecondMax}, or 0 to use the ` +
         `setting migrationBytesPerSecond, got ${bytesPerSecond}: to stop the migration, pause it`,
     );
-  return changedIf(topology, migration, { ...migration, bytesPerSecond });
+  return updateMigrationIfChanged(topology, migration, { ...migration, bytesPerSecond });
 }
 
 /**
@@ -249,44 +277,44 @@ export function applyThrottleMigration(
  * After the end the report is refused: a slot may have returned to the source, and an old report would give
  * it away again (D30). So a source reports the end only when all its handovers are recorded.
  */
-export function applyMoveSlots(topology: Topology, command: CommandOf<'moveSlots'>): Effect {
+export function applyMoveSlots(topology: Topology, command: CommandOf<'moveSlots'>): CommandEffect {
   const { id, nowMs } = command;
-  const migration = knownMigration(topology, id);
-  if (isRefusal(migration)) return migration;
+  const migration = requireMigration(topology, id);
+  if (isRejection(migration)) return migration;
   const slots = problemOfSpans(command.slots) === undefined ? joinSpans(command.slots) : [];
   if (slots.length === 0 || countSlots(partsOf(migration.slots, slots)) < countSlots(slots))
-    return refused(
+    return rejected(
       'badSlots',
       `migration ${id} does not move all of the slots ${textOfSpans(command.slots)}, only ` +
         textOfSpans(migration.slots.slice(0, 8)),
     );
   if (!migration.hasRun)
-    return refused('migrationNotBegun', `migration ${id} has not begun: nothing can have moved`);
-  const { topology: after, moved } = handedOver(topology, migration, slots);
+    return rejected('migrationNotBegun', `migration ${id} has not begun: nothing can have moved`);
+  const { topology: after, moved } = reassignSlots(topology, migration, slots);
   if (moved === 0) return unchanged();
-  if (isEnded(migration)) return endedAlready(migration);
-  const isFresh = moved === countSlots(slots);
+  if (isEnded(migration)) return rejectEndedMigration(migration);
+  const isFirstReport = moved === countSlots(slots);
   const counted: MigrationRecord = {
     ...migration,
     moved: migration.moved + moved,
-    keys: migration.keys + (isFresh ? command.keys : 0),
-    bytes: migration.bytes + (isFresh ? command.bytes : 0),
+    keys: migration.keys + (isFirstReport ? command.keys : 0),
+    bytes: migration.bytes + (isFirstReport ? command.bytes : 0),
     freezeMsMax: Math.max(migration.freezeMsMax, command.freezeMs),
   };
-  const isDone = slotsLeft(after, migration) === 0;
-  return changed(withMigration(after, isDone ? ended(counted, 'done', nowMs) : counted));
+  const isDone = countRemainingSlots(after, migration) === 0;
+  return changed(withMigration(after, isDone ? markEnded(counted, 'done', nowMs) : counted));
 }
 
 export function applyFailMigration(
   topology: Topology,
   { id, reason }: CommandOf<'failMigration'>,
-): Effect {
-  const migration = knownMigration(topology, id);
-  if (isRefusal(migration)) return migration;
+): CommandEffect {
+  const migration = requireMigration(topology, id);
+  if (isRejection(migration)) return migration;
   if (isEnded(migration) || migration.state === 'cancelling' || migration.state === 'failing')
     return unchanged();
   if (!migration.hasRun)
-    return refused('migrationNotBegun', `migration ${id} has not begun: cancel it instead`);
+    return rejected('migrationNotBegun', `migration ${id} has not begun: cancel it instead`);
   const failing = {
     ...migration,
     state: 'failing',
@@ -298,33 +326,37 @@ export function applyFailMigration(
 export function applyEndMigration(
   topology: Topology,
   { id, nowMs }: CommandOf<'endMigration'>,
-): Effect {
-  const migration = knownMigration(topology, id);
-  if (isRefusal(migration)) return migration;
+): CommandEffect {
+  const migration = requireMigration(topology, id);
+  if (isRejection(migration)) return migration;
   const { state } = migration;
   if (state !== 'cancelling' && state !== 'failing') return unchanged();
-  const over = ended(migration, state === 'cancelling' ? 'cancelled' : 'failed', nowMs);
-  return changed(withMigration(topology, over));
+  const finished = markEnded(migration, state === 'cancelling' ? 'cancelled' : 'failed', nowMs);
+  return changed(withMigration(topology, finished));
 }
 
-function changedIf(topology: Topology, before: MigrationRecord, after: MigrationRecord): Effect {
+function updateMigrationIfChanged(
+  topology: Topology,
+  before: MigrationRecord,
+  after: MigrationRecord,
+): CommandEffect {
   const isSame = before === after || JSON.stringify(before) === JSON.stringify(after);
   return isSame ? unchanged() : changed(withMigration(topology, after));
 }
 
-function knownMigration({ migrations }: Topology, id: number): MigrationRecord | Refusal {
+function requireMigration({ migrations }: Topology, id: number): MigrationRecord | Rejection {
   return (
     migrations.find((each) => each.id === id) ??
-    refused(
+    rejected(
       'unknownMigration',
       `there is no migration ${id}: the cluster keeps only open ones and the last 100 that ended`,
     )
   );
 }
 
-function endedAlready({ id, state, source, target, reason }: MigrationRecord): Refusal {
+function rejectEndedMigration({ id, state, source, target, reason }: MigrationRecord): Rejection {
   const why = reason === '' ? '' : ` (${reason})`;
-  return refused(
+  return rejected(
     'migrationEnded',
     state === 'done'
       ? `migration ${id} is done: all its slots belong to shard ${target}; start one in the other ` +

@@ -12,16 +12,16 @@
  * migration ends.
  */
 import { overlaid, type SlotRange } from '../slots/slot-map.js';
-import { settingOf } from './settings.js';
+import { getSetting } from './settings.js';
 import { rangesWithPins } from './pins.js';
 import { slotCount } from '../slots/slot.js';
 import { countSlots, partsOf, type SlotSpan } from '../slots/slot-spans.js';
 import type { MigrationRecord, MigrationState, PinRecord, Topology } from './topology.js';
 
 /** Number of ended migrations that stay visible, besides those that a running operation waits for. */
-const endedMax = 100;
+const endedMigrationsMax = 100;
 /** Limit of active migrations to one target, so that one can copy while another one ends. */
-const perTargetMax = 2;
+const migrationsPerTargetMax = 2;
 export const reasonLengthMax = 512;
 
 export function isEnded({ state }: Pick<MigrationRecord, 'state'>): boolean {
@@ -38,7 +38,10 @@ export function openMigrations({ migrations }: Topology): readonly MigrationReco
 }
 
 /** Counts the slots of a migration that its source still has. */
-export function slotsLeft(topology: Topology, { slots, source }: MigrationRecord): number {
+export function countRemainingSlots(
+  topology: Topology,
+  { slots, source }: MigrationRecord,
+): number {
   const parts = partsOf(rangesWithPins(topology), slots);
   return countSlots(parts.filter(({ shard }) => shard === source));
 }
@@ -47,10 +50,10 @@ export function withMigration(topology: Topology, migration: MigrationRecord): T
   const migrations = topology.migrations.map((each) =>
     each.id === migration.id ? migration : each,
   );
-  return { ...topology, migrations: withoutOldest(topology, migrations) };
+  return { ...topology, migrations: pruneEndedMigrations(topology, migrations) };
 }
 
-export function ended(
+export function markEnded(
   migration: MigrationRecord,
   state: Extract<MigrationState, 'done' | 'cancelled' | 'failed'>,
   nowMs: number,
@@ -59,7 +62,7 @@ export function ended(
 }
 
 /** Cancels an open migration; one that is already ending continues to its end. */
-export function cancelled(
+export function markCancelled(
   migration: MigrationRecord,
   reason: string,
   nowMs: number,
@@ -68,32 +71,39 @@ export function cancelled(
   const withReason = { ...migration, reason: reason.slice(0, reasonLengthMax) };
   return migration.hasRun
     ? { ...withReason, state: 'cancelling' }
-    : ended(withReason, 'cancelled', nowMs);
+    : markEnded(withReason, 'cancelled', nowMs);
 }
 
 /** Gives those of the slots to the target that the source owns, and returns how many these were. */
-export function handedOver(
+export function reassignSlots(
   topology: Topology,
   { source, target }: MigrationRecord,
   slots: readonly SlotSpan[],
 ): { readonly topology: Topology; readonly moved: number } {
   const parts = partsOf(rangesWithPins(topology), slots).filter(({ shard }) => shard === source);
   if (parts.length === 0) return { topology, moved: 0 };
-  const given = parts.map((part) => ({ ...part, shard: target, epoch: part.epoch + 1 }));
-  const hashed = given.filter(({ first }) => first < slotCount);
+  const reassigned = parts.map((part) => ({ ...part, shard: target, epoch: part.epoch + 1 }));
+  const hashSlotRanges = reassigned.filter(({ first }) => first < slotCount);
   return {
     topology: {
       ...topology,
-      slots: hashed.length === 0 ? topology.slots : overlaid(topology.slots, hashed),
-      pins: hashed.length === given.length ? topology.pins : movedPins(topology.pins, given),
+      slots:
+        hashSlotRanges.length === 0 ? topology.slots : overlaid(topology.slots, hashSlotRanges),
+      pins:
+        hashSlotRanges.length === reassigned.length
+          ? topology.pins
+          : reassignPins(topology.pins, reassigned),
     },
     moved: countSlots(parts),
   };
 }
 
-function movedPins(pins: readonly PinRecord[], given: readonly SlotRange[]): readonly PinRecord[] {
+function reassignPins(
+  pins: readonly PinRecord[],
+  reassigned: readonly SlotRange[],
+): readonly PinRecord[] {
   return pins.map((pin) => {
-    const owner = given.find(({ first }) => first === pin.slot);
+    const owner = reassigned.find(({ first }) => first === pin.slot);
     return owner === undefined ? pin : { ...pin, shard: owner.shard, epoch: owner.epoch };
   });
 }
@@ -103,10 +113,10 @@ function movedPins(pins: readonly PinRecord[], given: readonly SlotRange[]): rea
  * source and two to each target. Migrations that are being cleaned up count too, since they still need
  * resources.
  */
-export function promoted(topology: Topology): Topology {
+export function startQueuedMigrations(topology: Topology): Topology {
   const queued = topology.migrations.filter(({ state }) => state === 'queued');
   if (queued.length === 0) return topology;
-  const max = settingOf(topology.settings, 'migrationsMax');
+  const max = getSetting(topology.settings, 'migrationsMax');
   const active = topology.migrations.filter(isActive);
   const sources = new Set(active.map(({ source }) => source));
   const targets = new Map<number, number>();
@@ -115,7 +125,7 @@ export function promoted(topology: Topology): Topology {
   for (const each of queued) {
     if (active.length + chosen.size >= max) break;
     const inbound = targets.get(each.target) ?? 0;
-    if (sources.has(each.source) || inbound >= perTargetMax) continue;
+    if (sources.has(each.source) || inbound >= migrationsPerTargetMax) continue;
     sources.add(each.source);
     targets.set(each.target, inbound + 1);
     chosen.add(each);
@@ -128,18 +138,18 @@ export function promoted(topology: Topology): Topology {
 }
 
 /** Removes the migrations that ended first, except those that a running operation waits for. */
-function withoutOldest(
+function pruneEndedMigrations(
   { operations }: Topology,
   migrations: readonly MigrationRecord[],
 ): readonly MigrationRecord[] {
-  const over = migrations.filter(isEnded);
-  if (over.length <= endedMax) return migrations;
+  const endedMigrations = migrations.filter(isEnded);
+  if (endedMigrations.length <= endedMigrationsMax) return migrations;
   const awaited = new Set(
     operations.flatMap((each) => (each.state === 'running' ? (each.migrations ?? []) : [])),
   );
-  const oldest = over
+  const oldest = endedMigrations
     .toSorted((a, b) => a.endedMs - b.endedMs || a.id - b.id)
-    .slice(0, over.length - endedMax)
+    .slice(0, endedMigrations.length - endedMigrationsMax)
     .filter(({ id }) => !awaited.has(id));
   const gone = new Set(oldest);
   return migrations.filter((each) => !gone.has(each));

@@ -1,29 +1,29 @@
 /** Applies commands about nodes: joining, states, weights, labels, draining and removal. */
 import { nodeId } from '../../raft/index.js';
-import type { CommandOf, Refusal } from './commands.js';
+import type { CommandOf, Rejection } from './commands.js';
 import {
   changed,
-  companion,
-  isRefusal,
-  presentNode,
-  receivingNode,
-  refused,
+  checkHostAntiAffinity,
+  isRejection,
+  requireNode,
+  requireUpNode,
+  rejected,
   unchanged,
   withNode,
-  type Effect,
+  type CommandEffect,
 } from './effect.js';
 import {
   endDrain,
-  endReplacementsOf,
-  openOperation,
-  runningDrain,
-  undrained,
+  endNodeReplacements,
+  startOperation,
+  findRunningDrain,
+  undrainNode,
 } from './operations.js';
 import {
-  establishedReplicas,
-  hostOf,
-  nodeOf,
-  presentReplicas,
+  listReplicasWithData,
+  getNodeHost,
+  findNode,
+  listPossibleMembers,
   type NodeRecord,
   type OperationRecord,
   type ReplicaRecord,
@@ -43,12 +43,13 @@ type NodeFields = Pick<
 type Addresses = Pick<NodeRecord, 'peerAddress' | 'clientAddress'>;
 
 /** Adds a node. The directory id identifies it, so a repeated join makes no second node. */
-export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>): Effect {
+export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>): CommandEffect {
   const { directoryId, peerAddress, clientAddress, labels, weight, nowMs } = command;
-  const problem = problemOfNode(command, { anonymous: false });
+  const problem = validateNode(command, { allowsEmptyDirectoryId: false });
   if (problem !== undefined) return problem;
   const known = topology.nodes.find((node) => node.directoryId === directoryId);
-  if (known !== undefined) return rejoin(topology, known, { peerAddress, clientAddress });
+  if (known !== undefined)
+    return updateNodeAddresses(topology, known, { peerAddress, clientAddress });
   const founder = topology.nodes.find(
     (node) =>
       node.directoryId === '' &&
@@ -58,10 +59,10 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
   );
   if (founder !== undefined)
     return changed(withNode(topology, { ...founder, directoryId }), { node: founder.id });
-  const taken = addressTaken(topology, command);
+  const taken = checkAddressesFree(topology, command);
   if (taken !== undefined) return taken;
   if (topology.nodes.filter(({ state }) => state !== 'removed').length >= nodesMax)
-    return refused(
+    return rejected(
       'tooManyNodes',
       `the cluster has ${nodesMax} nodes, which is the limit: remove one first`,
     );
@@ -87,39 +88,46 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
 }
 
 /** Changes a node's addresses. Unlike a join it adds no node, as another cluster may use an old address. */
-export function applyMoveNode(topology: Topology, command: CommandOf<'moveNode'>): Effect {
+export function applyMoveNode(topology: Topology, command: CommandOf<'moveNode'>): CommandEffect {
   const { directoryId, peerAddress, clientAddress } = command;
   const known = topology.nodes.find((node) => node.directoryId === directoryId);
   if (directoryId === '' || known === undefined)
-    return refused(
+    return rejected(
       'unknownNode',
       `cluster '${topology.clusterId}' has no node with data directory ${directoryId}`,
     );
   const addresses = { peerAddress, clientAddress };
   return (
-    problemOfNode({ ...known, ...addresses }, { anonymous: false }) ??
-    rejoin(topology, known, addresses)
+    validateNode({ ...known, ...addresses }, { allowsEmptyDirectoryId: false }) ??
+    updateNodeAddresses(topology, known, addresses)
   );
 }
 
 /** Records the addresses of a known node. Its labels and weight stay as operators have set them. */
-function rejoin(topology: Topology, known: NodeRecord, addresses: Addresses): Effect {
-  const node = presentNode(topology, known.id);
-  if (isRefusal(node)) return node;
+function updateNodeAddresses(
+  topology: Topology,
+  known: NodeRecord,
+  addresses: Addresses,
+): CommandEffect {
+  const node = requireNode(topology, known.id);
+  if (isRejection(node)) return node;
   const { peerAddress, clientAddress } = addresses;
   if (node.peerAddress === peerAddress && node.clientAddress === clientAddress)
     return unchanged({ node: node.id });
   return (
-    addressTaken(topology, addresses, node.id) ??
+    checkAddressesFree(topology, addresses, node.id) ??
     changed(withNode(topology, { ...node, ...addresses }), { node: node.id })
   );
 }
 
-export function applySetNodeState(topology: Topology, command: CommandOf<'setNodeState'>): Effect {
-  const node = presentNode(topology, command.node);
-  if (isRefusal(node)) return node;
+export function applySetNodeState(
+  topology: Topology,
+  command: CommandOf<'setNodeState'>,
+): CommandEffect {
+  const node = requireNode(topology, command.node);
+  if (isRejection(node)) return node;
   if (node.state === 'draining')
-    return refused(
+    return rejected(
       'nodeDraining',
       `node ${node.id} is draining and cannot become ${command.state}: undrain it first`,
     );
@@ -129,36 +137,36 @@ export function applySetNodeState(topology: Topology, command: CommandOf<'setNod
   );
 }
 
-export function applySetWeight(topology: Topology, command: CommandOf<'setWeight'>): Effect {
+export function applySetWeight(topology: Topology, command: CommandOf<'setWeight'>): CommandEffect {
   const { weight } = command;
-  const node = presentNode(topology, command.node);
-  if (isRefusal(node)) return node;
-  const problem = problemOfWeight(weight);
+  const node = requireNode(topology, command.node);
+  if (isRejection(node)) return node;
+  const problem = validateWeight(weight);
   if (problem !== undefined) return problem;
   return node.weight === weight ? unchanged() : changed(withNode(topology, { ...node, weight }));
 }
 
-export function applySetLabels(topology: Topology, command: CommandOf<'setLabels'>): Effect {
-  const node = presentNode(topology, command.node);
-  if (isRefusal(node)) return node;
-  const problem = problemOfLabels(command.labels);
+export function applySetLabels(topology: Topology, command: CommandOf<'setLabels'>): CommandEffect {
+  const node = requireNode(topology, command.node);
+  if (isRejection(node)) return node;
+  const problem = validateLabels(command.labels);
   if (problem !== undefined) return problem;
   const labels = sortedLabels(command.labels);
   if (JSON.stringify(labels) === JSON.stringify(node.labels)) return unchanged();
   const labelled = { ...node, labels };
-  return companionOnHost(topology, labelled) ?? changed(withNode(topology, labelled));
+  return checkHostLabelConflict(topology, labelled) ?? changed(withNode(topology, labelled));
 }
 
 /** Refuses a `host` label if another node on that host has a replica of the same shard. */
-function companionOnHost(topology: Topology, labelled: NodeRecord): Refusal | undefined {
-  const host = hostOf(labelled);
+function checkHostLabelConflict(topology: Topology, labelled: NodeRecord): Rejection | undefined {
+  const host = getNodeHost(labelled);
   for (const shard of topology.shards) {
-    const replicas = presentReplicas(topology, shard);
+    const replicas = listPossibleMembers(topology, shard);
     if (!replicas.some(({ node }) => node === labelled.id)) continue;
     for (const { node } of replicas) {
-      const other = nodeOf(topology, node);
-      if (other === undefined || other.id === labelled.id || hostOf(other) !== host) continue;
-      return refused(
+      const other = findNode(topology, node);
+      if (other === undefined || other.id === labelled.id || getNodeHost(other) !== host) continue;
+      return rejected(
         'sharedHost',
         `node ${labelled.id} would share ${host} with node ${other.id}, and both have a replica ` +
           `of shard ${shard.id}: move one of these replicas first`,
@@ -168,17 +176,17 @@ function companionOnHost(topology: Topology, labelled: NodeRecord): Refusal | un
   return undefined;
 }
 
-export function applyDrain(topology: Topology, command: CommandOf<'drain'>): Effect {
+export function applyDrain(topology: Topology, command: CommandOf<'drain'>): CommandEffect {
   const { nowMs } = command;
-  const node = presentNode(topology, command.node);
-  if (isRefusal(node)) return node;
-  const running = runningDrain(topology, node.id);
-  if (running !== undefined) return drainedAlready(running, command);
-  const to = command.to === undefined ? undefined : successorOf(topology, node, command.to);
-  if (to !== undefined && isRefusal(to)) return to;
+  const node = requireNode(topology, command.node);
+  if (isRejection(node)) return node;
+  const running = findRunningDrain(topology, node.id);
+  if (running !== undefined) return handleRepeatedDrain(running, command);
+  const to = command.to === undefined ? undefined : requireDrainTarget(topology, node, command.to);
+  if (to !== undefined && isRejection(to)) return to;
   const draining = node.state === 'draining';
   const since = draining ? node.stateSinceMs : nowMs;
-  const { topology: opened, id: operation } = openOperation(
+  const { topology: opened, id: operation } = startOperation(
     withNode(topology, { ...node, state: 'draining', stateSinceMs: since }),
     {
       kind: 'drainNode',
@@ -191,25 +199,29 @@ export function applyDrain(topology: Topology, command: CommandOf<'drain'>): Eff
   return changed(opened, { operation });
 }
 
-function drainedAlready(running: OperationRecord, { to }: CommandOf<'drain'>): Effect {
+function handleRepeatedDrain(running: OperationRecord, { to }: CommandOf<'drain'>): CommandEffect {
   if (to === undefined || to === running.to) return unchanged({ operation: running.id });
   const where = running.to === undefined ? 'any node with room' : `node ${running.to}`;
-  return refused(
+  return rejected(
     'operationRunning',
     `node ${running.node} is already being drained to ${where}: undrain it first`,
   );
 }
 
 /** Finds the node `id`, or refuses it if it cannot take all shard replicas of `leaving`. */
-function successorOf(topology: Topology, leaving: NodeRecord, id: number): NodeRecord | Refusal {
+function requireDrainTarget(
+  topology: Topology,
+  leaving: NodeRecord,
+  id: number,
+): NodeRecord | Rejection {
   if (id === leaving.id)
-    return refused('badNode', `node ${id} cannot replace itself: name another node`);
-  const to = receivingNode(topology, id);
-  if (isRefusal(to)) return to;
+    return rejected('badNode', `node ${id} cannot replace itself: name another node`);
+  const to = requireUpNode(topology, id);
+  if (isRejection(to)) return to;
   for (const { id: shard, replicas } of topology.shards) {
     const others = replicas.filter(({ node }) => node !== leaving.id);
     if (others.length === replicas.length) continue;
-    const shared = companion(topology, others, to, `shard ${shard}`);
+    const shared = checkHostAntiAffinity(topology, others, to, `shard ${shard}`);
     if (shared !== undefined) return shared;
   }
   return to;
@@ -218,26 +230,29 @@ function successorOf(topology: Topology, leaving: NodeRecord, id: number): NodeR
 export function applyUndrain(
   topology: Topology,
   { node: id, nowMs }: CommandOf<'undrain'>,
-): Effect {
-  const node = presentNode(topology, id);
-  if (isRefusal(node)) return node;
+): CommandEffect {
+  const node = requireNode(topology, id);
+  if (isRejection(node)) return node;
   if (node.state !== 'draining') return unchanged();
   const ended = endDrain(topology, node.id, { state: 'cancelled', progress: 'undrained' });
-  return changed(undrained(ended, node.id, nowMs));
+  return changed(undrainNode(ended, node.id, nowMs));
 }
 
-export function applyRemoveNode(topology: Topology, command: CommandOf<'removeNode'>): Effect {
-  const known = nodeOf(topology, command.node);
+export function applyRemoveNode(
+  topology: Topology,
+  command: CommandOf<'removeNode'>,
+): CommandEffect {
+  const known = findNode(topology, command.node);
   if (known?.state === 'removed') return unchanged();
-  const node = presentNode(topology, command.node);
-  if (isRefusal(node)) return node;
-  const left = replicasOn(topology, node);
-  const problem = command.force ? lastReplicaOn(topology, node) : replicasLeft(node, left);
+  const node = requireNode(topology, command.node);
+  if (isRejection(node)) return node;
+  const left = describeNodeReplicas(topology, node);
+  const problem = command.force ? checkNotLastReplica(topology, node) : checkNodeEmpty(node, left);
   if (problem !== undefined) return problem;
   const { nowMs } = command;
-  const without = withoutReplicas(endReplacementsOf(topology, node.id), node);
+  const without = withoutNodeReplicas(endNodeReplacements(topology, node.id), node);
   const drained = endDrain(without, node.id, { state: 'done', progress: 'node removed' });
-  const { topology: recorded, id: operation } = openOperation(
+  const { topology: recorded, id: operation } = startOperation(
     withNode(drained, { ...node, state: 'removed', stateSinceMs: nowMs }),
     { kind: 'removeNode', what: `node ${node.id}`, node: node.id },
     nowMs,
@@ -247,9 +262,9 @@ export function applyRemoveNode(topology: Topology, command: CommandOf<'removeNo
 }
 
 /** Lists the node's replicas for a message. `apply` stores the text, so it must stay as it is (D16). */
-function replicasOn(topology: Topology, { id }: NodeRecord): readonly string[] {
+function describeNodeReplicas(topology: Topology, { id }: NodeRecord): readonly string[] {
   const shards = topology.shards.filter((shard) =>
-    presentReplicas(topology, shard).some(({ node }) => node === id),
+    listPossibleMembers(topology, shard).some(({ node }) => node === id),
   );
   return [
     ...(topology.metadata.some(({ node }) => node === id) ? ['metadata'] : []),
@@ -257,10 +272,10 @@ function replicasOn(topology: Topology, { id }: NodeRecord): readonly string[] {
   ];
 }
 
-function replicasLeft(node: NodeRecord, left: readonly string[]): Refusal | undefined {
+function checkNodeEmpty(node: NodeRecord, left: readonly string[]): Rejection | undefined {
   if (left.length === 0) return undefined;
   const shown = left.length > 8 ? [...left.slice(0, 8), `${left.length - 8} more`] : left;
-  return refused(
+  return rejected(
     'replicasLeft',
     `node ${node.id} still has replicas of ${shown.join(', ')}: drain it and wait until it is empty. ` +
       'Removal by force gives these replicas up at once: a shard whose other replicas lag or are lost ' +
@@ -269,23 +284,23 @@ function replicasLeft(node: NodeRecord, left: readonly string[]): Refusal | unde
 }
 
 /** Refuses to remove a node, even by force, if it has the only copy of a shard or of the metadata. */
-function lastReplicaOn(topology: Topology, { id }: NodeRecord): Refusal | undefined {
-  const only = (replicas: readonly ReplicaRecord[]): boolean =>
+function checkNotLastReplica(topology: Topology, { id }: NodeRecord): Rejection | undefined {
+  const isOnlyOnNode = (replicas: readonly ReplicaRecord[]): boolean =>
     replicas.length > 0 && replicas.every(({ node }) => node === id);
-  const shard = topology.shards.find((each) => only(establishedReplicas(topology, each)));
-  const what = only(topology.metadata)
+  const shard = topology.shards.find((each) => isOnlyOnNode(listReplicasWithData(topology, each)));
+  const what = isOnlyOnNode(topology.metadata)
     ? 'the metadata group'
     : shard === undefined
       ? undefined
       : `shard ${shard.id}`;
   if (what === undefined) return undefined;
-  return refused(
+  return rejected(
     'lastReplica',
     `node ${id} has the only replica of ${what}: add a replica on another node first`,
   );
 }
 
-function withoutReplicas(topology: Topology, { id }: NodeRecord): Topology {
+function withoutNodeReplicas(topology: Topology, { id }: NodeRecord): Topology {
   const has = (replicas: readonly ReplicaRecord[]): boolean =>
     replicas.some(({ node }) => node === id);
   const rest = (replicas: readonly ReplicaRecord[]): readonly ReplicaRecord[] =>
@@ -300,38 +315,41 @@ function withoutReplicas(topology: Topology, { id }: NodeRecord): Topology {
 }
 
 /** Refuses invalid fields of a node. `anonymous`: its directory id may still be unknown. */
-export function problemOfNode(
+export function validateNode(
   node: NodeFields,
-  { anonymous }: { readonly anonymous: boolean },
-): Refusal | undefined {
-  if (!/^[0-9a-f]{32}$/.test(node.directoryId) && !(anonymous && node.directoryId === ''))
-    return refused(
+  { allowsEmptyDirectoryId }: { readonly allowsEmptyDirectoryId: boolean },
+): Rejection | undefined {
+  if (
+    !/^[0-9a-f]{32}$/.test(node.directoryId) &&
+    !(allowsEmptyDirectoryId && node.directoryId === '')
+  )
+    return rejected(
       'badNode',
       `directory id must be 32 hexadecimal digits, got '${node.directoryId}'`,
     );
-  return problemOfAddresses(node) ?? problemOfLabels(node.labels) ?? problemOfWeight(node.weight);
+  return validateAddresses(node) ?? validateLabels(node.labels) ?? validateWeight(node.weight);
 }
 
-function problemOfAddresses({ peerAddress, clientAddress }: Addresses): Refusal | undefined {
+function validateAddresses({ peerAddress, clientAddress }: Addresses): Rejection | undefined {
   for (const address of [peerAddress, clientAddress]) {
     const port = Number(/^\S{1,255}:(\d{1,5})$/.exec(address)?.[1]);
     if (!(port >= 1 && port <= 65_535))
-      return refused(
+      return rejected(
         'badAddress',
         `address must be host:port with port 1 to 65535, got '${address}'`,
       );
   }
   if (peerAddress !== clientAddress) return undefined;
-  return refused(
+  return rejected(
     'badAddress',
     `${peerAddress} is given for peers and for clients: use a port of its own for each`,
   );
 }
 
-function problemOfLabels(labels: Readonly<Record<string, string>>): Refusal | undefined {
+function validateLabels(labels: Readonly<Record<string, string>>): Rejection | undefined {
   const entries = Object.entries(labels);
   if (entries.length > labelsMax)
-    return refused('badLabels', `a node has at most ${labelsMax} labels, got ${entries.length}`);
+    return rejected('badLabels', `a node has at most ${labelsMax} labels, got ${entries.length}`);
   const bad = entries.find(
     ([name, value]) =>
       !/^[a-z][a-z0-9._/-]{0,62}$/.test(name) ||
@@ -339,16 +357,16 @@ function problemOfLabels(labels: Readonly<Record<string, string>>): Refusal | un
       Buffer.byteLength(value) > labelBytesMax,
   );
   if (bad === undefined) return undefined;
-  return refused(
+  return rejected(
     'badLabels',
     `label ${bad[0]}=${bad[1]} is not valid: a name has up to 63 lower-case letters, digits and ` +
       `._/-, the first a letter, and a value has 1 to ${labelBytesMax} bytes`,
   );
 }
 
-function problemOfWeight(weight: number): Refusal | undefined {
+function validateWeight(weight: number): Rejection | undefined {
   if (Number.isInteger(weight) && weight >= 1 && weight <= weightMax) return undefined;
-  return refused(
+  return rejected(
     'badWeight',
     `weight must be an integer from 1 to ${weightMax} (usually 100), got ${weight}: ` +
       'to empty a node, drain it',
@@ -356,18 +374,18 @@ function problemOfWeight(weight: number): Refusal | undefined {
 }
 
 /** Refuses an address that another node uses for peers or clients. */
-export function addressTaken(
+export function checkAddressesFree(
   topology: Topology,
   { peerAddress, clientAddress }: Addresses,
-  except = 0,
-): Refusal | undefined {
+  exceptNode = 0,
+): Rejection | undefined {
   for (const node of topology.nodes) {
-    if (node.id === except || node.state === 'removed') continue;
+    if (node.id === exceptNode || node.state === 'removed') continue;
     const taken = [node.peerAddress, node.clientAddress].find(
       (address) => address === peerAddress || address === clientAddress,
     );
     if (taken !== undefined)
-      return refused(
+      return rejected(
         'addressTaken',
         `${taken} is the address of node ${node.id}: give the new node another one, or remove ` +
           `node ${node.id} if it is gone for good`,

@@ -1,47 +1,58 @@
 /** Applies commands about pins, from operators and from shards (states: pins.ts). */
 import { slotCount, pinSlotMax, type Slot } from '../slots/slot.js';
-import type { CommandOf, Refusal } from './commands.js';
-import { changed, isRefusal, presentShard, refused, unchanged, type Effect } from './effect.js';
-import { leavingTarget, startMigrations, waitForPin } from './migration-commands.js';
+import type { CommandOf, Rejection } from './commands.js';
+import {
+  changed,
+  isRejection,
+  requireShard,
+  rejected,
+  unchanged,
+  type CommandEffect,
+} from './effect.js';
+import {
+  checkTargetNotMerging,
+  startMigrations,
+  rejectPinInTransition,
+} from './migration-commands.js';
 import { openMigrations } from './migrations.js';
 import {
-  homeOf,
-  keyOfPin,
-  nameOfPin,
-  overlappingPin,
-  ownerOf,
+  hashSlotOfPin,
+  decodePinKey,
+  describePin,
+  findOverlappingPin,
+  findSlotOwner,
   pinKeyBytesMax,
   pinsMax,
   pinsPerSlotMax,
-  pinUnderWay,
-  samePin,
+  findPinInTransition,
+  findPinByKey,
   withPin,
 } from './pins.js';
 import type { PinRecord, Topology } from './topology.js';
 
-type Named = Pick<PinRecord, 'key' | 'isPrefix'>;
+type PinKey = Pick<PinRecord, 'key' | 'isPrefix'>;
 
-export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>): Effect {
+export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>): CommandEffect {
   const { key, isPrefix, nowMs } = command;
-  const problem = problemOfName(command);
-  if (problem !== undefined) return refused('badPin', problem);
-  const target = presentShard(topology, command.shard);
-  if (isRefusal(target)) return target;
-  const known = samePin(topology, command);
+  const problem = validatePinKey(command);
+  if (problem !== undefined) return rejected('badPin', problem);
+  const target = requireShard(topology, command.shard);
+  if (isRejection(target)) return target;
+  const known = findPinByKey(topology, command);
   if (known !== undefined)
     return known.target === target.id && known.state !== 'unpinning'
       ? unchanged({ pin: known.slot })
-      : pinnedAlready(known);
+      : rejectExistingPin(known);
   const slot = topology.next.pin as Slot;
   const pin = { slot, key, isPrefix };
-  const refusal =
-    leavingTarget(topology, target) ??
-    noRoom(topology, pin) ??
-    overlaps(topology, pin) ??
-    slotBusy(topology, homeOf(pin));
-  if (refusal !== undefined) return refusal;
-  const shard = ownerOf(topology, homeOf(pin));
-  if (shard === undefined) throw new Error(`slot ${homeOf(pin)} belongs to no shard`);
+  const rejection =
+    checkTargetNotMerging(topology, target) ??
+    checkPinLimits(topology, pin) ??
+    checkNoOverlappingPin(topology, pin) ??
+    checkSlotIdle(topology, hashSlotOfPin(pin));
+  if (rejection !== undefined) return rejection;
+  const shard = findSlotOwner(topology, hashSlotOfPin(pin));
+  if (shard === undefined) throw new Error(`slot ${hashSlotOfPin(pin)} belongs to no shard`);
   const { next } = topology;
   const record: PinRecord = {
     ...pin,
@@ -64,8 +75,8 @@ export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>):
 }
 
 /** Names what is wrong with a key or prefix; undefined: nothing. */
-function problemOfName({ key, isPrefix }: Named): string | undefined {
-  const bytes = keyOfPin({ key });
+function validatePinKey({ key, isPrefix }: PinKey): string | undefined {
+  const bytes = decodePinKey({ key });
   if (Buffer.from(bytes).toString('base64') !== key) return 'the key is not valid base64';
   const what = isPrefix ? 'prefix' : 'key';
   if (bytes.byteLength === 0) return `the ${what} is empty: name at least 1 byte`;
@@ -74,39 +85,42 @@ function problemOfName({ key, isPrefix }: Named): string | undefined {
   const text = Buffer.from(bytes).toString('latin1');
   if (isPrefix && !/^[^{]*\{[^}]+\}/s.test(text))
     return (
-      `${nameOfPin({ key, isPrefix })} has no complete {tag}, so its keys are in many slots: put ` +
+      `${describePin({ key, isPrefix })} has no complete {tag}, so its keys are in many slots: put ` +
       'their common part into a tag, as in {user:42}'
     );
   return undefined;
 }
 
-function pinnedAlready(pin: PinRecord): Refusal {
+function rejectExistingPin(pin: PinRecord): Rejection {
   const { slot, shard, state } = pin;
-  return refused(
+  return rejected(
     'pinExists',
     state === 'unpinning'
-      ? `${nameOfPin(pin)} is being unpinned (slot ${slot}): wait until that ends, then pin it again`
-      : `${nameOfPin(pin)} is pinned already, as slot ${slot} of shard ${shard}: move it with quorate ` +
+      ? `${describePin(pin)} is being unpinned (slot ${slot}): wait until that ends, then pin it again`
+      : `${describePin(pin)} is pinned already, as slot ${slot} of shard ${shard}: move it with quorate ` +
           `migration start --slots ${slot} --to SHARD`,
   );
 }
 
-function noRoom(topology: Topology, pin: { readonly slot: Slot } & Named): Refusal | undefined {
+function checkPinLimits(
+  topology: Topology,
+  pin: { readonly slot: Slot } & PinKey,
+): Rejection | undefined {
   const { pins } = topology;
   if (pins.length >= pinsMax)
-    return refused(
+    return rejected(
       'tooManyPins',
       `there are ${pins.length} pins, the limit is ${pinsMax}: unpin one`,
     );
-  const home = homeOf(pin);
-  const here = pins.filter((each) => homeOf(each) === home).length;
-  if (here >= pinsPerSlotMax)
-    return refused(
+  const hashSlot = hashSlotOfPin(pin);
+  const pinsInSlot = pins.filter((each) => hashSlotOfPin(each) === hashSlot).length;
+  if (pinsInSlot >= pinsPerSlotMax)
+    return rejected(
       'tooManyPins',
-      `slot ${home} has ${here} pins, the limit is ${pinsPerSlotMax}: pin them by one prefix, or unpin one`,
+      `slot ${hashSlot} has ${pinsInSlot} pins, the limit is ${pinsPerSlotMax}: pin them by one prefix, or unpin one`,
     );
   if (pin.slot > pinSlotMax)
-    return refused(
+    return rejected(
       'tooManyPins',
       `all ${pinSlotMax - slotCount + 1} pin ids have been used, and none is used again: ` +
         'create a new cluster, and load a dump into it',
@@ -114,82 +128,90 @@ function noRoom(topology: Topology, pin: { readonly slot: Slot } & Named): Refus
   return undefined;
 }
 
-function overlaps(topology: Topology, pin: { readonly slot: Slot } & Named): Refusal | undefined {
-  const other = overlappingPin(topology, pin);
+function checkNoOverlappingPin(
+  topology: Topology,
+  pin: { readonly slot: Slot } & PinKey,
+): Rejection | undefined {
+  const other = findOverlappingPin(topology, pin);
   if (other === undefined) return undefined;
-  return refused(
+  return rejected(
     'pinExists',
-    `${nameOfPin(pin)} and ${nameOfPin(other)}, which is pinned as slot ${other.slot}, have keys in ` +
+    `${describePin(pin)} and ${describePin(other)}, which is pinned as slot ${other.slot}, have keys in ` +
       'common: unpin the latter first',
   );
 }
 
 /** Refuses to pin or unpin in a slot that migrates or has another unfinished pin. */
-function slotBusy(topology: Topology, slot: Slot): Refusal | undefined {
+function checkSlotIdle(topology: Topology, slot: Slot): Rejection | undefined {
   const migration = openMigrations(topology).find(({ slots }) =>
     slots.some(({ first, last }) => slot >= first && slot <= last),
   );
   if (migration !== undefined)
-    return refused(
+    return rejected(
       'slotMigrating',
       `migration ${migration.id} moves slot ${slot}: wait until it ends, or cancel it`,
     );
-  const other = pinUnderWay(topology, [{ first: slot, last: slot }]);
-  return other === undefined ? undefined : waitForPin(other);
+  const other = findPinInTransition(topology, [{ first: slot, last: slot }]);
+  return other === undefined ? undefined : rejectPinInTransition(other);
 }
 
-export function applyUnpinKeys(topology: Topology, command: CommandOf<'unpinKeys'>): Effect {
-  const pin = samePin(topology, command);
+export function applyUnpinKeys(topology: Topology, command: CommandOf<'unpinKeys'>): CommandEffect {
+  const pin = findPinByKey(topology, command);
   if (pin === undefined)
-    return refused(
+    return rejected(
       'unknownPin',
-      `${nameOfPin(command)} is not pinned: quorate slot map lists the pins`,
+      `${describePin(command)} is not pinned: quorate slot map lists the pins`,
     );
   const { slot, state } = pin;
   if (state === 'pinning')
-    return refused(
+    return rejected(
       'slotMigrating',
-      `${nameOfPin(pin)} is still being pinned (slot ${slot}): wait until that ends, then unpin it`,
+      `${describePin(pin)} is still being pinned (slot ${slot}): wait until that ends, then unpin it`,
     );
-  const home = homeOf(pin);
+  const hashSlot = hashSlotOfPin(pin);
   const isMoving = openMigrations(topology).some(({ slots }) =>
     slots.some(({ first, last }) => slot >= first && slot <= last),
   );
-  if (state === 'unpinning' && (isMoving || pin.shard === ownerOf(topology, home)))
+  if (state === 'unpinning' && (isMoving || pin.shard === findSlotOwner(topology, hashSlot)))
     return unchanged({ pin: slot });
-  const refusal = state === 'unpinning' ? undefined : slotBusy(topology, home);
-  if (refusal !== undefined) return refusal;
+  const rejection = state === 'unpinning' ? undefined : checkSlotIdle(topology, hashSlot);
+  if (rejection !== undefined) return rejection;
   const begun = withPin(topology, { ...pin, state: 'unpinning', sinceMs: command.nowMs });
-  return withMigrationTo(begun, pin, ownerOf(topology, home) ?? pin.shard, command.nowMs);
+  return startPinMigration(
+    begun,
+    pin,
+    findSlotOwner(topology, hashSlot) ?? pin.shard,
+    command.nowMs,
+  );
 }
 
 /** Starts a migration of the pin to the shard, unless it is there. */
-function withMigrationTo(
+function startPinMigration(
   topology: Topology,
   { slot, shard }: PinRecord,
   target: number,
   nowMs: number,
-): Effect {
+): CommandEffect {
   if (shard === target) return changed(topology, { pin: slot });
   const slots = [{ first: slot, last: slot }];
   const started = startMigrations(topology, [{ slots, source: shard, target }], nowMs);
-  if (isRefusal(started)) return started;
+  if (isRejection(started)) return started;
   return changed(started.topology, { pin: slot, migrations: started.ids });
 }
 
 /** Records that the shard of the hash slot serves the pin, and starts its migration to the target. */
-export function applyPinFilled(topology: Topology, command: CommandOf<'pinFilled'>): Effect {
+export function applyPinFilled(topology: Topology, command: CommandOf<'pinFilled'>): CommandEffect {
   const pin = topology.pins.find(({ slot }) => slot === command.slot);
   if (pin?.state !== 'pinning') return unchanged();
   const filled: PinRecord = { ...pin, state: 'pinned', epoch: 1, sinceMs: command.nowMs };
-  const there = withPin(topology, filled);
-  const effect = withMigrationTo(there, filled, filled.target, command.nowMs);
+  const withFilledPin = withPin(topology, filled);
+  const effect = startPinMigration(withFilledPin, filled, filled.target, command.nowMs);
   // If the target is gone, or too many migrations are open, the pin stays and can be moved later.
-  return isRefusal(effect) ? changed(there) : effect;
+  return isRejection(effect) ? changed(withFilledPin) : effect;
 }
 
 /** Removes a pin when the shard of its hash slot reports that the keys are in that slot again. */
-export function applyPinGone(topology: Topology, { slot }: CommandOf<'pinGone'>): Effect {
+export function applyPinGone(topology: Topology, { slot }: CommandOf<'pinGone'>): CommandEffect {
   const pin = topology.pins.find((each) => each.slot === slot);
   if (pin?.state !== 'unpinning') return unchanged();
   return changed({ ...topology, pins: topology.pins.filter((each) => each !== pin) });

@@ -19,16 +19,16 @@ export const pinsPerSlotMax = 16;
 /** Limit of a pinned key or prefix: the default limit of keys. */
 export const pinKeyBytesMax = 4096;
 
-export function keyOfPin({ key }: Pick<PinRecord, 'key'>): Uint8Array {
+export function decodePinKey({ key }: Pick<PinRecord, 'key'>): Uint8Array {
   return Buffer.from(key, 'base64');
 }
 
-export function ruleOf(pin: Pick<PinRecord, 'slot' | 'key' | 'isPrefix'>): PinRule {
-  return { slot: pin.slot, key: keyOfPin(pin), isPrefix: pin.isPrefix };
+export function toPinRule(pin: Pick<PinRecord, 'slot' | 'key' | 'isPrefix'>): PinRule {
+  return { slot: pin.slot, key: decodePinKey(pin), isPrefix: pin.isPrefix };
 }
 
-export function homeOf(pin: Pick<PinRecord, 'key'>): Slot {
-  return slotOf(keyOfPin(pin));
+export function hashSlotOfPin(pin: Pick<PinRecord, 'key'>): Slot {
+  return slotOf(decodePinKey(pin));
 }
 
 /** Returns the slot map with a range of one slot for each pin at its end. */
@@ -41,35 +41,41 @@ export function rangesWithPins({ slots, pins }: Topology): readonly SlotRange[] 
 }
 
 /** Finds the shard of a slot or pin; undefined: there is no such pin. */
-export function ownerOf(topology: Topology, slot: Slot): number | undefined {
+export function findSlotOwner(topology: Topology, slot: Slot): number | undefined {
   return partsOf(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
 }
 
-export function isBetween({ state }: PinRecord): boolean {
+export function isPinInTransition({ state }: PinRecord): boolean {
   return state !== 'pinned';
 }
 
 /** Finds a pin whose keys are moving out of one of these slots, or back into it. */
-export function pinUnderWay({ pins }: Topology, slots: readonly SlotSpan[]): PinRecord | undefined {
+export function findPinInTransition(
+  { pins }: Topology,
+  slots: readonly SlotSpan[],
+): PinRecord | undefined {
   return pins.find((pin) => {
-    const home = homeOf(pin);
-    return isBetween(pin) && slots.some(({ first, last }) => home >= first && home <= last);
+    const hashSlot = hashSlotOfPin(pin);
+    return (
+      isPinInTransition(pin) &&
+      slots.some(({ first, last }) => hashSlot >= first && hashSlot <= last)
+    );
   });
 }
 
-export function samePin(
+export function findPinByKey(
   { pins }: Topology,
   { key, isPrefix }: Pick<PinRecord, 'key' | 'isPrefix'>,
 ): PinRecord | undefined {
   return pins.find((pin) => pin.key === key && pin.isPrefix === isPrefix);
 }
 
-export function overlappingPin(
+export function findOverlappingPin(
   { pins }: Topology,
   pin: Pick<PinRecord, 'slot' | 'key' | 'isPrefix'>,
 ): PinRecord | undefined {
-  const rule = ruleOf(pin);
-  return pins.find((each) => overlap(ruleOf(each), rule));
+  const rule = toPinRule(pin);
+  return pins.find((each) => overlap(toPinRule(each), rule));
 }
 
 export function withPin(topology: Topology, pin: PinRecord): Topology {
@@ -78,7 +84,7 @@ export function withPin(topology: Topology, pin: PinRecord): Topology {
 }
 
 /** Names a pin in messages: "key 'user:1'", "prefix '{a}'". */
-export function nameOfPin({ key, isPrefix }: Pick<PinRecord, 'key' | 'isPrefix'>): string {
+export function describePin({ key, isPrefix }: Pick<PinRecord, 'key' | 'isPrefix'>): string {
   const text = Buffer.from(key, 'base64').subarray(0, 64).toString('utf8');
   return `${isPrefix ? 'prefix' : 'key'} '${text}'`;
 }

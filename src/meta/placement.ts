@@ -7,13 +7,13 @@
  * each other, and others in proportion, except that no host can have more than one replica of a shard.
  */
 import type { NodeId } from '../../raft/index.js';
-import { spreadLeaders } from './leader-spread.js';
-import { hostOf, presentReplicas, type NodeRecord, type Topology } from './topology.js';
+import { balanceLeaders } from './leader-spread.js';
+import { getNodeHost, listPossibleMembers, type NodeRecord, type Topology } from './topology.js';
 
 interface Load {
   readonly weight: number;
   replicas: number;
-  firsts: number;
+  leaders: number;
 }
 
 interface NodeLoad extends Load {
@@ -33,7 +33,7 @@ export class Placement {
   }
 
   /** Counts the replicas of the nodes that are up. */
-  static of(topology: Topology): Placement {
+  static fromTopology(topology: Topology): Placement {
     const nodes = topology.nodes.filter(({ state }) => state === 'up').map(emptyLoad);
     const loads = new Map(nodes.map(({ load }) => [load.id, load]));
     for (const { replicas } of topology.shards) {
@@ -41,10 +41,10 @@ export class Placement {
         const load = loads.get(node);
         if (load === undefined) return;
         load.replicas++;
-        if (at === 0) load.firsts++;
+        if (at === 0) load.leaders++;
       });
     }
-    return new Placement(byHost(nodes));
+    return new Placement(groupByHost(nodes));
   }
 
   /** Number of hosts, and so the highest number of replicas that a shard can have. */
@@ -56,7 +56,7 @@ export class Placement {
   placeShards(count: number, replication: number): readonly (readonly NodeId[])[] {
     const placed = Array.from({ length: count }, () => this.placeShard(replication));
     const nodes = this.hosts.flatMap((host) => host.nodes);
-    return spreadLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
+    return balanceLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
   }
 
   /** Chooses the nodes of a new shard, the leader first, and counts their new replicas. */
@@ -73,7 +73,7 @@ export class Placement {
       host.replicas++;
       node.replicas++;
     }
-    return leaderFirst(chosen);
+    return orderLeaderFirst(chosen);
   }
 
   /** Chooses a node for one more replica, on none of the hosts `taken`. */
@@ -99,22 +99,22 @@ export function placeReplacement(
   const shard = topology.shards.find(({ id }) => id === shardId);
   if (shard === undefined) return undefined;
   const taken = new Set<string>();
-  for (const { node } of presentReplicas(topology, shard)) {
+  for (const { node } of listPossibleMembers(topology, shard)) {
     const record = topology.nodes.find(({ id }) => id === node);
-    if (record !== undefined && node !== leaving) taken.add(hostOf(record));
+    if (record !== undefined && node !== leaving) taken.add(getNodeHost(record));
   }
   const others = topology.nodes.filter(({ id }) => id !== leaving);
-  return Placement.of({ ...topology, nodes: others }).placeReplica(taken);
+  return Placement.fromTopology({ ...topology, nodes: others }).placeReplica(taken);
 }
 
 function emptyLoad(node: NodeRecord): { host: string; load: NodeLoad } {
   return {
-    host: hostOf(node),
-    load: { id: node.id, weight: node.weight, replicas: 0, firsts: 0 },
+    host: getNodeHost(node),
+    load: { id: node.id, weight: node.weight, replicas: 0, leaders: 0 },
   };
 }
 
-function byHost(nodes: readonly { host: string; load: NodeLoad }[]): readonly HostLoad[] {
+function groupByHost(nodes: readonly { host: string; load: NodeLoad }[]): readonly HostLoad[] {
   const groups = new Map<string, NodeLoad[]>();
   for (const { host, load } of nodes) {
     const group = groups.get(host);
@@ -126,7 +126,7 @@ function byHost(nodes: readonly { host: string; load: NodeLoad }[]): readonly Ho
     nodes: members,
     weight: sum(members, 'weight'),
     replicas: sum(members, 'replicas'),
-    firsts: sum(members, 'firsts'),
+    leaders: sum(members, 'leaders'),
   }));
 }
 
@@ -138,25 +138,26 @@ function sum(loads: readonly Load[], field: keyof Load): number {
 function leastLoaded<L extends Load>(loads: readonly L[]): L | undefined {
   let least: L | undefined;
   for (const load of loads) {
-    const by =
+    const difference =
       least === undefined
         ? -1
         : (load.replicas + 0.5) / load.weight - (least.replicas + 0.5) / least.weight;
-    if (by < 0 || (by === 0 && least !== undefined && fewerFirsts(load, least))) least = load;
+    if (difference < 0 || (difference === 0 && least !== undefined && hasFewerLeaders(load, least)))
+      least = load;
   }
   return least;
 }
 
-function fewerFirsts(a: Load, b: Load): boolean {
-  return (a.firsts + 0.5) / a.weight < (b.firsts + 0.5) / b.weight;
+function hasFewerLeaders(a: Load, b: Load): boolean {
+  return (a.leaders + 0.5) / a.weight < (b.leaders + 0.5) / b.weight;
 }
 
-function leaderFirst(chosen: { host: HostLoad; node: NodeLoad }[]): readonly NodeId[] {
+function orderLeaderFirst(chosen: { host: HostLoad; node: NodeLoad }[]): readonly NodeId[] {
   let leader = chosen[0];
   if (leader === undefined) return [];
-  for (const each of chosen) if (fewerFirsts(each.node, leader.node)) leader = each;
-  leader.node.firsts++;
-  leader.host.firsts++;
+  for (const each of chosen) if (hasFewerLeaders(each.node, leader.node)) leader = each;
+  leader.node.leaders++;
+  leader.host.leaders++;
   const first = leader;
   return [first.node.id, ...chosen.filter((each) => each !== first).map(({ node }) => node.id)];
 }

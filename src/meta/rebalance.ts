@@ -4,10 +4,10 @@
  */
 import { slotCount } from '../slots/slot.js';
 import { countSlots, joinSpans, partsOf, takeSlots, type SlotSpan } from '../slots/slot-spans.js';
-import type { Move } from './migration-commands.js';
+import type { SlotMove } from './migration-commands.js';
 import { openMigrations } from './migrations.js';
-import { homeOf, isBetween } from './pins.js';
-import { nodeOf, type ShardRecord, type Topology } from './topology.js';
+import { hashSlotOfPin, isPinInTransition } from './pins.js';
+import { findNode, type ShardRecord, type Topology } from './topology.js';
 
 export const weightMax = 1_000_000;
 
@@ -30,11 +30,11 @@ export interface ShardShare {
 }
 
 export interface RebalancePlan {
-  readonly moves: readonly Move[];
+  readonly moves: readonly SlotMove[];
   readonly shares: readonly ShardShare[];
 }
 
-interface Load {
+interface ShardLoad {
   readonly shard: number;
   readonly weight: number;
   slots: number;
@@ -43,7 +43,7 @@ interface Load {
 }
 
 /** Names what is wrong with the options; undefined: nothing. */
-export function problemOfRebalance(
+export function validateRebalanceOptions(
   topology: Topology,
   { weights = new Map<number, number>(), thresholdPercent = 0 }: RebalanceOptions,
 ): string | undefined {
@@ -55,23 +55,26 @@ export function problemOfRebalance(
     if (!(weight >= 0 && weight <= weightMax))
       return `weight of shard ${shard} must be 0 to ${weightMax}, got ${weight}`;
   }
-  const total = topology.shards.reduce((sum, each) => sum + weightOf(topology, each, weights), 0);
+  const total = topology.shards.reduce(
+    (sum, each) => sum + getShardWeight(topology, each, weights),
+    0,
+  );
   return total > 0 ? undefined : 'all weights are 0: give at least one shard a higher one';
 }
 
-/** Plans the moves for options that `problemOfRebalance` has accepted. */
+/** Plans the moves for options that `validateRebalanceOptions` has accepted. */
 export function planRebalance(topology: Topology, options: RebalanceOptions = {}): RebalancePlan {
   const { weights = new Map<number, number>(), thresholdPercent = 2 } = options;
-  const loads = loadsOf(topology, weights);
+  const loads = computeShardLoads(topology, weights);
   const total = loads.reduce((sum, { weight }) => sum + weight, 0);
-  const quotaOf = ({ weight }: Load): number => (slotCount * weight) / total;
-  const shares = sharesOf(loads, quotaOf);
+  const exactShare = ({ weight }: ShardLoad): number => (slotCount * weight) / total;
+  const shares = roundShares(loads, exactShare);
   const isBalanced = loads.every((load) => {
-    const off = Math.abs(load.slots - quotaOf(load));
-    return off < 1 || off <= (quotaOf(load) * thresholdPercent) / 100;
+    const off = Math.abs(load.slots - exactShare(load));
+    return off < 1 || off <= (exactShare(load) * thresholdPercent) / 100;
   });
   return {
-    moves: isBalanced ? [] : movesTo(loads, shares),
+    moves: isBalanced ? [] : planMoves(loads, shares),
     shares: loads.map((load) => ({
       shard: load.shard,
       weight: load.weight,
@@ -82,7 +85,7 @@ export function planRebalance(topology: Topology, options: RebalanceOptions = {}
 }
 
 /** Finds the weight of a shard: 0 while it is being merged into others. */
-function weightOf(
+function getShardWeight(
   topology: Topology,
   { id, replicas }: ShardRecord,
   weights: ReadonlyMap<number, number>,
@@ -93,14 +96,20 @@ function weightOf(
   if (isLeaving) return 0;
   const given = weights.get(id);
   if (given !== undefined) return given;
-  const total = replicas.reduce((sum, { node }) => sum + (nodeOf(topology, node)?.weight ?? 0), 0);
+  const total = replicas.reduce(
+    (sum, { node }) => sum + (findNode(topology, node)?.weight ?? 0),
+    0,
+  );
   return replicas.length === 0 ? 0 : total / replicas.length;
 }
 
-function loadsOf(topology: Topology, weights: ReadonlyMap<number, number>): readonly Load[] {
-  const loads = topology.shards.map((shard): Load => ({
+function computeShardLoads(
+  topology: Topology,
+  weights: ReadonlyMap<number, number>,
+): readonly ShardLoad[] {
+  const loads = topology.shards.map((shard): ShardLoad => ({
     shard: shard.id,
-    weight: weightOf(topology, shard, weights),
+    weight: getShardWeight(topology, shard, weights),
     slots: 0,
     movable: [],
   }));
@@ -120,12 +129,12 @@ function loadsOf(topology: Topology, weights: ReadonlyMap<number, number>): read
   }
   const ranges = new Map<number, SlotSpan[]>();
   // Slots with an unfinished pin cannot migrate either. Pins themselves stay where operators put them.
-  const homes = topology.pins.filter(isBetween).map(homeOf);
+  const pinHashSlots = topology.pins.filter(isPinInTransition).map(hashSlotOfPin);
   const busy = [
     ...open.flatMap(({ slots }) => slots),
-    ...homes.map((slot) => ({ first: slot, last: slot })),
+    ...pinHashSlots.map((slot) => ({ first: slot, last: slot })),
   ];
-  for (const part of partsOf(topology.slots, allBut(busy))) {
+  for (const part of partsOf(topology.slots, complementSpans(busy))) {
     const known = ranges.get(part.shard);
     if (known === undefined) ranges.set(part.shard, [part]);
     else known.push(part);
@@ -137,7 +146,7 @@ function loadsOf(topology: Topology, weights: ReadonlyMap<number, number>): read
   return loads;
 }
 
-function allBut(spans: readonly SlotSpan[]): readonly SlotSpan[] {
+function complementSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
   const rest: SlotSpan[] = [];
   let next = 0;
   for (const { first, last } of joinSpans(spans)) {
@@ -151,12 +160,12 @@ function allBut(spans: readonly SlotSpan[]): readonly SlotSpan[] {
  * Rounds the shares to whole slots. Shards that would have to give a slot away are rounded up first. So no
  * slot moves needlessly, and a second plan after the first is empty.
  */
-function sharesOf(
-  loads: readonly Load[],
-  quotaOf: (load: Load) => number,
-): ReadonlyMap<Load, number> {
+function roundShares(
+  loads: readonly ShardLoad[],
+  exactShare: (load: ShardLoad) => number,
+): ReadonlyMap<ShardLoad, number> {
   const floors = loads.map((load) => {
-    const quota = quotaOf(load);
+    const quota = exactShare(load);
     const floor = Math.floor(quota + 1e-9);
     return { load, floor, part: Math.max(0, quota - floor) };
   });
@@ -176,29 +185,32 @@ function sharesOf(
 /**
  * Lets the shard with the largest surplus give first, to the shard that lacks most; each pair at most once.
  */
-function movesTo(loads: readonly Load[], shares: ReadonlyMap<Load, number>): readonly Move[] {
-  const surplus = (load: Load): number => load.slots - (shares.get(load) ?? 0);
-  const bySize = (a: Load, b: Load): number =>
+function planMoves(
+  loads: readonly ShardLoad[],
+  shares: ReadonlyMap<ShardLoad, number>,
+): readonly SlotMove[] {
+  const surplus = (load: ShardLoad): number => load.slots - (shares.get(load) ?? 0);
+  const bySize = (a: ShardLoad, b: ShardLoad): number =>
     Math.abs(surplus(b)) - Math.abs(surplus(a)) || a.shard - b.shard;
-  const takers = loads
+  const receivers = loads
     .filter((load) => surplus(load) < 0)
     .toSorted(bySize)
-    .map((load) => ({ shard: load.shard, due: -surplus(load) }));
-  const moves: Move[] = [];
+    .map((load) => ({ shard: load.shard, deficit: -surplus(load) }));
+  const moves: SlotMove[] = [];
   let at = 0;
-  for (const giver of loads.filter((load) => surplus(load) > 0).toSorted(bySize)) {
-    let spans = giver.movable;
-    let over = Math.min(surplus(giver), countSlots(spans));
-    while (over > 0) {
-      const taker = takers[at];
-      if (taker === undefined) return moves;
-      const { taken, left } = takeSlots(spans, Math.min(over, taker.due));
+  for (const donor of loads.filter((load) => surplus(load) > 0).toSorted(bySize)) {
+    let spans = donor.movable;
+    let excess = Math.min(surplus(donor), countSlots(spans));
+    while (excess > 0) {
+      const receiver = receivers[at];
+      if (receiver === undefined) return moves;
+      const { taken, left } = takeSlots(spans, Math.min(excess, receiver.deficit));
       const count = countSlots(taken);
-      moves.push({ slots: joinSpans(taken), source: giver.shard, target: taker.shard });
+      moves.push({ slots: joinSpans(taken), source: donor.shard, target: receiver.shard });
       spans = left;
-      over -= count;
-      taker.due -= count;
-      if (taker.due === 0) at++;
+      excess -= count;
+      receiver.deficit -= count;
+      if (receiver.deficit === 0) at++;
     }
   }
   return moves;

@@ -18,19 +18,19 @@ import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { CommandOf } from './commands.js';
 import {
   changed,
-  isRefusal,
-  presentNode,
-  presentShard,
-  refused,
+  isRejection,
+  requireNode,
+  requireShard,
+  rejected,
   unchanged,
   withShard,
 } from './effect.js';
-import type { Effect } from './effect.js';
-import { endReplacementOf } from './operations.js';
+import type { CommandEffect } from './effect.js';
+import { endShardReplacement } from './operations.js';
 import { pinsMax } from './pins.js';
 import {
-  generationOf,
-  presentReplicas,
+  getGroupGeneration,
+  listPossibleMembers,
   type ReplicaRecord,
   type ShardRecord,
   type Topology,
@@ -41,55 +41,57 @@ import {
  * issued some that the survivor does not know, and none may be used twice (D01). It cannot have issued this
  * many.
  */
-const forgottenMax = 1_000_000;
+const recoveryIdGap = 1_000_000;
 /** Distance to skip in pin ids, of which there are few: as many pins as can exist at a time. */
-const pinsForgottenMax = pinsMax;
+const recoveryPinIdGap = pinsMax;
 
 /** Records the members and generation of a recovered group. `written` is the command's version (D16). */
 export function applyRecoverGroup(
   topology: Topology,
   command: CommandOf<'recoverGroup'>,
-  written: number,
-): Effect {
+  encodedVersion: number,
+): CommandEffect {
   const { group, generation, members } = command;
-  if (generation <= generationOf(topology, groupId(group))) return unchanged();
+  if (generation <= getGroupGeneration(topology, groupId(group))) return unchanged();
   if (!Number.isSafeInteger(generation))
-    return refused('badGeneration', `a generation is an integer, got ${generation}`);
-  const [leading] = members.map(({ node }) => presentNode(topology, node));
-  if (leading !== undefined && isRefusal(leading)) return leading;
+    return rejected('badGeneration', `a generation is an integer, got ${generation}`);
+  const [leading] = members.map(({ node }) => requireNode(topology, node));
+  if (leading !== undefined && isRejection(leading)) return leading;
   // Nodes that only the lost majority of the metadata group knew are no longer members.
   const replicas = members
-    .filter(({ node }) => !isRefusal(presentNode(topology, node)))
+    .filter(({ node }) => !isRejection(requireNode(topology, node)))
     .map(({ replica, node }) => ({ replica: replicaId(replica), node: nodeId(node) }));
   if (group === 0) {
     const { next, ...recovered } = recoverMetadata(topology, replicas, generation);
     // Programs before version 3 do not know pins, so they left this id unchanged.
-    const pin = written < 3 ? next.pin : next.pin + pinsForgottenMax;
+    const pin = encodedVersion < 3 ? next.pin : next.pin + recoveryPinIdGap;
     return changed({ ...recovered, next: { ...next, pin } });
   }
-  const shard = presentShard(topology, group);
-  if (isRefusal(shard)) return shard;
+  const shard = requireShard(topology, group);
+  if (isRejection(shard)) return shard;
   const { next } = topology;
   const issued = Math.max(next.replica, ...replicas.map(({ replica }) => replica + 1));
   const known = { ...topology, next: { ...next, replica: issued } };
-  const present = new Set(presentReplicas(topology, shard).map(({ replica }) => replica));
+  const present = new Set(listPossibleMembers(topology, shard).map(({ replica }) => replica));
   // The members are those in the record, so a running replacement continues.
   if (
     present.size === members.length &&
     members.every((each) => present.has(replicaId(each.replica)))
   )
-    return changed(withShard(known, ofGeneration(shard, generation)));
-  const ended = endReplacementOf(known, shard.id, {
+    return changed(withShard(known, withGeneration(shard, generation)));
+  const ended = endShardReplacement(known, shard.id, {
     state: 'failed',
     progress: `shard ${group} was recovered by force`,
   });
   // While a replica was being replaced, there is one more than wanted. The last in the list is dropped.
-  const stay = replicas.slice(0, shard.replication);
-  return changed(withShard(ended, { ...ofGeneration(shard, generation), replicas: stay }));
+  const keptReplicas = replicas.slice(0, shard.replication);
+  return changed(
+    withShard(ended, { ...withGeneration(shard, generation), replicas: keptReplicas }),
+  );
 }
 
 /** Sets the generation of a shard. 0 is left out, so that equal records have equal bytes. */
-function ofGeneration({ generation: _, ...shard }: ShardRecord, generation: number): ShardRecord {
+function withGeneration({ generation: _, ...shard }: ShardRecord, generation: number): ShardRecord {
   return generation === 0 ? shard : { ...shard, generation };
 }
 
@@ -100,22 +102,22 @@ function recoverMetadata(
 ): Topology {
   const { node, replica, shard, operation, migration, pin } = topology.next;
   // Two recoveries that do not know of each other issue ids from different ranges.
-  const leap = forgottenMax + (generation % forgottenMax);
+  const gap = recoveryIdGap + (generation % recoveryIdGap);
   return {
     ...topology,
     // The later of two recoveries has the higher generation, and so the newer topology.
-    version: Math.max(topology.version + forgottenMax, generation),
+    version: Math.max(topology.version + recoveryIdGap, generation),
     metadata,
     generation,
     // Only the lost nodes may have known a change of members, so the leader of each shard reports them
     // again.
-    shards: topology.shards.map((each) => ofGeneration(each, (each.generation ?? 0) - 1)),
+    shards: topology.shards.map((each) => withGeneration(each, (each.generation ?? 0) - 1)),
     next: {
-      node: node + leap,
-      replica: replica + leap,
-      shard: shard + leap,
-      operation: operation + leap,
-      migration: migration + leap,
+      node: node + gap,
+      replica: replica + gap,
+      shard: shard + gap,
+      operation: operation + gap,
+      migration: migration + gap,
       pin,
     },
   };

@@ -20,7 +20,7 @@ export const tokenFields = {
 };
 
 /** All of command version 4. */
-export const rightsCommands = [
+export const permissionCommands = [
   z.strictObject({ kind: z.literal('enableRights'), enabled: z.boolean() }),
   z.strictObject({ kind: z.literal('setRole'), ...roleFields }),
   z.strictObject({ kind: z.literal('removeRole'), name: text }),
@@ -32,12 +32,14 @@ export const rightsCommands = [
 ] as const;
 
 type OutputOf<S> = S extends z.ZodType ? Readonly<z.output<S>> : never;
-export type RightsCommand = OutputOf<(typeof rightsCommands)[number]>;
+export type PermissionCommand = OutputOf<(typeof permissionCommands)[number]>;
 
 const kinds: ReadonlySet<string> = new Set(
-  rightsCommands.map(({ shape }) => shape.kind.value satisfies RightsCommand['kind']),
+  permissionCommands.map(({ shape }) => shape.kind.value satisfies PermissionCommand['kind']),
 );
 
-export function isRightsCommand(command: { readonly kind: string }): command is RightsCommand {
+export function isPermissionCommand(command: {
+  readonly kind: string;
+}): command is PermissionCommand {
   return kinds.has(command.kind);
 }

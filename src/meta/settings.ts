@@ -117,20 +117,20 @@ export function describeSettings(
  * Returns the settings that `init` stores. Later settings have their defaults without being stored, so that
  * the same command gives the same bytes in every version of the program.
  */
-export function firstSettings(): Readonly<Record<string, number>> {
+export function initialSettings(): Readonly<Record<string, number>> {
   const known = [...settings].filter(([, { since = 1 }]) => since === 1);
   return Object.fromEntries(known.map(([name, { first }]) => [name, first]));
 }
 
 /** Returns the value of a setting. Throws RangeError for an unknown name. */
-export function settingOf(current: Readonly<Record<string, number>>, name: string): number {
+export function getSetting(current: Readonly<Record<string, number>>, name: string): number {
   const value = current[name] ?? settings.get(name)?.first;
   if (value === undefined) throw new RangeError(`there is no setting '${name}'`);
   return value;
 }
 
 /** Returns the command version that introduced a setting. */
-export function settingSince(name: string): number {
+export function getSettingVersion(name: string): number {
   return settings.get(name)?.since ?? 1;
 }
 
@@ -138,13 +138,13 @@ export function settingSince(name: string): number {
  * Names what is wrong with a new value; undefined: nothing. `version` is that of the command, for which
  * later settings do not exist.
  */
-export function problemOfSetting(
+export function validateSetting(
   current: Readonly<Record<string, number>>,
   { name, value }: { readonly name: string; readonly value: number },
   version: number,
 ): string | undefined {
   const setting = settings.get(name);
-  if (setting === undefined || version < settingSince(name))
+  if (setting === undefined || version < getSettingVersion(name))
     return `unknown setting '${name}': use one of ${[...settings.keys()].join(', ')}`;
   const { min, max } = setting;
   if (!Number.isInteger(value) || value < min || value > max)

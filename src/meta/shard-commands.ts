@@ -1,23 +1,23 @@
 /** Applies commands about the wanted replicas of shards and of the metadata group. */
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
-import { notEnoughHosts, problemOfReplication, replicationMax } from './cluster-birth.js';
-import type { CommandOf, Refusal } from './commands.js';
+import { rejectTooFewHosts, validateReplication, replicationMax } from './cluster-birth.js';
+import type { CommandOf, Rejection } from './commands.js';
 import {
   changed,
-  companion,
-  isRefusal,
-  presentShard,
-  receivingNode,
-  refused,
+  checkHostAntiAffinity,
+  isRejection,
+  requireShard,
+  requireUpNode,
+  rejected,
   unchanged,
   withShard,
-  type Effect,
+  type CommandEffect,
 } from './effect.js';
-import { openOperation } from './operations.js';
+import { startOperation } from './operations.js';
 import { Placement } from './placement.js';
 import {
-  nodeOf,
-  replacementOf,
+  findNode,
+  findRunningReplacement,
   type NodeRecord,
   type ReplicaRecord,
   type ShardRecord,
@@ -27,22 +27,25 @@ import {
 /** Limit of shards: one for each slot. */
 const shardsMax = 16_384;
 
-export function applyAddReplica(topology: Topology, command: CommandOf<'addReplica'>): Effect {
-  const shard = changeableShard(topology, command.shard);
-  if (isRefusal(shard)) return shard;
+export function applyAddReplica(
+  topology: Topology,
+  command: CommandOf<'addReplica'>,
+): CommandEffect {
+  const shard = requireIdleShard(topology, command.shard);
+  if (isRejection(shard)) return shard;
   const present = shard.replicas.find(({ node }) => node === command.node);
   if (present !== undefined) return unchanged({ replica: present.replica });
-  const node = receivingNode(topology, command.node);
-  if (isRefusal(node)) return node;
+  const node = requireUpNode(topology, command.node);
+  if (isRejection(node)) return node;
   if (shard.replicas.length >= replicationMax)
-    return refused(
+    return rejected(
       'tooManyReplicas',
       `shard ${shard.id} has ${shard.replicas.length} replicas, the limit is ${replicationMax}: ` +
         'remove or replace one',
     );
-  const shared = companion(topology, shard.replicas, node, `shard ${shard.id}`);
-  if (shared !== undefined) return shared;
-  const { replica, topology: next } = issueReplica(topology, node);
+  const hostConflict = checkHostAntiAffinity(topology, shard.replicas, node, `shard ${shard.id}`);
+  if (hostConflict !== undefined) return hostConflict;
+  const { replica, topology: next } = allocateReplica(topology, node);
   const replicas = [...shard.replicas, replica];
   // Also raises the wanted number, as an operator has asked for one more.
   const replication = Math.max(shard.replication, replicas.length);
@@ -55,19 +58,19 @@ export function applyAddReplica(topology: Topology, command: CommandOf<'addRepli
 export function applyRemoveReplica(
   topology: Topology,
   command: CommandOf<'removeReplica'>,
-): Effect {
-  const shard = changeableShard(topology, command.shard);
-  if (isRefusal(shard)) return shard;
-  const leaving = replicaOn(shard, command.node);
-  if (isRefusal(leaving)) return leaving;
+): CommandEffect {
+  const shard = requireIdleShard(topology, command.shard);
+  if (isRejection(shard)) return shard;
+  const leaving = requireReplicaOnNode(shard, command.node);
+  if (isRejection(leaving)) return leaving;
   const replicas = shard.replicas.filter((each) => each !== leaving);
   if (replicas.length === 0)
-    return refused(
+    return rejected(
       'lastReplica',
       `replica ${leaving.replica} on node ${leaving.node} is the last one of shard ${shard.id}: ` +
         'add a replica on another node first',
     );
-  const risk = quorumAtRisk(topology, shard, replicas);
+  const risk = checkQuorumRemains(topology, shard, replicas);
   if (risk !== undefined) return risk;
   const replication = Math.min(shard.replication, replicas.length);
   return changed(withShard(topology, { ...shard, replicas, replication }), {
@@ -81,27 +84,27 @@ export function applyRemoveReplica(
 export function applyReplaceReplica(
   topology: Topology,
   command: CommandOf<'replaceReplica'>,
-): Effect {
-  const repeated = runningLike(topology, command);
+): CommandEffect {
+  const repeated = findRepeatedReplacement(topology, command);
   if (repeated !== undefined) return repeated;
-  const shard = changeableShard(topology, command.shard);
-  if (isRefusal(shard)) return shard;
-  const from = replicaOn(shard, command.from);
-  if (isRefusal(from)) return from;
-  const node = receivingNode(topology, command.to);
-  if (isRefusal(node)) return node;
+  const shard = requireIdleShard(topology, command.shard);
+  if (isRejection(shard)) return shard;
+  const from = requireReplicaOnNode(shard, command.from);
+  if (isRejection(from)) return from;
+  const node = requireUpNode(topology, command.to);
+  if (isRejection(node)) return node;
   const rest = shard.replicas.filter((each) => each !== from);
-  const shared =
+  const hostConflict =
     from.node === node.id
-      ? refused(
+      ? rejected(
           'sharedHost',
           `node ${node.id} cannot replace its own replica of shard ${shard.id}: choose another node`,
         )
-      : companion(topology, rest, node, `shard ${shard.id}`);
-  if (shared !== undefined) return shared;
-  const { replica: to, topology: issued } = issueReplica(topology, node);
+      : checkHostAntiAffinity(topology, rest, node, `shard ${shard.id}`);
+  if (hostConflict !== undefined) return hostConflict;
+  const { replica: to, topology: issued } = allocateReplica(topology, node);
   const replicas = shard.replicas.map((each) => (each === from ? to : each));
-  const { topology: opened, id } = openOperation(
+  const { topology: opened, id } = startOperation(
     withShard(issued, { ...shard, replicas }),
     {
       kind: 'replaceReplica',
@@ -120,13 +123,13 @@ export function applyReplaceReplica(
 export function applySetLeaders(
   topology: Topology,
   command: CommandOf<'setLeader'> | CommandOf<'setLeaders'>,
-): Effect {
+): CommandEffect {
   let next = topology;
   for (const { shard: id, node } of command.kind === 'setLeader' ? [command] : command.leaders) {
-    const shard = presentShard(next, id);
-    if (isRefusal(shard)) return shard;
-    const first = replicaOn(shard, node);
-    if (isRefusal(first)) return first;
+    const shard = requireShard(next, id);
+    if (isRejection(shard)) return shard;
+    const first = requireReplicaOnNode(shard, node);
+    if (isRejection(first)) return first;
     if (shard.replicas[0] === first) continue;
     const replicas = [first, ...shard.replicas.filter((each) => each !== first)];
     next = withShard(next, { ...shard, replicas });
@@ -134,25 +137,28 @@ export function applySetLeaders(
   return next === topology ? unchanged() : changed(next);
 }
 
-export function applyCreateShard(topology: Topology, command: CommandOf<'createShard'>): Effect {
+export function applyCreateShard(
+  topology: Topology,
+  command: CommandOf<'createShard'>,
+): CommandEffect {
   const created = createShard(topology, command.replication);
-  return isRefusal(created) ? created : changed(created.topology, { shard: created.id });
+  return isRejection(created) ? created : changed(created.topology, { shard: created.id });
 }
 
 /** Adds a shard without slots. */
 export function createShard(
   topology: Topology,
   replication: number,
-): { readonly topology: Topology; readonly id: GroupId } | Refusal {
-  const problem = problemOfReplication(replication);
+): { readonly topology: Topology; readonly id: GroupId } | Rejection {
+  const problem = validateReplication(replication);
   if (problem !== undefined) return problem;
   if (topology.shards.length >= shardsMax)
-    return refused(
+    return rejected(
       'tooManyShards',
       `the cluster has ${shardsMax} shards, one for each slot, which is the limit: merge some first`,
     );
-  const placement = Placement.of(topology);
-  if (replication > placement.hostCount) return notEnoughHosts(replication, placement.hostCount);
+  const placement = Placement.fromTopology(topology);
+  if (replication > placement.hostCount) return rejectTooFewHosts(replication, placement.hostCount);
   let { replica } = topology.next;
   const replicas = placement
     .placeShard(replication)
@@ -169,25 +175,32 @@ export function createShard(
   };
 }
 
-export function applySetMetadata(topology: Topology, command: CommandOf<'setMetadata'>): Effect {
+export function applySetMetadata(
+  topology: Topology,
+  command: CommandOf<'setMetadata'>,
+): CommandEffect {
   const { nodes } = command;
-  const bad = (message: string): Refusal => refused('badMetadata', message);
+  const rejectMetadata = (message: string): Rejection => rejected('badMetadata', message);
   if (nodes.length < 1 || nodes.length > replicationMax)
-    return bad(`the metadata group needs 1 to ${replicationMax} nodes, got ${nodes.length}`);
+    return rejectMetadata(
+      `the metadata group needs 1 to ${replicationMax} nodes, got ${nodes.length}`,
+    );
   if (new Set(nodes).size < nodes.length)
-    return bad(`a node is given twice in ${nodes.join(', ')}: name each node once`);
+    return rejectMetadata(`a node is given twice in ${nodes.join(', ')}: name each node once`);
   const kept = topology.metadata.filter(({ node }) => nodes.some((id) => id === node));
   if (kept.length === nodes.length && kept.length === topology.metadata.length) return unchanged();
   if (kept.length === 0)
-    return bad('no node of the metadata group would stay, and its data would be lost: keep one');
+    return rejectMetadata(
+      'no node of the metadata group would stay, and its data would be lost: keep one',
+    );
   let next = topology;
   const metadata = [...kept];
   for (const id of nodes.filter((each) => !kept.some(({ node }) => node === each))) {
-    const node = receivingNode(next, id);
-    if (isRefusal(node)) return node;
-    const shared = companion(next, metadata, node, 'the metadata group');
-    if (shared !== undefined) return shared;
-    const issued = issueReplica(next, node);
+    const node = requireUpNode(next, id);
+    if (isRejection(node)) return node;
+    const hostConflict = checkHostAntiAffinity(next, metadata, node, 'the metadata group');
+    if (hostConflict !== undefined) return hostConflict;
+    const issued = allocateReplica(next, node);
     metadata.push(issued.replica);
     next = issued.topology;
   }
@@ -195,22 +208,22 @@ export function applySetMetadata(topology: Topology, command: CommandOf<'setMeta
 }
 
 /** Finds a shard, or refuses it while one of its replicas is being replaced. */
-function changeableShard(topology: Topology, id: number): ShardRecord | Refusal {
-  const shard = presentShard(topology, id);
-  if (isRefusal(shard)) return shard;
-  const running = replacementOf(topology, shard.id);
+function requireIdleShard(topology: Topology, id: number): ShardRecord | Rejection {
+  const shard = requireShard(topology, id);
+  if (isRejection(shard)) return shard;
+  const running = findRunningReplacement(topology, shard.id);
   if (running === undefined) return shard;
-  return refused(
+  return rejected(
     'operationRunning',
     `shard ${id} is replacing its replica on node ${running.from.node} with one on node ` +
       `${running.to.node}: wait until that ends, or cancel it`,
   );
 }
 
-function runningLike(
+function findRepeatedReplacement(
   topology: Topology,
   { shard, from, to }: CommandOf<'replaceReplica'>,
-): Effect | undefined {
+): CommandEffect | undefined {
   for (const { id, state, replacement } of topology.operations) {
     if (state !== 'running' || replacement?.shard !== shard) continue;
     if (replacement.from.node === from && replacement.to.node === to)
@@ -219,10 +232,10 @@ function runningLike(
   return undefined;
 }
 
-function replicaOn(shard: ShardRecord, node: number): ReplicaRecord | Refusal {
+function requireReplicaOnNode(shard: ShardRecord, node: number): ReplicaRecord | Rejection {
   return (
     shard.replicas.find((replica) => replica.node === node) ??
-    refused(
+    rejected(
       'unknownReplica',
       `shard ${shard.id} has no replica on node ${node}: it has them on nodes ` +
         shard.replicas.map((replica) => replica.node).join(', '),
@@ -231,17 +244,17 @@ function replicaOn(shard: ShardRecord, node: number): ReplicaRecord | Refusal {
 }
 
 /** Refuses a removal after which the replicas on live nodes are no majority, as the shard would stop. */
-function quorumAtRisk(
+function checkQuorumRemains(
   topology: Topology,
   shard: ShardRecord,
   left: readonly ReplicaRecord[],
-): Refusal | undefined {
+): Rejection | undefined {
   const alive = left.filter(({ node }) => {
-    const state = nodeOf(topology, node)?.state;
+    const state = findNode(topology, node)?.state;
     return state === 'up' || state === 'draining';
   }).length;
   if (2 * alive > left.length) return undefined;
-  return refused(
+  return rejected(
     'quorumAtRisk',
     `shard ${shard.id} would keep ${left.length} replicas, and those on nodes that are up (${alive}) ` +
       'would be no majority: remove or replace a replica on a node that is down, or restart such a ' +
@@ -249,7 +262,7 @@ function quorumAtRisk(
   );
 }
 
-function issueReplica(
+function allocateReplica(
   topology: Topology,
   { id }: NodeRecord,
 ): { readonly replica: ReplicaRecord; readonly topology: Topology } {

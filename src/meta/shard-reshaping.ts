@@ -1,127 +1,150 @@
 /** Applies commands that merge, split and remove shards. */
 import type { GroupId } from '../../raft/index.js';
-import type { CommandOf, Refusal } from './commands.js';
+import type { CommandOf, Rejection } from './commands.js';
 import { slotsOfShard } from '../slots/slot-map.js';
-import { changed, isRefusal, presentShard, refused, unchanged, type Effect } from './effect.js';
-import { startMigrations, type Move } from './migration-commands.js';
+import {
+  changed,
+  isRejection,
+  requireShard,
+  rejected,
+  unchanged,
+  type CommandEffect,
+} from './effect.js';
+import { startMigrations, type SlotMove } from './migration-commands.js';
 import { openMigrations } from './migrations.js';
 import { rangesWithPins } from './pins.js';
-import { endReplacementOf, openOperation, runningReshape } from './operations.js';
+import { endShardReplacement, startOperation, findRunningMergeOrSplit } from './operations.js';
 import { createShard } from './shard-commands.js';
 import { countSlots, equalShares } from '../slots/slot-spans.js';
 import type { OperationRecord, Topology } from './topology.js';
 
-const splitMax = 64;
-const removedKept = 1000;
+const splitShardsMax = 64;
+const removedShardsMax = 1000;
 
 /** Removes an empty shard. Its replicas delete themselves when their nodes get the new topology. */
 export function applyRemoveShard(
   topology: Topology,
   { shard: id }: CommandOf<'removeShard'>,
-): Effect {
+): CommandEffect {
   if (topology.removedShards.some((each) => each === id)) return unchanged();
-  const shard = presentShard(topology, id);
-  if (isRefusal(shard)) return shard;
+  const shard = requireShard(topology, id);
+  if (isRejection(shard)) return shard;
   const slots = countSlots(slotsOfShard(rangesWithPins(topology), id));
-  const inUse = (what: string): Refusal => refused('shardInUse', `shard ${id} ${what}`);
+  const rejectInUse = (what: string): Rejection => rejected('shardInUse', `shard ${id} ${what}`);
   if (slots > 0)
-    return inUse(`has ${slots} slots: merge it into other shards, which also removes it`);
+    return rejectInUse(`has ${slots} slots: merge it into other shards, which also removes it`);
   const open = openMigrations(topology).find(
     ({ source, target }) => source === id || target === id,
   );
   if (open !== undefined)
-    return inUse(`is part of migration ${open.id}: wait until it ends, or cancel it`);
-  const ended = endReplacementOf(topology, shard.id, {
+    return rejectInUse(`is part of migration ${open.id}: wait until it ends, or cancel it`);
+  const ended = endShardReplacement(topology, shard.id, {
     state: 'cancelled',
     progress: `shard ${id} was removed`,
   });
   return changed({
     ...ended,
     shards: topology.shards.filter((each) => each.id !== id),
-    removedShards: [...topology.removedShards, shard.id].slice(-removedKept),
+    removedShards: [...topology.removedShards, shard.id].slice(-removedShardsMax),
   });
 }
 
-export function applyMergeShard(topology: Topology, command: CommandOf<'mergeShard'>): Effect {
+export function applyMergeShard(
+  topology: Topology,
+  command: CommandOf<'mergeShard'>,
+): CommandEffect {
   const { into, nowMs } = command;
-  const shard = presentShard(topology, command.shard);
-  if (isRefusal(shard)) return shard;
+  const shard = requireShard(topology, command.shard);
+  if (isRejection(shard)) return shard;
   const { id } = shard;
   if (into.length === 0 || new Set(into).size < into.length)
-    return refused('badMove', `name the shards to merge shard ${id} into: at least one, each once`);
+    return rejected(
+      'badMove',
+      `name the shards to merge shard ${id} into: at least one, each once`,
+    );
   for (const target of into) {
-    const record = presentShard(topology, target);
-    if (isRefusal(record)) return record;
+    const record = requireShard(topology, target);
+    if (isRejection(record)) return record;
     if (target === id)
-      return refused('badMove', `shard ${id} cannot be merged into itself: name another shard`);
+      return rejected('badMove', `shard ${id} cannot be merged into itself: name another shard`);
   }
-  const problem = underWay(topology, id) ?? inbound(topology, id);
+  const problem = checkNoMergeOrSplit(topology, id) ?? checkNoInboundMigration(topology, id);
   if (problem !== undefined) return problem;
   const slots = slotsOfShard(rangesWithPins(topology), id);
   // With fewer slots than target shards, the last of those get none.
-  const moves = equalShares(slots, into.length).map((share, at): Move => ({
+  const moves = equalShares(slots, into.length).map((share, at): SlotMove => ({
     slots: share,
     source: id,
     target: into[at] ?? id,
   }));
-  return reshaped(
+  return startMergeOrSplit(
     topology,
     moves.filter((move) => move.slots.length > 0),
     {
       kind: 'mergeShard',
       shard: id,
       nowMs,
-      what: `shard ${id}: its ${countSlots(slots)} slots go to ${namesOf(into)}, then it is removed`,
+      what: `shard ${id}: its ${countSlots(slots)} slots go to ${formatShardList(into)}, then it is removed`,
     },
   );
 }
 
-export function applySplitShard(topology: Topology, command: CommandOf<'splitShard'>): Effect {
+export function applySplitShard(
+  topology: Topology,
+  command: CommandOf<'splitShard'>,
+): CommandEffect {
   const { into, nowMs } = command;
-  const shard = presentShard(topology, command.shard);
-  if (isRefusal(shard)) return shard;
+  const shard = requireShard(topology, command.shard);
+  if (isRejection(shard)) return shard;
   const { id } = shard;
-  if (!Number.isInteger(into) || into < 2 || into > splitMax)
-    return refused('badSplit', `a shard can be split into 2 to ${splitMax} shards, got ${into}`);
+  if (!Number.isInteger(into) || into < 2 || into > splitShardsMax)
+    return rejected(
+      'badSplit',
+      `a shard can be split into 2 to ${splitShardsMax} shards, got ${into}`,
+    );
   const slots = slotsOfShard(topology.slots, id);
   if (countSlots(slots) < into)
-    return refused(
+    return rejected(
       'badSplit',
       `shard ${id} has ${countSlots(slots)} slots and cannot be split into ${into} shards: each ` +
         'needs at least one slot',
     );
-  const problem = underWay(topology, id);
+  const problem = checkNoMergeOrSplit(topology, id);
   if (problem !== undefined) return problem;
-  const moves: Move[] = [];
+  const moves: SlotMove[] = [];
   let next = topology;
   for (const share of equalShares(slots, into).slice(1)) {
     const created = createShard(next, command.replication ?? shard.replication);
-    if (isRefusal(created)) return created;
+    if (isRejection(created)) return created;
     next = created.topology;
     moves.push({ slots: share, source: id, target: created.id });
   }
   const targets = moves.map(({ target }) => target);
-  return reshaped(next, moves, {
+  return startMergeOrSplit(next, moves, {
     kind: 'splitShard',
     shard: id,
     nowMs,
-    what: `shard ${id}: ${into - 1} of ${into} equal shares of its slots go to new ${namesOf(targets)}`,
+    what: `shard ${id}: ${into - 1} of ${into} equal shares of its slots go to new ${formatShardList(targets)}`,
   });
 }
 
-interface Reshape {
+interface MergeOrSplit {
   readonly kind: Extract<OperationRecord['kind'], 'mergeShard' | 'splitShard'>;
   readonly shard: GroupId;
   readonly what: string;
   readonly nowMs: number;
 }
 
-function reshaped(topology: Topology, moves: readonly Move[], reshape: Reshape): Effect {
-  const { nowMs, ...fields } = reshape;
+function startMergeOrSplit(
+  topology: Topology,
+  moves: readonly SlotMove[],
+  mergeOrSplit: MergeOrSplit,
+): CommandEffect {
+  const { nowMs, ...fields } = mergeOrSplit;
   const started = startMigrations(topology, moves, nowMs);
-  if (isRefusal(started)) return started;
+  if (isRejection(started)) return started;
   const { ids: migrations } = started;
-  const { topology: opened, id } = openOperation(
+  const { topology: opened, id } = startOperation(
     started.topology,
     { ...fields, migrations },
     nowMs,
@@ -129,10 +152,10 @@ function reshaped(topology: Topology, moves: readonly Move[], reshape: Reshape):
   return changed(opened, { operation: id, migrations });
 }
 
-function underWay(topology: Topology, id: GroupId): Refusal | undefined {
-  const running = runningReshape(topology, id);
+function checkNoMergeOrSplit(topology: Topology, id: GroupId): Rejection | undefined {
+  const running = findRunningMergeOrSplit(topology, id);
   if (running === undefined) return undefined;
-  return refused(
+  return rejected(
     'operationRunning',
     `shard ${id} is being ${running.kind === 'mergeShard' ? 'merged' : 'split'} already ` +
       `(operation ${running.id}): wait until that ends, or cancel its migrations`,
@@ -140,17 +163,17 @@ function underWay(topology: Topology, id: GroupId): Refusal | undefined {
 }
 
 /** Refuses a merge while slots migrate to the shard, as they would be left behind. */
-function inbound(topology: Topology, id: GroupId): Refusal | undefined {
+function checkNoInboundMigration(topology: Topology, id: GroupId): Rejection | undefined {
   const open = openMigrations(topology).find(({ target }) => target === id);
   if (open === undefined) return undefined;
-  return refused(
+  return rejected(
     'shardInUse',
     `migration ${open.id} brings slots to shard ${id}: wait until it ends, or cancel it`,
   );
 }
 
 /** Names up to eight shards. Texts that `apply` stores have it, so it must stay as it is (D16). */
-export function namesOf(shards: readonly number[]): string {
+export function formatShardList(shards: readonly number[]): string {
   const shown = shards.length > 8 ? [...shards.slice(0, 8), `${shards.length - 8} more`] : shards;
   return `${shards.length === 1 ? 'shard' : 'shards'} ${shown.join(', ')}`;
 }

@@ -18,7 +18,7 @@ import { firstLevel } from '../config/level.js';
 import { anySlot, slotCount } from '../slots/slot.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import {
-  noCluster,
+  emptyTopology,
   type MigrationRecord,
   type NodeRecord,
   type OperationRecord,
@@ -29,14 +29,14 @@ import {
 } from './topology.js';
 
 /** Pieces by name. Undefined: the piece is deleted. */
-export type PieceChanges = ReadonlyMap<string, string | undefined>;
+export type RecordChanges = ReadonlyMap<string, string | undefined>;
 
-/** Beginning of all names. In byte order they are before `behindPieces`. */
-export const pieceStart = 'map/';
-export const behindPieces = 'map0';
+/** Beginning of all names. In byte order they are before `topologyKeysEnd`. */
+export const topologyKeysStart = 'map/';
+export const topologyKeysEnd = 'map0';
 
-const headName = `${pieceStart}head`;
-const blockSlots = 1024;
+const headerKey = `${topologyKeysStart}head`;
+const slotsPerBlock = 1024;
 
 const int = z.number().int().nonnegative();
 const ints = z.array(int);
@@ -44,7 +44,7 @@ const node = int.transform(nodeId);
 const group = int.transform(groupId);
 const replica = z.strictObject({ replica: int.transform(replicaId), node });
 
-const headSchema = z.strictObject({
+const headerSchema = z.strictObject({
   format: z.literal([1, 2, 3, 4]),
   clusterId: z.string(),
   birth: z.string(),
@@ -133,97 +133,97 @@ const pinSchema = z.strictObject({
 });
 
 /** Lists the pieces to write when the topology changes from `before` to `after`. */
-export function changedPieces(before: Topology, after: Topology): PieceChanges {
-  const pieces = new Map<string, string | undefined>();
-  if (before === after) return pieces;
-  pieces.set(headName, headPiece(after));
-  compare(before.nodes, after.nodes, (id) => pieceName('node', id), nodePiece, pieces);
-  compare(before.shards, after.shards, (id) => pieceName('shard', id), shardPiece, pieces);
-  compare(
+export function diffTopologyRecords(before: Topology, after: Topology): RecordChanges {
+  const records = new Map<string, string | undefined>();
+  if (before === after) return records;
+  records.set(headerKey, encodeHeader(after));
+  diffRecords(before.nodes, after.nodes, (id) => recordKey('node', id), encodeNode, records);
+  diffRecords(before.shards, after.shards, (id) => recordKey('shard', id), encodeShard, records);
+  diffRecords(
     before.operations,
     after.operations,
-    (id) => pieceName('operation', id),
-    operationPiece,
-    pieces,
+    (id) => recordKey('operation', id),
+    encodeOperation,
+    records,
   );
-  compare(
+  diffRecords(
     before.migrations,
     after.migrations,
-    (id) => pieceName('migration', id),
-    migrationPiece,
-    pieces,
+    (id) => recordKey('migration', id),
+    encodeMigration,
+    records,
   );
-  comparePins(before.pins, after.pins, pieces);
-  if (before.slots !== after.slots) compareSlots(before.slots, after.slots, pieces);
-  return pieces;
+  diffPins(before.pins, after.pins, records);
+  if (before.slots !== after.slots) diffSlotBlocks(before.slots, after.slots, records);
+  return records;
 }
 
 /** Builds the topology from its pieces, sorted by name. Without pieces no cluster exists yet. */
-export function joinPieces(pieces: Iterable<readonly [name: string, text: string]>): Topology {
-  let head: Omit<Topology, 'nodes' | 'shards' | 'slots' | 'operations' | 'migrations' | 'pins'> =
-    noCluster;
+export function decodeTopology(records: Iterable<readonly [name: string, text: string]>): Topology {
+  let header: Omit<Topology, 'nodes' | 'shards' | 'slots' | 'operations' | 'migrations' | 'pins'> =
+    emptyTopology;
   const nodes: NodeRecord[] = [];
   const shards: ShardRecord[] = [];
   const slots: SlotRange[] = [];
   const operations: OperationRecord[] = [];
   const migrations: MigrationRecord[] = [];
   const pins: PinRecord[] = [];
-  for (const [name, text] of pieces) {
+  for (const [name, text] of records) {
     const value: unknown = JSON.parse(text);
-    const kind = name.slice(pieceStart.length).split('/')[0];
+    const kind = name.slice(topologyKeysStart.length).split('/')[0];
     if (kind === 'head') {
-      const { format: _, ...fields } = headSchema.parse(value);
-      head = fields;
+      const { format: _, ...fields } = headerSchema.parse(value);
+      header = fields;
     } else if (kind === 'node') nodes.push(nodeSchema.parse(value));
-    else if (kind === 'shard') shards.push(shardOf(shardSchema.parse(value)));
-    else if (kind === 'slots') appendSlots(slots, ints.parse(value));
+    else if (kind === 'shard') shards.push(decodeShard(shardSchema.parse(value)));
+    else if (kind === 'slots') appendSlotBlock(slots, ints.parse(value));
     else if (kind === 'operation') operations.push(operationSchema.parse(value));
-    else if (kind === 'migration') migrations.push(migrationOf(migrationSchema.parse(value)));
+    else if (kind === 'migration') migrations.push(decodeMigration(migrationSchema.parse(value)));
     else if (kind === 'pin') pins.push(pinSchema.parse(value));
     else
       throw new Error(
         `this program does not know the record '${name}' of the topology: upgrade it`,
       );
   }
-  return { ...head, nodes, shards, slots, operations, migrations, pins };
+  return { ...header, nodes, shards, slots, operations, migrations, pins };
 }
 
-function pieceName(kind: string, number: number): string {
-  return `${pieceStart}${kind}/${String(number).padStart(10, '0')}`;
+function recordKey(kind: string, number: number): string {
+  return `${topologyKeysStart}${kind}/${String(number).padStart(10, '0')}`;
 }
 
 /** Compares records by identity: they are never changed in place, so the same object has the same piece. */
-function compare<T extends { readonly id: number }>(
+function diffRecords<T extends { readonly id: number }>(
   before: readonly T[],
   after: readonly T[],
-  nameOf: (id: number) => string,
-  pieceOf: (value: T) => string,
-  pieces: Map<string, string | undefined>,
+  getKey: (id: number) => string,
+  encode: (value: T) => string,
+  records: Map<string, string | undefined>,
 ): void {
   if (before === after) return;
   const gone = new Map(before.map((each) => [each.id, each]));
   for (const each of after) {
-    if (gone.get(each.id) !== each) pieces.set(nameOf(each.id), pieceOf(each));
+    if (gone.get(each.id) !== each) records.set(getKey(each.id), encode(each));
     gone.delete(each.id);
   }
-  for (const id of gone.keys()) pieces.set(nameOf(id), undefined);
+  for (const id of gone.keys()) records.set(getKey(id), undefined);
 }
 
-function comparePins(
+function diffPins(
   before: readonly PinRecord[],
   after: readonly PinRecord[],
-  pieces: Map<string, string | undefined>,
+  records: Map<string, string | undefined>,
 ): void {
   if (before === after) return;
   const gone = new Map(before.map((pin) => [pin.slot, pin]));
   for (const pin of after) {
-    if (gone.get(pin.slot) !== pin) pieces.set(pieceName('pin', pin.slot), pinPiece(pin));
+    if (gone.get(pin.slot) !== pin) records.set(recordKey('pin', pin.slot), encodePin(pin));
     gone.delete(pin.slot);
   }
-  for (const slot of gone.keys()) pieces.set(pieceName('pin', slot), undefined);
+  for (const slot of gone.keys()) records.set(recordKey('pin', slot), undefined);
 }
 
-function pinPiece(pin: PinRecord): string {
+function encodePin(pin: PinRecord): string {
   const { slot, key, isPrefix, state, shard, epoch, target, migration, sinceMs } = pin;
   return JSON.stringify({
     slot,
@@ -238,17 +238,17 @@ function pinPiece(pin: PinRecord): string {
   });
 }
 
-function headPiece(topology: Topology): string {
+function encodeHeader(topology: Topology): string {
   const { clusterId, birth, version, level, metadata, generation, settings, next } = topology;
   const { removedShards, rightsVersion } = topology;
   const sorted = Object.fromEntries(Object.entries(settings).toSorted(byName));
   return JSON.stringify({
-    format: formatOf(topology),
+    format: chooseFormatVersion(topology),
     clusterId,
     birth,
     version,
     ...(level === firstLevel ? {} : { level }),
-    metadata: metadata.map(plainReplica),
+    metadata: metadata.map(canonicalReplica),
     ...(generation === undefined ? {} : { generation }),
     settings: sorted,
     next: {
@@ -265,14 +265,14 @@ function headPiece(topology: Topology): string {
 }
 
 /** Chooses the lowest format that fits, so that older programs can read it until something new is used. */
-function formatOf({ level, next, removedShards }: Topology): number {
+function chooseFormatVersion({ level, next, removedShards }: Topology): number {
   if (level > firstLevel) return 4;
   if (next.pin > slotCount) return 3;
   return next.migration > 1 || removedShards.length > 0 ? 2 : 1;
 }
 
 /** Names each field, here and below, as their order must not depend on how the object was made. */
-function nodePiece(each: NodeRecord): string {
+function encodeNode(each: NodeRecord): string {
   const { id, directoryId, peerAddress, clientAddress, labels, weight } = each;
   return JSON.stringify({
     id,
@@ -286,7 +286,7 @@ function nodePiece(each: NodeRecord): string {
   });
 }
 
-function shardPiece(shard: ShardRecord): string {
+function encodeShard(shard: ShardRecord): string {
   const { id, replication, replicas, founders, birthSlots, generation = 0 } = shard;
   const now = replicas.flatMap((each) => [each.replica, each.node]);
   const first = founders.flatMap((each) => [each.replica, each.node]);
@@ -296,20 +296,20 @@ function shardPiece(shard: ShardRecord): string {
   return JSON.stringify([id, replication, now, same ? 0 : first, slots, ...last]);
 }
 
-function shardOf(piece: z.output<typeof shardSchema>): ShardRecord {
-  const [id, replication, now, first, slots, generation] = piece;
-  const replicas = pairs(now).map(replicaOf);
+function decodeShard(stored: z.output<typeof shardSchema>): ShardRecord {
+  const [id, replication, now, first, slots, generation] = stored;
+  const replicas = toPairs(now).map(decodeReplica);
   return {
     id,
     replicas,
     replication,
-    founders: first === 0 ? replicas : pairs(first).map(replicaOf),
-    birthSlots: pairs(slots).map(([from, to]) => ({ first: from, last: to })),
+    founders: first === 0 ? replicas : toPairs(first).map(decodeReplica),
+    birthSlots: toPairs(slots).map(([from, to]) => ({ first: from, last: to })),
     ...(generation === undefined ? {} : { generation }),
   };
 }
 
-function operationPiece(operation: OperationRecord): string {
+function encodeOperation(operation: OperationRecord): string {
   const { id, kind, what, node: from, to, replacement, state, progress, sinceMs } = operation;
   const { shard, migrations } = operation;
   return JSON.stringify({
@@ -323,8 +323,8 @@ function operationPiece(operation: OperationRecord): string {
       : {
           replacement: {
             shard: replacement.shard,
-            from: plainReplica(replacement.from),
-            to: plainReplica(replacement.to),
+            from: canonicalReplica(replacement.from),
+            to: canonicalReplica(replacement.to),
           },
         }),
     ...(shard === undefined ? {} : { shard }),
@@ -335,7 +335,7 @@ function operationPiece(operation: OperationRecord): string {
   });
 }
 
-function migrationPiece({ slots, ...migration }: MigrationRecord): string {
+function encodeMigration({ slots, ...migration }: MigrationRecord): string {
   return JSON.stringify({
     id: migration.id,
     source: migration.source,
@@ -354,40 +354,40 @@ function migrationPiece({ slots, ...migration }: MigrationRecord): string {
   });
 }
 
-function migrationOf(piece: z.output<typeof migrationSchema>): MigrationRecord {
-  const slots = pairs(piece.slots).map(([first, last]) => ({ first, last }));
-  return { ...piece, slots };
+function decodeMigration(stored: z.output<typeof migrationSchema>): MigrationRecord {
+  const slots = toPairs(stored.slots).map(([first, last]) => ({ first, last }));
+  return { ...stored, slots };
 }
 
 /**
  * Compares the slot map by blocks. Ranges are cut at the borders of blocks, and joined when they are read.
  */
-function compareSlots(
+function diffSlotBlocks(
   before: readonly SlotRange[],
   after: readonly SlotRange[],
-  pieces: Map<string, string | undefined>,
+  records: Map<string, string | undefined>,
 ): void {
-  const old = slotBlocks(before);
-  slotBlocks(after).forEach((text, block) => {
-    if (text !== old[block]) pieces.set(pieceName('slots', block), text);
+  const old = encodeSlotBlocks(before);
+  encodeSlotBlocks(after).forEach((text, block) => {
+    if (text !== old[block]) records.set(recordKey('slots', block), text);
   });
 }
 
 /** Writes each block as [first, shard, epoch, ...]. A range ends where the next one begins. */
-function slotBlocks(ranges: readonly SlotRange[]): readonly string[] {
+function encodeSlotBlocks(ranges: readonly SlotRange[]): readonly string[] {
   if (ranges.length === 0) return [];
-  const blocks = Array.from({ length: slotCount / blockSlots }, (): number[] => []);
+  const blocks = Array.from({ length: slotCount / slotsPerBlock }, (): number[] => []);
   for (const { first, last, shard, epoch } of ranges) {
-    const end = Math.floor(last / blockSlots);
-    for (let block = Math.floor(first / blockSlots); block <= end; block++)
-      blocks[block]?.push(Math.max(first, block * blockSlots), shard, epoch);
+    const end = Math.floor(last / slotsPerBlock);
+    for (let block = Math.floor(first / slotsPerBlock); block <= end; block++)
+      blocks[block]?.push(Math.max(first, block * slotsPerBlock), shard, epoch);
   }
   return blocks.map((block) => JSON.stringify(block));
 }
 
-function appendSlots(slots: SlotRange[], block: readonly number[]): void {
+function appendSlotBlock(slots: SlotRange[], block: readonly number[]): void {
   const blockFirst = block[0] ?? 0;
-  const blockLast = blockFirst - (blockFirst % blockSlots) + blockSlots - 1;
+  const blockLast = blockFirst - (blockFirst % slotsPerBlock) + slotsPerBlock - 1;
   for (let at = 0; at < block.length; at += 3) {
     const [first = 0, shard = 0, epoch = 0] = block.slice(at, at + 3);
     const last = (block[at + 3] ?? blockLast + 1) - 1;
@@ -398,15 +398,15 @@ function appendSlots(slots: SlotRange[], block: readonly number[]): void {
   }
 }
 
-function plainReplica({ replica: id, node: on }: ReplicaRecord): ReplicaRecord {
+function canonicalReplica({ replica: id, node: on }: ReplicaRecord): ReplicaRecord {
   return { replica: id, node: on };
 }
 
-function replicaOf([id, on]: readonly [number, number]): ReplicaRecord {
+function decodeReplica([id, on]: readonly [number, number]): ReplicaRecord {
   return { replica: replicaId(id), node: nodeId(on) };
 }
 
-function pairs(flat: readonly number[]): readonly (readonly [number, number])[] {
+function toPairs(flat: readonly number[]): readonly (readonly [number, number])[] {
   return Array.from({ length: flat.length / 2 }, (_, at) => [
     flat[2 * at] ?? 0,
     flat[2 * at + 1] ?? 0,

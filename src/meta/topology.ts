@@ -203,7 +203,7 @@ export interface Topology {
 export const metadataGroup: GroupId = groupId(0);
 
 /** The topology before `cluster init`. */
-export const noCluster: Topology = {
+export const emptyTopology: Topology = {
   clusterId: '',
   birth: '',
   version: 0,
@@ -224,11 +224,11 @@ export const noCluster: Topology = {
 /** Reads JSON from this program or an older one. Throws for invalid JSON. */
 export function parseTopology(text: string): Topology {
   const known = JSON.parse(text) as Topology;
-  return { ...noCluster, ...known, next: { ...noCluster.next, ...known.next } };
+  return { ...emptyTopology, ...known, next: { ...emptyTopology.next, ...known.next } };
 }
 
 /** Finds a node by its id; undefined: it never existed. */
-export function nodeOf(topology: Topology, id: number): NodeRecord | undefined {
+export function findNode(topology: Topology, id: number): NodeRecord | undefined {
   return topology.nodes.find((node) => node.id === id);
 }
 
@@ -238,7 +238,7 @@ export function nodeOf(topology: Topology, id: number): NodeRecord | undefined {
  */
 const shardIndexes = new WeakMap<readonly ShardRecord[], ReadonlyMap<number, ShardRecord>>();
 
-export function shardRecordOf({ shards }: Topology, id: number): ShardRecord | undefined {
+export function findShard({ shards }: Topology, id: number): ShardRecord | undefined {
   let index = shardIndexes.get(shards);
   if (index === undefined) {
     index = new Map(shards.map((shard) => [shard.id, shard]));
@@ -248,42 +248,48 @@ export function shardRecordOf({ shards }: Topology, id: number): ShardRecord | u
 }
 
 /** Finds the generation of a shard's Raft group, or of the metadata group (0). */
-export function generationOf(topology: Topology, group: GroupId): Generation {
-  return (group === metadataGroup ? topology : shardRecordOf(topology, group))?.generation ?? 0;
+export function getGroupGeneration(topology: Topology, group: GroupId): Generation {
+  return (group === metadataGroup ? topology : findShard(topology, group))?.generation ?? 0;
 }
 
 /**
  * Names the failure domain of a node: its `host` label, or the node itself without one, so that several
  * nodes can share a machine in tests.
  */
-export function hostOf(node: NodeRecord): string {
+export function getNodeHost(node: NodeRecord): string {
   const label = node.labels['host'];
   return label === undefined ? `node ${node.id}` : `host ${label}`;
 }
 
 /** Returns the slot map for routers; undefined: no cluster exists yet. */
-export function slotMapOf({ version, slots }: Topology): SlotMap | undefined {
+export function toSlotMap({ version, slots }: Topology): SlotMap | undefined {
   return version === 0 ? undefined : { version, ranges: slots };
 }
 
 /** Finds the running replacement of a shard. There is at most one. */
-export function replacementOf(topology: Topology, shard: GroupId): Replacement | undefined {
+export function findRunningReplacement(
+  topology: Topology,
+  shard: GroupId,
+): Replacement | undefined {
   return topology.operations.find(
     ({ state, replacement }) => state === 'running' && replacement?.shard === shard,
   )?.replacement;
 }
 
 /** Lists all replicas that may be in the shard's Raft group, also the one that is being replaced. */
-export function presentReplicas(topology: Topology, shard: ShardRecord): readonly ReplicaRecord[] {
-  const replacement = replacementOf(topology, shard.id);
+export function listPossibleMembers(
+  topology: Topology,
+  shard: ShardRecord,
+): readonly ReplicaRecord[] {
+  const replacement = findRunningReplacement(topology, shard.id);
   return replacement === undefined ? shard.replicas : [...shard.replicas, replacement.from];
 }
 
 /** Lists the replicas that have the shard's data, without a new one that is still being built. */
-export function establishedReplicas(
+export function listReplicasWithData(
   topology: Topology,
   shard: ShardRecord,
 ): readonly ReplicaRecord[] {
-  const to = replacementOf(topology, shard.id)?.to.replica;
-  return presentReplicas(topology, shard).filter(({ replica }) => replica !== to);
+  const to = findRunningReplacement(topology, shard.id)?.to.replica;
+  return listPossibleMembers(topology, shard).filter(({ replica }) => replica !== to);
 }

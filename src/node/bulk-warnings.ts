@@ -4,7 +4,7 @@ import type { CatchUpStatus } from '../group/catch-ups.js';
 import type { Host } from '../group/host.js';
 import { metadataGroup } from '../meta/topology.js';
 
-export function bulkWarnings(host: Host): readonly string[] {
+export function listCatchUpWarnings(host: Host): readonly string[] {
   const warnings = host.allGroups().flatMap(({ id, catchUps }) => {
     const name = id === metadataGroup ? 'the metadata group' : `shard ${id}`;
     return catchUps.status().map((status) => `${name} ${describeCatchUp(status)}`);

@@ -15,8 +15,8 @@ import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { stepMigrationMethod } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import type { ClientServices } from './client-services.js';
-import { listeningAt, metricsSource } from './foundations.js';
-import type { NodeParts } from './node-parts.js';
+import { resolveListenAddress, createMetricsSource } from './foundations.js';
+import type { NodeComponents } from './node-parts.js';
 import type { NodeStatus } from './node-status.js';
 import { RedisPorts } from './redis-port.js';
 import type { Cancel } from '../observe/clock.js';
@@ -24,40 +24,40 @@ import { LoopDelayWindow } from '../observe/loop-delay.js';
 import { Metrics } from '../observe/metrics.js';
 
 export interface ClientPortOptions {
-  readonly parts: NodeParts;
+  readonly components: NodeComponents;
   readonly status: NodeStatus;
   readonly services: ClientServices;
   readonly adminMethods: AdminMethods;
 }
 
 /** Calls in flight have so long to end when the node stops, ms. A Pipeline has less, so that its status still leaves. */
-const drainMs = 2000;
-const pipelineDrainMs = 1500;
-const healthEveryMs = 200;
+const drainTimeoutMs = 2000;
+const pipelineDrainTimeoutMs = 1500;
+const healthIntervalMs = 200;
 
 export class ClientPort {
   private readonly options: ClientPortOptions;
   private readonly loopDelay: LoopDelayWindow;
   private grpc: GrpcServer | undefined;
   private listener: OpenPort | undefined;
-  private endpoint: HttpEndpoint | undefined;
+  private httpEndpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
-  private isLeaving = false;
+  private isShuttingDown = false;
   private stopHealth: Cancel = () => undefined;
 
   constructor(options: ClientPortOptions) {
     this.options = options;
     this.redis = new RedisPorts(options);
     const { pipeline } = options.services.streamMethods;
-    this.pipelines = new StoppablePipelines(pipeline, options.parts.clock);
-    this.loopDelay = new LoopDelayWindow(options.parts.clock);
+    this.pipelines = new StoppablePipelines(pipeline, options.components.clock);
+    this.loopDelay = new LoopDelayWindow(options.components.clock);
   }
 
   /** Listens; rejects with a message that names the address when somebody else does. */
   async open(): Promise<void> {
-    const { parts, services, adminMethods, status } = this.options;
-    const { config, clock, foundations, accessControl } = parts;
+    const { components, services, adminMethods, status } = this.options;
+    const { config, clock, infrastructure, accessControl } = components;
     const { limits, deadlines, unaryMethods } = services;
     const streamMethods = { ...services.streamMethods, pipeline: this.pipelines.serve };
     this.grpc = createGrpcServer({
@@ -69,17 +69,17 @@ export class ClientPort {
       adminMethods,
       accessControl,
       onChange: (user = 'a node', call, request) => {
-        parts.log('info', { user, call, request }, 'a change of the cluster');
+        components.log('info', { user, call, request }, 'a change of the cluster');
       },
     });
     const grpcEndpoint = new GrpcEndpoint({ ...this.grpc, dataDirectory: config.dataDirectory });
     grpcEndpoint.open();
     const { open } = config.http2 === 'lean' ? LeanListener : ClientListener;
     this.listener = await open({
-      ...listeningAt(config, config.clientAddress),
+      ...resolveListenAddress(config, config.clientAddress),
       terms: {
         ...{ limits, clock, deadlines, accessControl },
-        cluster: () => identityOf(parts.view.topology),
+        cluster: () => identityOf(components.view.topology),
       },
       unaryMethods: new Map([
         ...(config.unaryDoor === 'http2' ? unaryMethods : []),
@@ -87,55 +87,55 @@ export class ClientPort {
       ]),
       pipeline: config.unaryDoor === 'http2' ? streamMethods.pipeline : undefined,
       grpcEndpoint,
-      tls: foundations.tls.ports,
-      budget: foundations.budget,
-      onCall: (path) => foundations.meters.calling(methodName(path)),
+      tls: infrastructure.tls.ports,
+      budget: infrastructure.budget,
+      onCall: (path) => infrastructure.meters.calling(methodName(path)),
     });
-    this.endpoint = await HttpEndpoint.open({
+    this.httpEndpoint = await HttpEndpoint.open({
       address: config.httpAddress,
-      metrics: this.metrics(),
-      notReady: () => (this.isLeaving ? 'the node is shutting down' : status.notReady()),
+      metrics: this.createMetrics(),
+      notReady: () => (this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason()),
       admit: (authorization) => {
         new Caller(accessControl, () => undefined).access(authorization);
       },
-      tls: foundations.tls.ports,
-      budget: foundations.budget,
+      tls: infrastructure.tls.ports,
+      budget: infrastructure.budget,
     });
     await this.redis.open();
     const { health } = this.grpc;
-    this.stopHealth = clock.every(healthEveryMs, () => {
-      const replicas = parts.shards.all().map(({ group }) => group);
-      health.update(status.notReady() === undefined, replicas);
+    this.stopHealth = clock.every(healthIntervalMs, () => {
+      const replicas = components.shards.all().map(({ group }) => group);
+      health.update(status.notReadyReason() === undefined, replicas);
     });
   }
 
   /** The cluster may have come to the level that Redis clients need. */
   onTopology(): void {
-    this.redis.follow();
+    this.redis.openIfLevelReached();
   }
 
   /** Reports this node as not serving, so that clients go elsewhere; it still answers. */
-  leave(): void {
-    this.isLeaving = true;
+  markNotServing(): void {
+    this.isShuttingDown = true;
     this.stopHealth();
     this.grpc?.health.leave();
   }
 
   /** Lets calls end for a moment. */
   async close(): Promise<void> {
-    this.pipelines.stop(pipelineDrainMs);
+    this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();
-    await Promise.all([this.listener?.close(drainMs), this.redis.close()]);
-    await this.endpoint?.close();
+    await Promise.all([this.listener?.close(drainTimeoutMs), this.redis.close()]);
+    await this.httpEndpoint?.close();
     this.loopDelay.close();
   }
 
-  private metrics(): Metrics {
-    const { parts, status, services } = this.options;
-    const { foundations, disk } = parts;
-    const { tls } = foundations;
+  private createMetrics(): Metrics {
+    const { components, status, services } = this.options;
+    const { infrastructure, disk } = components;
+    const { tls } = infrastructure;
     const watching = (): number => this.grpc?.health.watching ?? 0;
-    const source = metricsSource(foundations, {
+    const source = createMetricsSource(infrastructure, {
       loopDelay: this.loopDelay,
       queues: () => {
         const { bytes = 0, bytesMax = 0 } = this.listener?.requestBudget ?? {};
@@ -183,6 +183,6 @@ export class ClientPort {
         ],
       ],
     });
-    return new Metrics(source, foundations.meters);
+    return new Metrics(source, infrastructure.meters);
   }
 }

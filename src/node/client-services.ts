@@ -13,7 +13,7 @@ import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
 import type { Config } from '../config/config.js';
 import { KvError } from '../errors.js';
-import type { NodeParts } from './node-parts.js';
+import type { NodeComponents } from './node-parts.js';
 import type { Slot } from '../slots/slot.js';
 import { startOf } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
@@ -22,7 +22,7 @@ import { Messages } from '../resp/messages/messages.js';
 import { Relay } from '../resp/messages/relay.js';
 
 export interface ClientServicesOptions {
-  readonly parts: NodeParts;
+  readonly components: NodeComponents;
   readonly feed: TopologyFeed;
   readonly topologies: TopologyService;
   readonly leaderCalls: LeaderCalls;
@@ -40,17 +40,17 @@ export class ClientServices {
 
   constructor(options: ClientServicesOptions) {
     this.options = options;
-    const { parts, topologies } = options;
-    const { clock } = parts;
-    const limits = limitsOf(parts.config);
+    const { components, topologies } = options;
+    const { clock } = components;
+    const limits = buildApiLimits(components.config);
     const deadlines = new Deadlines(clock);
-    const dispatch = this.newDispatch();
+    const dispatch = this.createDispatch();
     const kv = new KvService({ dispatch, limits });
     const batches = new BatchService({ dispatch, limits, clock, deadlines });
     const scans = new ScanService({ dispatch, limits, clock, deadlines });
     const relay = new Relay({
-      calls: parts.foundations.forwarder,
-      addresses: () => this.otherAddresses(),
+      calls: components.infrastructure.forwarder,
+      addresses: () => this.listPeerClientAddresses(),
       clock,
     });
     const messages = new Messages((message) => {
@@ -73,17 +73,17 @@ export class ClientServices {
     };
   }
 
-  private otherAddresses(): readonly string[] {
-    const { view, clientAddressOf, foundations } = this.options.parts;
+  private listPeerClientAddresses(): readonly string[] {
+    const { view, findClientAddress, infrastructure } = this.options.components;
     return view.topology.nodes
-      .filter(({ id }) => id !== foundations.node)
-      .flatMap(({ id }) => clientAddressOf(id) ?? []);
+      .filter(({ id }) => id !== infrastructure.node)
+      .flatMap(({ id }) => findClientAddress(id) ?? []);
   }
 
   /** Counts the keys of all shards, as their leaders know them. Rejects with KvError. */
   async countKeys(): Promise<number> {
-    const { parts, leaderCalls } = this.options;
-    const { shards } = parts.view.topology;
+    const { components, leaderCalls } = this.options;
+    const { shards } = components.view.topology;
     const figures = await Promise.all(
       shards.map(({ id }) => leaderCalls.shardFigures({ shardId: id }, false)),
     );
@@ -91,58 +91,58 @@ export class ClientServices {
   }
 
   /** Called when no group is left that could answer the waiting calls. */
-  endWaiting(): void {
+  failPendingRequests(): void {
     this.deadlines.close();
   }
 
-  private newDispatch(): Dispatch {
-    const { parts, feed } = this.options;
-    const { config, clock, foundations, view, shards, clientAddressOf } = parts;
+  private createDispatch(): Dispatch {
+    const { components, feed } = this.options;
+    const { config, clock, infrastructure, view, shards, findClientAddress } = components;
     return new Dispatch({
       clock,
-      forwarder: foundations.forwarder,
-      routeOf: (slot) => this.routeOf(slot),
-      slotOf: (key) => view.slotOf(key),
+      forwarder: infrastructure.forwarder,
+      routeOf: (slot) => this.findRoute(slot),
+      slotOf: (key) => view.findKeySlot(key),
       startOf: (page) => {
         const { slot: home, from } = startOf(page);
-        return { home, slot: () => view.slotAt(home, from) };
+        return { home, slot: () => view.findScanSlot(home, from) };
       },
-      addressOf: clientAddressOf,
+      addressOf: findClientAddress,
       clusterId: config.clusterId,
       mapVersion: () => view.version,
-      ownerOf: (slot) => this.ownerOf(slot),
+      ownerOf: (slot) => this.findOwnerHint(slot),
       onOwner: (slot, owner) => {
         view.learnOwner(slot, owner);
       },
       onMapVersion: (version) => {
         feed.onMapVersion(version);
       },
-      diskFull: (shard) => !shards.hasRoom(groupId(shard)),
+      diskFull: (shard) => !shards.hasDiskCapacity(groupId(shard)),
     });
   }
 
-  private routeOf(slot: Slot): Route {
-    const { view, shards } = this.options.parts;
-    const record = view.shardOf(slot);
-    if (record === undefined) return { kind: 'none', error: noShard(view.version) };
-    const local = shards.answering(record.id);
+  private findRoute(slot: Slot): Route {
+    const { view, shards } = this.options.components;
+    const record = view.findOwningShard(slot);
+    if (record === undefined) return { kind: 'none', error: noShardError(view.version) };
+    const local = shards.findServingShard(record.id);
     if (local !== undefined) return { kind: 'local', shard: local.shard };
     return { kind: 'remote', shard: view.remote(record) };
   }
 
-  private ownerOf(slot: Slot): OwnerHint | undefined {
-    const { view, shards } = this.options.parts;
-    const owner = view.ownerOf(slot);
-    const record = view.shardOf(slot);
+  private findOwnerHint(slot: Slot): OwnerHint | undefined {
+    const { view, shards } = this.options.components;
+    const owner = view.findOwner(slot);
+    const record = view.findOwningShard(slot);
     if (owner === undefined) return undefined;
     const { shard, epoch } = owner;
-    const local = record && shards.answering(record.id)?.shard;
+    const local = record && shards.findServingShard(record.id)?.shard;
     const node = local ? local.leaderNode : record && view.remote(record).bestNode;
     return { shard, epoch, node };
   }
 }
 
-function limitsOf(config: Config): ApiLimits {
+function buildApiLimits(config: Config): ApiLimits {
   const { keyBytesMax, valueBytesMax, requestBytesMax, batchLengthMax } = config;
   return {
     ...defaultLimits,
@@ -154,7 +154,7 @@ function limitsOf(config: Config): ApiLimits {
   };
 }
 
-function noShard(mapVersion: number): KvError {
+function noShardError(mapVersion: number): KvError {
   const message =
     mapVersion === 0
       ? 'no cluster exists yet: create one with quorate cluster init --shards N --replicas N'

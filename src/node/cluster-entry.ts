@@ -10,17 +10,17 @@ import type { Topology } from '../meta/topology.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 
-export interface ClusterEntryOptions {
+export interface ClusterAdmissionOptions {
   readonly config: Config;
   readonly identity: Pick<Identity, 'nodeId' | 'directoryId' | 'known'>;
   readonly metadataCalls: MetadataCalls;
   readonly view: ClusterView;
 }
 
-export class ClusterEntry {
-  private readonly options: ClusterEntryOptions;
+export class ClusterAdmission {
+  private readonly options: ClusterAdmissionOptions;
 
-  constructor(options: ClusterEntryOptions) {
+  constructor(options: ClusterAdmissionOptions) {
     this.options = options;
   }
 
@@ -34,7 +34,7 @@ export class ClusterEntry {
       clusterId: config.clusterId,
       nodes: config.initialCluster.map(({ node, peer, client }) => ({
         id: node,
-        directoryId: this.directoryOf(node),
+        directoryId: this.requireDirectoryId(node),
         peerAddress: formatAddress(peer),
         clientAddress: formatAddress(client),
         labels: {},
@@ -60,7 +60,8 @@ export class ClusterEntry {
         `this is cluster '${config.clusterId}', not '${clusterId}': correct --join or --cluster-id`,
       );
     }
-    if (levelSaid(level) < view.topology.level) throw tooOld(levelSaid(level), view.topology.level);
+    if (levelSaid(level) < view.topology.level)
+      throw binaryTooOldError(levelSaid(level), view.topology.level);
     const command = {
       kind: 'addNode',
       directoryId: Buffer.from(directoryId).toString('hex'),
@@ -75,7 +76,7 @@ export class ClusterEntry {
   }
 
   /** Hexadecimal. A first node must have been heard once before a cluster is made of it. */
-  private directoryOf(node: number): string {
+  private requireDirectoryId(node: number): string {
     const { identity } = this.options;
     const known = node === identity.nodeId ? identity.directoryId : identity.known(node);
     if (known !== undefined) return Buffer.from(known).toString('hex');
@@ -87,9 +88,9 @@ export class ClusterEntry {
   }
 }
 
-function tooOld(knows: number, needs: number): KvError {
+function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {
   return invalid(
-    `this cluster has level ${needs}, and the program of this node knows level ${knows} (TOO_OLD): ` +
+    `this cluster has level ${clusterLevel}, and the program of this node knows level ${supportedLevel} (TOO_OLD): ` +
       'install the program of the other nodes',
   );
 }

@@ -8,10 +8,10 @@ import { ConnectionBudget } from '../auth/connection-budget.js';
 import { RefusalLog } from '../auth/refusal-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { NodeCalls } from '../router/forwarder.js';
-import { fetchTopology, joinCluster, type Joined } from './joining.js';
+import { fetchTopology, joinCluster, type JoinResult } from './joining.js';
 import { stepBytesMax } from '../config/limits.js';
 import { NodeLink } from '../router/node-link.js';
-import { sampleOf } from '../cluster/shard-sample.js';
+import { sampleGroupMetrics } from '../cluster/shard-sample.js';
 import { formatAddress, parseAddress, type Address } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import { KvError } from '../errors.js';
@@ -19,16 +19,16 @@ import { Host, type RaftSettings } from '../group/host.js';
 import { DiskOutdated } from '../group/recover.js';
 import { hasKeys } from '../group/removed-replicas.js';
 import { programLevel } from '../config/level.js';
-import { realMachine, type Machine, type NodeIdentity, type PeerTransport } from './machine.js';
+import { realPlatform, type Platform, type NodeIdentity, type PeerTransport } from './machine.js';
 import { NodeTls } from './node-tls.js';
 import type { Topology } from '../meta/topology.js';
 import { stopwatchOf, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { Meters } from '../observe/meters.js';
 import type { MetricsSource } from '../observe/metrics.js';
-import { openFilesMax, warningOfTables } from './open-files.js';
+import { openFilesMax, checkOpenTableFiles } from './open-files.js';
 
-export interface FoundationOptions {
+export interface InfrastructureOptions {
   readonly config: Config;
   readonly log: Log;
   readonly clock: Clock;
@@ -37,11 +37,11 @@ export interface FoundationOptions {
   /** The node cannot go on; nothing is acknowledged any more. Called once. */
   readonly onFatal: (error: Error) => void;
   /** The real one if left out. */
-  readonly machine?: Machine;
+  readonly platform?: Platform;
 }
 
 /** Everything below the services. */
-export interface Foundations {
+export interface NodeInfrastructure {
   readonly node: NodeId;
   readonly identity: NodeIdentity;
   readonly engine: Engine;
@@ -53,7 +53,7 @@ export interface Foundations {
   readonly meters: Meters;
   /** What a node that has joined knows of the cluster from the beginning. */
   readonly topology: Topology | undefined;
-  readonly machine: Machine;
+  readonly platform: Platform;
   readonly tls: NodeTls;
   readonly budget: ConnectionBudget;
 }
@@ -72,18 +72,18 @@ interface Storage {
  * half-way perhaps, from a directory that has lost its identity, or the log with this node's votes (R24).
  */
 async function openStorage(
-  options: FoundationOptions,
+  options: InfrastructureOptions,
   { link, meters }: { readonly link: NodeLink; readonly meters: Meters },
 ): Promise<Storage> {
-  const { config, machine = realMachine } = options;
-  const engine = await machine.openEngine(config);
-  const warning = warningOfTables(engine.statistics());
+  const { config, platform = realPlatform } = options;
+  const engine = await platform.openEngine(config);
+  const warning = checkOpenTableFiles(engine.statistics());
   if (warning !== undefined) options.log('warn', {}, warning);
   try {
-    const kept = machine.readTopology(config);
-    const hasData = kept !== undefined || (await hasKeys(engine));
-    const identity = machine.openIdentity(config, hasData);
-    const topology = await firstTopology(options, { identity, kept, link });
+    const cachedTopology = platform.readTopology(config);
+    const hasData = cachedTopology !== undefined || (await hasKeys(engine));
+    const identity = platform.openIdentity(config, hasData);
+    const topology = await loadInitialTopology(options, { identity, cachedTopology, link });
     options.onIdentity(identity.nodeId);
     const raftLog = await RaftLog.open(
       {
@@ -95,7 +95,7 @@ async function openStorage(
         onFailure: options.onFatal,
         onWrite: (bytes) => meters.writing(bytes),
       },
-      machine.raftLog,
+      platform.raftLog,
     );
     return { engine, identity, topology, raftLog };
   } catch (error) {
@@ -119,24 +119,24 @@ export function segmentSizes({
 }
 
 /** `kept`, or what the cluster says to a node that joins; it gives the node its id, too, once. */
-async function firstTopology(
-  { config, log, clock }: FoundationOptions,
+async function loadInitialTopology(
+  { config, log, clock }: InfrastructureOptions,
   {
     identity,
-    kept,
+    cachedTopology,
     link,
   }: {
     readonly identity: NodeIdentity;
-    readonly kept: Topology | undefined;
+    readonly cachedTopology: Topology | undefined;
     readonly link: NodeLink;
   },
 ): Promise<Topology | undefined> {
   const { clusterId, join: addresses } = config;
   // Without its copy a first node asks the others, once it runs (api/topology-feed.ts).
-  if (addresses.length === 0) return kept;
+  if (addresses.length === 0) return cachedTopology;
   const joining = { addresses, link, clock, log };
-  if (identity.nodeId > 0) return kept ?? (await fetchTopology(joining));
-  const joined: Joined = await joinCluster(
+  if (identity.nodeId > 0) return cachedTopology ?? (await fetchTopology(joining));
+  const joined: JoinResult = await joinCluster(
     {
       clusterId,
       directoryId: identity.directoryId,
@@ -157,12 +157,12 @@ async function firstTopology(
 }
 
 /** Where the port with this announced address listens. */
-export function listeningAt({ listenHost }: Config, { host, port }: Address): Address {
+export function resolveListenAddress({ listenHost }: Config, { host, port }: Address): Address {
   return { host: listenHost === '' ? host : listenHost, port };
 }
 
 /** Every other node that has an address: the first ones, and those of the topology. */
-export function peerAddresses(
+export function collectPeerAddresses(
   config: Config,
   topology: Topology | undefined,
 ): ReadonlyMap<NodeId, Address> {
@@ -177,7 +177,7 @@ export function peerAddresses(
   return addresses;
 }
 
-function budgetConnections({ log, clock }: FoundationOptions): ConnectionBudget {
+function createConnectionBudget({ log, clock }: InfrastructureOptions): ConnectionBudget {
   const refusals = new RefusalLog(log, clock);
   return new ConnectionBudget(openFilesMax(), (address) => {
     refusals.add('', `too many connections: closed one from ${address} that had not logged in`);
@@ -185,13 +185,15 @@ function budgetConnections({ log, clock }: FoundationOptions): ConnectionBudget 
 }
 
 /** Opens what is on disk; rejects with a message that names the remedy. Opens no port yet. */
-export async function layFoundations(options: FoundationOptions): Promise<Foundations> {
-  const { config, log, clock, onFatal, machine = realMachine } = options;
+export async function openInfrastructure(
+  options: InfrastructureOptions,
+): Promise<NodeInfrastructure> {
+  const { config, log, clock, onFatal, platform = realPlatform } = options;
   const meters = new Meters(stopwatchOf(clock));
   const tls = new NodeTls(options);
   await tls.verify();
-  const budget = budgetConnections(options);
-  const forwarder = machine.openCalls(clock, tls.dial);
+  const budget = createConnectionBudget(options);
+  const forwarder = platform.openForwarder(clock, tls.dial);
   const link = new NodeLink(forwarder, clock);
   const { engine, identity, topology, raftLog } = await openStorage(options, { link, meters });
   const own = {
@@ -200,11 +202,11 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
     directoryId: identity.directoryId,
     level: programLevel,
   };
-  const transport = machine.newTransport({
+  const transport = platform.createTransport({
     own,
-    listen: listeningAt(config, config.peerAddress),
-    peers: peerAddresses(config, topology),
-    startPeers: peerAddresses(config, undefined),
+    listen: resolveListenAddress(config, config.peerAddress),
+    peers: collectPeerAddresses(config, topology),
+    startPeers: collectPeerAddresses(config, undefined),
     clock,
     log,
     registry: identity,
@@ -222,7 +224,7 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
     transport,
     clock,
     tickMs: config.tickMs,
-    raft: raftSettings(config),
+    raft: buildRaftSettings(config),
     limits: {
       proposalsMax: 100_000,
       readsMax: 100_000,
@@ -230,19 +232,19 @@ export async function layFoundations(options: FoundationOptions): Promise<Founda
       logKeptBytes: config.logKeptMib * MiB,
     },
     logLine: log,
-    seed: machine.drawSeed(),
-    readContexts: `${machine.drawSeed().toString(16)}-${machine.drawSeed().toString(16)}-`,
+    seed: platform.randomSeed(),
+    readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,
     onFatal: (error) => {
       if (error instanceof DiskOutdated) identity.giveUp();
       onFatal(error);
     },
   });
   const node = own.nodeId;
-  const below = { node, identity, engine, raftLog, transport, host };
-  return { ...below, forwarder, link, meters, topology, machine, tls, budget };
+  const core = { node, identity, engine, raftLog, transport, host };
+  return { ...core, forwarder, link, meters, topology, platform, tls, budget };
 }
 
-function raftSettings(config: Config): RaftSettings {
+function buildRaftSettings(config: Config): RaftSettings {
   const { electionTicks, heartbeatTicks } = config;
   return {
     electionTicks,
@@ -266,13 +268,13 @@ function raftSettings(config: Config): RaftSettings {
 }
 
 /** Where the figures of `/metrics` come from; `rest`: those of the services above. */
-export function metricsSource(
-  { host, transport, raftLog, engine, forwarder, budget }: Foundations,
+export function createMetricsSource(
+  { host, transport, raftLog, engine, forwarder, budget }: NodeInfrastructure,
   rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
 ): MetricsSource {
   return {
     ...rest,
-    shards: () => host.allGroups().map(sampleOf),
+    shards: () => host.allGroups().map(sampleGroupMetrics),
     peers: () => transport.peers(),
     queues: () => [...host.queues(), ...transport.queues(), ...budget.queues(), ...rest.queues()],
     transport: () => transport.statistics(),

@@ -7,15 +7,15 @@ import type { Log } from '../observe/log.js';
 import type { NodeLink } from '../router/node-link.js';
 import { toKvError } from '../wire/status.js';
 
-const retryMs = 500;
-const patienceMs = 60_000;
+const retryDelayMs = 500;
+const joinTimeoutMs = 60_000;
 
-export interface Joined {
+export interface JoinResult {
   readonly nodeId: number;
   readonly topology: Topology;
 }
 
-export interface JoiningOptions {
+export interface JoinOptions {
   readonly addresses: readonly string[];
   readonly link: NodeLink;
   readonly clock: Clock;
@@ -26,42 +26,42 @@ export interface JoiningOptions {
  * Asks again under the same directory id until there is an answer, which is then the same (rule D40).
  * Rejects with KvError when the cluster refuses, or no node can be reached for a minute.
  */
-export function joinCluster(request: JoinRequest, options: JoiningOptions): Promise<Joined> {
-  return persevere(options, async (address) => {
+export function joinCluster(request: JoinRequest, options: JoinOptions): Promise<JoinResult> {
+  return retryAcrossAddresses(options, async (address) => {
     const { nodeId, topology } = await options.link.join(address, request);
     return { nodeId, topology: parseTopology(topology?.document ?? '') };
   });
 }
 
 /** The topology, from whichever node answers first; rejects after a minute. */
-export function fetchTopology(options: JoiningOptions): Promise<Topology> {
-  return persevere(options, async (address) =>
+export function fetchTopology(options: JoinOptions): Promise<Topology> {
+  return retryAcrossAddresses(options, async (address) =>
     parseTopology((await options.link.topology(address)).document),
   );
 }
 
-async function persevere<T>(
-  { addresses, clock, log }: JoiningOptions,
-  ask: (address: string) => Promise<T>,
+async function retryAcrossAddresses<T>(
+  { addresses, clock, log }: JoinOptions,
+  request: (address: string) => Promise<T>,
 ): Promise<T> {
-  const deadline = clock.monotonicMs() + patienceMs;
-  for (let turn = 0; ; turn++) {
-    const address = addresses[turn % addresses.length] ?? '';
+  const deadline = clock.monotonicMs() + joinTimeoutMs;
+  for (let attempt = 0; ; attempt++) {
+    const address = addresses[attempt % addresses.length] ?? '';
     try {
-      return await ask(address);
+      return await request(address);
     } catch (error) {
       const problem = toKvError(error);
       if (problem.code === 'KV_INVALID') throw problem;
       if (clock.monotonicMs() > deadline) {
         throw new KvError(
-          `cannot join: none of ${addresses.join(', ')} could answer within ${patienceMs / 1000} s, the last ` +
+          `cannot join: none of ${addresses.join(', ')} could answer within ${joinTimeoutMs / 1000} s, the last ` +
             `said: ${problem.message}; check --join and whether the cluster has a majority`,
           { code: 'KV_UNAVAILABLE', outcome: 'notApplied', cause: error },
         );
       }
       log('warn', { address, error: problem.message }, 'joining: no answer yet');
       await new Promise<void>((resolve) => {
-        clock.after(retryMs, resolve);
+        clock.after(retryDelayMs, resolve);
       });
     }
   }

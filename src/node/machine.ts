@@ -12,7 +12,7 @@ import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Rights } from '../auth/rights.js';
 import { MiB } from '../bytes.js';
 import { Forwarder, type NodeCalls } from '../router/forwarder.js';
-import { readRightsCopy, writeRightsCopy } from '../cluster/rights-keeper.js';
+import { readPermissionsFile, writePermissionsFile } from '../cluster/rights-keeper.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
 import { Identity, makeDataDirectory } from '../config/identity.js';
@@ -34,7 +34,7 @@ export type NodeIdentity = Pick<
   'nodeId' | 'directoryId' | 'hasMetPeers' | 'settle' | 'forget' | 'giveUp' | 'known' | 'remember'
 >;
 
-export interface Machine {
+export interface Platform {
   /**
    * Locks the data directory, too, until the engine is closed or the process ends: opened before
    * anything else there. Rejects with EngineLocked.
@@ -47,34 +47,34 @@ export interface Machine {
   readTopology(config: Config): Topology | undefined;
   writeTopology(config: Config, topology: Topology): void;
   /** The last rights that this node knew. */
-  readRights(config: Config): Rights | undefined;
-  writeRights(config: Config, rights: Rights): void;
+  readPermissions(config: Config): Rights | undefined;
+  writePermissions(config: Config, rights: Rights): void;
   /** Left for the data directory. */
   freeBytes(directory: string): Promise<number>;
   /** To the client ports of other nodes. */
-  openCalls(clock: Clock, dial: Dial): NodeCalls;
+  openForwarder(clock: Clock, dial: Dial): NodeCalls;
   watchTopology(options: TopologyWatchOptions): () => void;
-  newTransport(options: TcpTransportOptions): PeerTransport;
+  createTransport(options: TcpTransportOptions): PeerTransport;
   /** Unsigned 32-bit. */
-  drawSeed(): number;
+  randomSeed(): number;
 }
 
 /** Keeps the lock of the data directory, which only RocksDB can take, as long as it is open. */
-class GuardedMemoryEngine extends MemoryEngine {
-  private readonly guard: RocksEngine;
+class LockingMemoryEngine extends MemoryEngine {
+  private readonly lockHolder: RocksEngine;
 
-  constructor(guard: RocksEngine) {
+  constructor(lockHolder: RocksEngine) {
     super();
-    this.guard = guard;
+    this.lockHolder = lockHolder;
   }
 
   override async close(): Promise<void> {
     await super.close();
-    await this.guard.close();
+    await this.lockHolder.close();
   }
 }
 
-export const realMachine: Machine = {
+export const realPlatform: Platform = {
   async openEngine({ engine, dataDirectory, engineMemoryMib, clusterId, nodeId }) {
     makeDataDirectory(dataDirectory);
     // Before the lock, which says less of a directory whose node is running.
@@ -82,7 +82,7 @@ export const realMachine: Machine = {
     const directory = join(dataDirectory, 'state');
     if (engine === 'memory') {
       // Opened for its lock alone.
-      return new GuardedMemoryEngine(
+      return new LockingMemoryEngine(
         await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB }),
       );
     }
@@ -100,16 +100,16 @@ export const realMachine: Machine = {
   writeTopology: ({ dataDirectory }, topology) => {
     writeTopologyCache(dataDirectory, topology);
   },
-  readRights: ({ dataDirectory }) => readRightsCopy(dataDirectory),
-  writeRights: ({ dataDirectory }, rights) => {
-    writeRightsCopy(dataDirectory, rights);
+  readPermissions: ({ dataDirectory }) => readPermissionsFile(dataDirectory),
+  writePermissions: ({ dataDirectory }, rights) => {
+    writePermissionsFile(dataDirectory, rights);
   },
   async freeBytes(directory) {
     const { bavail, bsize } = await statfs(directory);
     return bavail * bsize;
   },
-  openCalls: (clock, dial) => new Forwarder(clock, dial),
+  openForwarder: (clock, dial) => new Forwarder(clock, dial),
   watchTopology,
-  newTransport: (options) => new TcpTransport(options),
-  drawSeed: () => randomInt(2 ** 32),
+  createTransport: (options) => new TcpTransport(options),
+  randomSeed: () => randomInt(2 ** 32),
 };

@@ -11,89 +11,89 @@ import { identityOf as clusterIdentityOf } from '../router/cluster-guard.js';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { EngineClosed } from '../../storage/index.js';
 import { ClusterView } from '../cluster/cluster-view.js';
-import { hasMoved, type OwnAddressOptions } from '../cluster/own-address.js';
+import { hasAddressChanged, type AddressAnnouncerOptions } from '../cluster/own-address.js';
 import { LocalShards } from '../cluster/local-shards.js';
-import { Metadata } from '../cluster/metadata.js';
-import { RightsKeeper } from '../cluster/rights-keeper.js';
-import { TopologyKeeper } from '../cluster/topology-cache.js';
+import { MetadataService } from '../cluster/metadata.js';
+import { PermissionCache } from '../cluster/rights-keeper.js';
+import { TopologyCacheWriter } from '../cluster/topology-cache.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import {
-  layFoundations,
-  peerAddresses,
-  type FoundationOptions,
-  type Foundations,
+  openInfrastructure,
+  collectPeerAddresses,
+  type InfrastructureOptions,
+  type NodeInfrastructure,
 } from './foundations.js';
 import { programLevel } from '../config/level.js';
-import { generationOf, type Topology } from '../meta/topology.js';
+import { getGroupGeneration, type Topology } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
 import type { Log } from '../observe/log.js';
 
-const diskNearlyFull =
+const diskFullWarning =
   'disk nearly full: other nodes take over the leadership of its shards, and a shard refuses writes once ' +
   'most of its replicas have such disks; free space in the data directory, or lower --disk-reserve-mib';
 
-const rightsWithoutTls =
+const permissionsWithoutTlsWarning =
   'users need rights here, and this node has no TLS: tokens can be read on their way, and other nodes do not know it; ' +
   'start it with --tls';
 
-export interface NodeParts {
+export interface NodeComponents {
   readonly config: Config;
   readonly clock: Clock;
   readonly log: Log;
   /** The node must stop. */
   readonly onFatal: (error: Error) => void;
-  readonly foundations: Foundations;
-  readonly metadata: Metadata;
+  readonly infrastructure: NodeInfrastructure;
+  readonly metadata: MetadataService;
   readonly shards: LocalShards;
   readonly view: ClusterView;
-  readonly cache: TopologyKeeper;
-  readonly rights: RightsKeeper;
+  readonly topologyCache: TopologyCacheWriter;
+  readonly permissions: PermissionCache;
   readonly accessControl: AccessControl;
   readonly disk: DiskSpace;
   /** Takes a topology from wherever it came, unless it is older than what is known. */
   readonly onTopology: (topology: Topology) => void;
   /** By which others are to know this node. */
-  readonly announced: OwnAddressOptions['own'];
+  readonly announced: AddressAnnouncerOptions['own'];
   /** The most promising first: the topology may be older than the start command, or newer. */
-  readonly clientAddressesOf: (node: number) => readonly string[];
+  readonly listClientAddresses: (node: number) => readonly string[];
   /** Address of a node's client port, also before the cluster exists; undefined for an unknown node. */
-  readonly clientAddressOf: (node: number) => string | undefined;
+  readonly findClientAddress: (node: number) => string | undefined;
 }
 
 /** Recovers what is on disk and joins its groups. Rejects with a message that names the remedy. */
-export async function openParts(options: FoundationOptions): Promise<NodeParts> {
+export async function openComponents(options: InfrastructureOptions): Promise<NodeComponents> {
   const { config, clock, log, onFatal } = options;
-  const foundations = await layFoundations(options);
-  const { node: own, host, engine, raftLog, transport } = foundations;
-  const disk = await openDiskSpace(options, foundations);
+  const infrastructure = await openInfrastructure(options);
+  const { node: own, host, engine, raftLog, transport } = infrastructure;
+  const disk = await openDiskSpace(options, infrastructure);
   const view = new ClusterView(own);
-  const cache = keepTopologies(options, foundations);
-  const rights = keepRights(options, foundations, view);
+  const topologyCache = createTopologyCacheWriter(options, infrastructure);
+  const permissions = createPermissionCache(options, infrastructure, view);
   // Before the reserve itself is reached, at which clients would be refused.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
-  host.generationOf = (group) => generationOf(view.topology, group);
-  foundations.forwarder.cluster = () => clusterIdentityOf(view.topology);
+  host.generationOf = (group) => getGroupGeneration(view.topology, group);
+  infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Rights): void => {
     const isNewer = topology.version > view.version;
     view.update(topology);
     // Another node may have told of a change before the replica on this one had it.
-    rights.follow(local);
+    permissions.refresh(local);
     if (!isNewer) return;
-    transport.follow(peerAddresses(config, topology), topology.level);
-    shards.follow(topology);
-    cache.keep(topology);
+    transport.follow(collectPeerAddresses(config, topology), topology.level);
+    shards.applyTopology(topology);
+    topologyCache.save(topology);
   };
-  const announced = announcedBy(config, foundations.identity, own);
+  const announced = getAnnouncedAddresses(config, infrastructure.identity, own);
   const addressesOf = (node: number): readonly string[] =>
     clientAddressesOf(node, { view, config, announced });
   const addressOf = (node: number): string | undefined => addressesOf(node)[0];
-  const metadata = new Metadata({
+  const metadata = new MetadataService({
     host,
     engine,
-    addressOf: (node) => addressOf(node) ?? '',
-    levelOf: (node) =>
+    getClientAddress: (node) => addressOf(node) ?? '',
+    getNodeLevel: (node) =>
       node === own ? programLevel : transport.peers().find((peer) => peer.node === node)?.level,
     hasTls: config.tls !== undefined,
     onTopology,
@@ -119,29 +119,37 @@ export async function openParts(options: FoundationOptions): Promise<NodeParts> 
     replica: replicaId(node),
     node: nodeId(node),
   }));
-  if (config.join.length === 0) await shards.found(replicaId(own), founders);
-  if (foundations.topology !== undefined) onTopology(foundations.topology);
-  const parts = {
-    ...{ config, clock, log, onFatal, foundations, metadata, shards },
+  if (config.join.length === 0) await shards.bootstrapMetadata(replicaId(own), founders);
+  if (infrastructure.topology !== undefined) onTopology(infrastructure.topology);
+  return {
+    config,
+    clock,
+    log,
+    onFatal,
+    infrastructure,
+    metadata,
+    shards,
     view,
-    cache,
-    rights,
-    accessControl: controlAccess(options, rights, foundations),
+    topologyCache,
+    permissions,
+    accessControl: createAccessControl(options, permissions, infrastructure),
     disk,
     onTopology,
+    announced,
+    listClientAddresses: addressesOf,
+    findClientAddress: addressOf,
   };
-  return { ...parts, announced, clientAddressesOf: addressesOf, clientAddressOf: addressOf };
 }
 
-function controlAccess(
-  { config, clock, log }: FoundationOptions,
-  rights: RightsKeeper,
-  { budget }: Foundations,
+function createAccessControl(
+  { config, clock, log }: InfrastructureOptions,
+  permissions: PermissionCache,
+  { budget }: NodeInfrastructure,
 ): AccessControl {
   const refusals = new RefusalLog(log, clock);
   const control = new AccessControl({
-    rights: () => (rights.areMissing ? undefined : rights.known),
-    isCurrent: () => rights.isCurrent,
+    rights: () => (permissions.areMissing ? undefined : permissions.known),
+    isCurrent: () => permissions.isCurrent,
     identityOf: (socket) => identityOf(socket, config.tlsName),
     budget,
     wallMs: () => clock.wallMs(),
@@ -150,9 +158,9 @@ function controlAccess(
     },
   });
   const warn = (): void => {
-    if (control.isOn && config.tls === undefined) log('warn', {}, rightsWithoutTls);
+    if (control.isOn && config.tls === undefined) log('warn', {}, permissionsWithoutTlsWarning);
   };
-  rights.onChange = () => {
+  permissions.onChange = () => {
     control.follow();
     warn();
   };
@@ -160,35 +168,38 @@ function controlAccess(
   return control;
 }
 
-function keepTopologies(options: FoundationOptions, { machine }: Foundations): TopologyKeeper {
-  return new TopologyKeeper(options.clock, (topology) => {
-    keepCopy('topology', options, () => {
-      machine.writeTopology(options.config, topology);
+function createTopologyCacheWriter(
+  options: InfrastructureOptions,
+  { platform }: NodeInfrastructure,
+): TopologyCacheWriter {
+  return new TopologyCacheWriter(options.clock, (topology) => {
+    writeCacheFile('topology', options, () => {
+      platform.writeTopology(options.config, topology);
     });
   });
 }
 
-function keepRights(
-  options: FoundationOptions,
-  { node: own, link, machine }: Foundations,
+function createPermissionCache(
+  options: InfrastructureOptions,
+  { node: own, link, platform }: NodeInfrastructure,
   view: ClusterView,
-): RightsKeeper {
+): PermissionCache {
   const { config, clock, log } = options;
-  return new RightsKeeper({
+  return new PermissionCache({
     clock,
     log,
-    kept: machine.readRights(config),
+    stored: platform.readPermissions(config),
     write: (known) => {
-      keepCopy('rights', options, () => {
-        machine.writeRights(config, known);
+      writeCacheFile('rights', options, () => {
+        platform.writePermissions(config, known);
       });
     },
-    wanted: () => view.topology.rightsVersion,
+    requiredVersion: () => view.topology.rightsVersion,
     addresses: () =>
       view.topology.metadata
         .filter(({ node }) => node !== own)
-        .flatMap(({ node }) => view.clientAddressOf(node) ?? []),
-    ask: (address) => link.rights(address),
+        .flatMap(({ node }) => view.findClientAddress(node) ?? []),
+    fetchPermissions: (address) => link.rights(address),
   });
 }
 
@@ -196,9 +207,9 @@ function keepRights(
  * It is only a copy, of which nothing is acknowledged: a disk that fails is found out by who has to be sure,
  * in the next write to the Raft log.
  */
-function keepCopy(
+function writeCacheFile(
   what: 'topology' | 'rights',
-  { log }: FoundationOptions,
+  { log }: InfrastructureOptions,
   write: () => void,
 ): void {
   try {
@@ -214,11 +225,11 @@ function keepCopy(
 }
 
 function openDiskSpace(
-  { config, clock, log, onFatal }: FoundationOptions,
-  { engine, raftLog, machine, transport }: Foundations,
+  { config, clock, log, onFatal }: InfrastructureOptions,
+  { engine, raftLog, platform, transport }: NodeInfrastructure,
 ): Promise<DiskSpace> {
   return DiskSpace.open({
-    measure: () => machine.freeBytes(config.dataDirectory),
+    measure: () => platform.freeBytes(config.dataDirectory),
     reserveBytes: config.diskReserveMib * MiB,
     clock,
     writtenBytes: () => raftLog.statistics().writtenBytes,
@@ -240,18 +251,18 @@ function openDiskSpace(
       log(
         full ? 'error' : 'info',
         { freeBytes },
-        full ? diskNearlyFull : 'the disk has enough free space again',
+        full ? diskFullWarning : 'the disk has enough free space again',
       );
     },
   });
 }
 
 /** The list of first nodes names the node as others reach it, whatever it listens at. */
-function announcedBy(
+function getAnnouncedAddresses(
   { initialCluster, peerAddress, clientAddress }: Config,
-  { directoryId }: Foundations['identity'],
+  { directoryId }: NodeInfrastructure['identity'],
   own: number,
-): OwnAddressOptions['own'] {
+): AddressAnnouncerOptions['own'] {
   const member = initialCluster.find(({ node }) => node === own);
   return {
     directoryId: Buffer.from(directoryId).toString('hex'),
@@ -262,12 +273,14 @@ function announcedBy(
 
 function clientAddressesOf(
   node: number,
-  { view, config, announced }: Pick<NodeParts, 'view' | 'config' | 'announced'>,
+  { view, config, announced }: Pick<NodeComponents, 'view' | 'config' | 'announced'>,
 ): readonly string[] {
   const member = config.initialCluster.find((each) => each.node === node);
-  const atStart = member === undefined ? undefined : formatAddress(member.client);
-  const known = view.clientAddressOf(node);
+  const configured = member === undefined ? undefined : formatAddress(member.client);
+  const known = view.findClientAddress(node);
   // Where this node has moved, the others may have moved with it.
-  const both = hasMoved(view.topology, announced) ? [atStart, known] : [known, atStart];
+  const both = hasAddressChanged(view.topology, announced)
+    ? [configured, known]
+    : [known, configured];
   return [...new Set(both.filter((each) => each !== undefined))];
 }

@@ -5,41 +5,43 @@
 import { replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { KnownLeader } from '../api/topology-service.js';
-import type { ShardReport } from '../cluster/decisions.js';
-import type { MigrationFigures } from '../cluster/migration/order.js';
+import type { MembershipReport } from '../cluster/decisions.js';
+import type { MigrationStats } from '../cluster/migration/order.js';
 import { formatAddress } from '../config/address.js';
-import { bulkWarnings } from './bulk-warnings.js';
-import { peerAddresses } from './foundations.js';
+import { listCatchUpWarnings } from './bulk-warnings.js';
+import { collectPeerAddresses } from './foundations.js';
 import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
 import { programLevel } from '../config/level.js';
-import { metadataGroup, shardRecordOf } from '../meta/topology.js';
+import { metadataGroup, findShard } from '../meta/topology.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { reportedMs } from '../shard/log-time.js';
-import type { NodeParts } from './node-parts.js';
+import type { NodeComponents } from './node-parts.js';
 import { packageVersion } from '../config/package-version.js';
 
 /** Migrations that this node drives from a shard, by id. */
-export type FiguresOf = (shard: GroupId) => Iterable<readonly [id: number, MigrationFigures]>;
+export type MigrationStatsSource = (
+  shard: GroupId,
+) => Iterable<readonly [id: number, MigrationStats]>;
 
-const openWarning =
+const permissionsOffWarning =
   'requires TLS, but permissions are off, so everyone who reaches it may read and write all keys: create users, ' +
   'then run `quorate auth enable`';
 
 export class NodeStatus {
-  private readonly parts: NodeParts;
-  private readonly exportsOf: FiguresOf;
+  private readonly components: NodeComponents;
+  private readonly listMigrationStats: MigrationStatsSource;
   private readonly startedMs: number;
 
-  constructor(parts: NodeParts, exportsOf: FiguresOf) {
-    this.parts = parts;
-    this.exportsOf = exportsOf;
-    this.startedMs = parts.clock.monotonicMs();
+  constructor(components: NodeComponents, listMigrationStats: MigrationStatsSource) {
+    this.components = components;
+    this.listMigrationStats = listMigrationStats;
+    this.startedMs = components.clock.monotonicMs();
   }
 
   /** Reason why requests would fail now; undefined if they would not. */
-  notReady(): string | undefined {
-    const { view, shards } = this.parts;
+  notReadyReason(): string | undefined {
+    const { view, shards } = this.components;
     if (view.version === 0) return 'no cluster exists yet: create one with quorate cluster init';
     for (const { id, group } of shards.all()) {
       if (group.isRestoring) return `its replica of shard ${id} is being rebuilt`;
@@ -49,22 +51,26 @@ export class NodeStatus {
   }
 
   get migrationsDriven(): number {
-    return this.parts.shards.all().reduce((sum, { id }) => sum + [...this.exportsOf(id)].length, 0);
+    return this.components.shards
+      .all()
+      .reduce((sum, { id }) => sum + [...this.listMigrationStats(id)].length, 0);
   }
 
   get slotsInMigration(): number {
-    return this.parts.shards.all().reduce((sum, { shard }) => sum + shard.slotsInMigration.size, 0);
+    return this.components.shards
+      .all()
+      .reduce((sum, { shard }) => sum + shard.slotsInMigration.size, 0);
   }
 
   get shardTimes(): readonly ShardTimeSample[] {
-    return this.parts.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
+    return this.components.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
   }
 
   /** How far this node's clock is from those of the nodes that it reaches, by majority; 0 if they do not contradict it. */
   get clockOffsetMs(): number {
-    const { clock, foundations } = this.parts;
+    const { clock, infrastructure } = this.components;
     const ownMs = clock.wallMs();
-    const others = foundations.transport.peers().flatMap(({ wallMs }) => wallMs ?? []);
+    const others = infrastructure.transport.peers().flatMap(({ wallMs }) => wallMs ?? []);
     const { earliestMs, latestMs } = findClockRange([ownMs, ...others]);
     return ownMs - Math.min(Math.max(ownMs, earliestMs), latestMs);
   }
@@ -88,27 +94,27 @@ export class NodeStatus {
   }
 
   *knownLeaders(): Iterable<KnownLeader> {
-    for (const { id, group } of this.parts.shards.all()) {
+    for (const { id, group } of this.components.shards.all()) {
       const { leaderNode: node, term } = group;
       if (node !== undefined) yield { shard: id, node, term };
     }
   }
 
   /** Asks a shard's leader, here or elsewhere, for its members; undefined without an answer. */
-  async shardReport(id: GroupId): Promise<ShardReport | undefined> {
-    const { foundations, view, clientAddressOf } = this.parts;
-    const local = foundations.host.allGroups().find((group) => group.id === id);
-    if (local?.isLeader === true) return reportOf(this.groupStatus(local));
-    const record = shardRecordOf(view.topology, id);
+  async fetchMembershipReport(id: GroupId): Promise<MembershipReport | undefined> {
+    const { infrastructure, view, findClientAddress } = this.components;
+    const local = infrastructure.host.allGroups().find((group) => group.id === id);
+    if (local?.isLeader === true) return toMembershipReport(this.groupStatus(local));
+    const record = findShard(view.topology, id);
     if (record === undefined) return undefined;
     const remote = view.remote(record);
     const node = local?.leaderNode ?? remote.bestNode;
-    const address = node === undefined ? undefined : clientAddressOf(node);
+    const address = node === undefined ? undefined : findClientAddress(node);
     if (node === undefined || address === undefined) return undefined;
     try {
-      const { groups } = await foundations.link.status(address);
+      const { groups } = await infrastructure.link.status(address);
       const found = groups.find(({ groupId: group }) => group === id);
-      if (found?.role === 'leader') return reportOf(found);
+      if (found?.role === 'leader') return toMembershipReport(found);
       if (found !== undefined && found.leaderNode > 0) remote.learn(found.leaderNode);
       else remote.avoid(node);
     } catch {
@@ -118,15 +124,15 @@ export class NodeStatus {
     return undefined;
   }
 
-  node(): Omit<StatusReply, 'groups'> {
-    const { config, clock, foundations, view, disk, clientAddressOf } = this.parts;
-    const { transport, raftLog } = foundations;
-    const peers = peerAddresses(config, view.topology);
-    const tls = foundations.tls.status();
-    const isOpen = tls.tls === 'require' && view.version > 0 && !this.parts.accessControl.isOn;
+  nodeStatus(): Omit<StatusReply, 'groups'> {
+    const { config, clock, infrastructure, view, disk, findClientAddress } = this.components;
+    const { transport, raftLog } = infrastructure;
+    const peers = collectPeerAddresses(config, view.topology);
+    const tls = infrastructure.tls.status();
+    const isOpen = tls.tls === 'require' && view.version > 0 && !this.components.accessControl.isOn;
     return {
       clusterId: config.clusterId,
-      nodeId: foundations.node,
+      nodeId: infrastructure.node,
       version: packageVersion,
       uptimeMs: Math.floor(clock.monotonicMs() - this.startedMs),
       clientAddress: formatAddress(config.clientAddress),
@@ -136,7 +142,7 @@ export class NodeStatus {
         return {
           nodeId: node,
           peerAddress: peerAddress === undefined ? '' : formatAddress(peerAddress),
-          clientAddress: clientAddressOf(node) ?? '',
+          clientAddress: findClientAddress(node) ?? '',
           connected,
           roundTripUs,
         };
@@ -150,8 +156,8 @@ export class NodeStatus {
       ...tls,
       warnings: [
         ...tls.warnings,
-        ...(isOpen ? [openWarning] : []),
-        ...bulkWarnings(foundations.host),
+        ...(isOpen ? [permissionsOffWarning] : []),
+        ...listCatchUpWarnings(infrastructure.host),
         ...this.timeWarnings(),
       ],
     };
@@ -160,10 +166,10 @@ export class NodeStatus {
   groupStatus(group: HostedGroup): GroupStatusMessage {
     const status = group.status();
     const { membership } = status.membership;
-    const nodeOf = new Map(membership.members.map((member) => [member.id, member.node]));
-    const nodesOf = (ids: readonly number[]): number[] =>
-      [...nodeOf].filter(([id]) => ids.includes(id)).map(([, node]) => node);
-    const shard = this.parts.shards.get(group.id)?.shard;
+    const nodeByReplica = new Map(membership.members.map((member) => [member.id, member.node]));
+    const toNodeIds = (ids: readonly number[]): number[] =>
+      [...nodeByReplica].filter(([id]) => ids.includes(id)).map(([, node]) => node);
+    const shard = this.components.shards.get(group.id)?.shard;
     const leaderNode = group.leaderNode ?? 0;
     return {
       groupId: group.id,
@@ -172,13 +178,13 @@ export class NodeStatus {
       role: status.role,
       term: status.term,
       leaderNode,
-      leaderAddress: this.parts.clientAddressOf(leaderNode) ?? '',
+      leaderAddress: this.components.findClientAddress(leaderNode) ?? '',
       firstIndex: status.firstIndex,
       lastIndex: status.lastIndex,
       commitIndex: status.commitIndex,
       appliedIndex: status.appliedIndex,
-      voters: nodesOf(membership.incoming),
-      learners: nodesOf(membership.learners),
+      voters: toNodeIds(membership.incoming),
+      learners: toNodeIds(membership.learners),
       slots: shard?.slots ?? 0,
       keys: shard?.keys ?? 0,
       restoring: status.restoring,
@@ -189,7 +195,7 @@ export class NodeStatus {
   }
 }
 
-function reportOf(status: GroupStatusMessage): ShardReport | undefined {
+function toMembershipReport(status: GroupStatusMessage): MembershipReport | undefined {
   // This node leads the metadata group, so its decisions follow the change in the same log.
   if (!status.membershipCommitted && status.groupId !== metadataGroup) return undefined;
   return {

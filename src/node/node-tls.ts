@@ -11,9 +11,9 @@ import type { Log } from '../observe/log.js';
 
 const dayMs = 86_400_000;
 /** A certificate that ends within so many days is reported. */
-const warningDays = 30;
-const noPeers = 'no other node can work with this one';
-const loopback = /^(127\.\d+\.\d+\.\d+|::1|localhost)$/;
+const expiryWarningDays = 30;
+const peersRejectWarning = 'no other node can work with this one';
+const loopbackPattern = /^(127\.\d+\.\d+\.\d+|::1|localhost)$/;
 
 export interface NodeTlsOptions {
   readonly config: Config;
@@ -27,7 +27,7 @@ export class NodeTls {
   readonly dial: Dial = dialPlain;
   private readonly options: NodeTlsOptions;
   private readonly credentials: Credentials | undefined;
-  private readonly stops: Cancel[] = [];
+  private readonly timerCancels: Cancel[] = [];
 
   /** Throws an error that names the file and the remedy when the certificate cannot be used. */
   constructor(options: NodeTlsOptions) {
@@ -36,15 +36,15 @@ export class NodeTls {
     const { tls, tlsMode: mode, tlsName: nodeName } = config;
     if (tls !== undefined) {
       const remind = (): void => {
-        this.warn();
+        this.logWarnings();
       };
       const credentials = new Credentials(tls, () => clock.wallMs(), nodeName);
       this.credentials = credentials;
-      this.stops.push(credentials.follow(clock, log), clock.every(dayMs, remind));
+      this.timerCancels.push(credentials.follow(clock, log), clock.every(dayMs, remind));
       this.ports = new TlsPorts({ credentials, mode, nodeName, clock, log });
       this.dial = tlsDial({ credentials, mode, nodeName });
     }
-    this.warn();
+    this.logWarnings();
   }
 
   /** Called at the start. Rejects if other nodes would refuse the certificate. A single node can serve with it, and only warns. */
@@ -57,7 +57,7 @@ export class NodeTls {
       this.close();
       throw new CertificateError(problem);
     }
-    log('warn', { problem }, noPeers);
+    log('warn', { problem }, peersRejectWarning);
   }
 
   /** Open connections that others could read. */
@@ -75,7 +75,7 @@ export class NodeTls {
   get isExposed(): boolean {
     const { listenHost, clientAddress, peerAddress } = this.options.config;
     const hosts = listenHost === '' ? [clientAddress.host, peerAddress.host] : [listenHost];
-    return this.ports === undefined && hosts.some((host) => !loopback.test(host));
+    return this.ports === undefined && hosts.some((host) => !loopbackPattern.test(host));
   }
 
   status(): Required<Pick<StatusReply, 'tls' | 'plainConnections' | 'warnings'>> {
@@ -87,7 +87,7 @@ export class NodeTls {
   }
 
   close(): void {
-    for (const stop of this.stops) stop();
+    for (const stop of this.timerCancels) stop();
   }
 
   private warnings(): string[] {
@@ -104,8 +104,8 @@ export class NodeTls {
           'start each with --tls-mode require',
       );
     const { problem, expiry } = this.credentials ?? {};
-    if (problem !== undefined) found.push(`${noPeers}: ${problem}`);
-    if (this.daysLeft < warningDays) {
+    if (problem !== undefined) found.push(`${peersRejectWarning}: ${problem}`);
+    if (this.daysLeft < expiryWarningDays) {
       const ends = `ends in ${Math.max(0, Math.floor(this.daysLeft))} days`;
       const text =
         expiry?.ca === undefined
@@ -116,7 +116,7 @@ export class NodeTls {
     return found;
   }
 
-  private warn(): void {
+  private logWarnings(): void {
     for (const text of this.warnings()) this.options.log('warn', {}, text);
   }
 }

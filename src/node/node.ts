@@ -6,7 +6,7 @@
  */
 import { adminMethods } from '../api/admin-service.js';
 import { BackupService } from '../api/backup-service.js';
-import { ClusterEntry } from './cluster-entry.js';
+import { ClusterAdmission } from './cluster-entry.js';
 import { LeaderCalls } from '../router/leader-calls.js';
 import { stepsThrough } from '../router/migration-steps.js';
 import type { AdminMethods } from '../api/endpoints/grpc-server.js';
@@ -18,57 +18,58 @@ import { ClientPort, type ClientPortOptions } from './client-port.js';
 import { ClientServices } from './client-services.js';
 import { Controller } from '../cluster/controller.js';
 import { MigrationDrivers } from '../cluster/migration/drivers.js';
-import { OwnAddress } from '../cluster/own-address.js';
+import { AddressAnnouncer } from '../cluster/own-address.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
-import { RecoveredGroups } from '../cluster/recovered-groups.js';
+import { RecoveryReporter } from '../cluster/recovered-groups.js';
 import { formatAddress } from '../config/address.js';
 import type { Topology } from '../meta/topology.js';
-import type { FoundationOptions } from './foundations.js';
-import { openParts, type NodeParts } from './node-parts.js';
-import { NodeStatus, type FiguresOf } from './node-status.js';
-import { ReplicaCalls } from './replica-calls.js';
+import type { InfrastructureOptions } from './foundations.js';
+import { openComponents, type NodeComponents } from './node-parts.js';
+import { NodeStatus, type MigrationStatsSource } from './node-status.js';
+import { ReplicaAdmin } from './replica-calls.js';
 
-const handOverMs = 2000;
+const leadershipTransferTimeoutMs = 2000;
 
 /** What a node is called through. */
-export type Port = Pick<ClientPort, 'open' | 'onTopology' | 'leave' | 'close'>;
+export type Port = Pick<ClientPort, 'open' | 'onTopology' | 'markNotServing' | 'close'>;
 
-type NewPort = (options: ClientPortOptions) => Port;
+type PortFactory = (options: ClientPortOptions) => Port;
 
-export interface NodeOptions extends FoundationOptions {
+export interface NodeOptions extends InfrastructureOptions {
   /** Sockets if left out. */
-  readonly newPort?: NewPort;
+  readonly createPort?: PortFactory;
 }
 
-const socketPort: NewPort = (options) => new ClientPort(options);
+const createSocketPort: PortFactory = (options) => new ClientPort(options);
 
 export class QuorateNode {
-  private readonly parts: NodeParts;
+  private readonly components: NodeComponents;
   private readonly status: NodeStatus;
-  private readonly replicas: ReplicaCalls;
+  private readonly replicas: ReplicaAdmin;
   private readonly metadataCalls: MetadataCalls;
   private readonly feed: TopologyFeed;
   private readonly topologies: TopologyService;
   private readonly services: ClientServices;
   private readonly port: Port;
   private readonly controller: Controller;
-  private readonly recovered: RecoveredGroups;
-  private readonly ownAddress: OwnAddress;
+  private readonly recoveryReporter: RecoveryReporter;
+  private readonly addressAnnouncer: AddressAnnouncer;
   private readonly leaderCalls: LeaderCalls;
   private readonly migrations: MigrationDrivers;
   private readonly pins: PinDrivers;
   private readonly backups: BackupService;
 
-  private constructor(parts: NodeParts, newPort: NewPort) {
-    const { metadata, view, clock, foundations, clientAddressesOf, clientAddressOf } = parts;
-    this.parts = parts;
-    const figuresOf: FiguresOf = (shard) => this.migrations.figuresOf(shard);
-    this.status = new NodeStatus(parts, figuresOf);
-    this.replicas = new ReplicaCalls(parts, this.status, figuresOf);
-    const { link } = foundations;
+  private constructor(components: NodeComponents, createPort: PortFactory) {
+    const { metadata, view, clock, infrastructure, listClientAddresses, findClientAddress } =
+      components;
+    this.components = components;
+    const listMigrationStats: MigrationStatsSource = (shard) => this.migrations.listStats(shard);
+    this.status = new NodeStatus(components, listMigrationStats);
+    this.replicas = new ReplicaAdmin(components, this.status, listMigrationStats);
+    const { link } = infrastructure;
     this.metadataCalls = new MetadataCalls({
       metadata,
-      addressesOf: clientAddressesOf,
+      addressesOf: listClientAddresses,
       view,
       link,
       clock,
@@ -78,32 +79,35 @@ export class QuorateNode {
       view,
       link,
       clock,
-      addressOf: clientAddressOf,
+      addressOf: findClientAddress,
     });
-    this.migrations = this.driveMigrations();
-    this.pins = this.drivePins();
+    this.migrations = this.createMigrationDrivers();
+    this.pins = this.createPinDrivers();
     this.backups = new BackupService({
       clock,
-      shard: (wanted) => parts.shards.all().find(({ id }) => id === wanted)?.shard,
-      isDiskFull: () => parts.disk.full,
+      shard: (wanted) => components.shards.all().find(({ id }) => id === wanted)?.shard,
+      isDiskFull: () => components.disk.full,
     });
-    this.feed = this.feedTopologies();
-    this.topologies = this.tellTopologies();
+    this.feed = this.createTopologyFeed();
+    this.topologies = this.createTopologyService();
     const { status, feed, topologies, leaderCalls } = this;
-    this.services = new ClientServices({ parts, feed, topologies, leaderCalls });
+    this.services = new ClientServices({ components, feed, topologies, leaderCalls });
     const { services } = this;
-    this.port = newPort({ parts, status, services, adminMethods: this.adminMethods() });
-    this.controller = this.decide();
-    this.ownAddress = this.tellAddress();
-    this.recovered = this.recordRecoveries();
+    this.port = createPort({ components, status, services, adminMethods: this.adminMethods() });
+    this.controller = this.createController();
+    this.addressAnnouncer = this.createAddressAnnouncer();
+    this.recoveryReporter = this.createRecoveryReporter();
   }
 
   /** Recovers, joins its groups and begins to serve. Rejects with a message that names the remedy. */
   static async open(options: NodeOptions): Promise<QuorateNode> {
     const { config, log } = options;
-    const node = new QuorateNode(await openParts(options), options.newPort ?? socketPort);
+    const node = new QuorateNode(
+      await openComponents(options),
+      options.createPort ?? createSocketPort,
+    );
     node.controller.start();
-    await node.parts.foundations.host.start();
+    await node.components.infrastructure.host.start();
     await node.port.open();
     const [clients, peers] = [config.clientAddress, config.peerAddress].map(formatAddress);
     log('info', { clients, peers }, 'serving');
@@ -111,11 +115,11 @@ export class QuorateNode {
   }
 
   get id(): number {
-    return this.parts.foundations.node;
+    return this.components.infrastructure.node;
   }
 
   get topology(): Topology {
-    return this.parts.view.topology;
+    return this.components.view.topology;
   }
 
   /** Runs a command of the metadata group in this node's name. Rejects with KvError. */
@@ -125,28 +129,28 @@ export class QuorateNode {
 
   /** Hands leadership over, lets calls end, and closes everything in order. */
   async close(): Promise<void> {
-    const { foundations, shards, disk, config, clock } = this.parts;
-    const { host, raftLog, engine, forwarder, tls } = foundations;
-    this.port.leave();
+    const { infrastructure, shards, disk, config, clock } = this.components;
+    const { host, raftLog, engine, forwarder, tls } = infrastructure;
+    this.port.markNotServing();
     // The node serves as usual until load balancers have seen its health checks fail.
     if (config.stopDelayMs > 0)
       await new Promise<void>((resolve) => clock.after(config.stopDelayMs, resolve));
     this.feed.close();
     this.topologies.close();
-    this.recovered.close();
-    this.ownAddress.close();
+    this.recoveryReporter.close();
+    this.addressAnnouncer.close();
     this.migrations.close();
     this.pins.close();
     this.backups.close();
     this.controller.close();
     // During the handover this node still answers: requests are forwarded to the next leader.
-    await host.handOver(handOverMs);
+    await host.handOver(leadershipTransferTimeoutMs);
     await this.port.close();
     shards.close();
     await host.close();
-    this.parts.cache.close();
-    this.parts.rights.close();
-    this.services.endWaiting();
+    this.components.topologyCache.close();
+    this.components.permissions.close();
+    this.services.failPendingRequests();
     forwarder.close();
     tls.close();
     disk.close();
@@ -154,28 +158,28 @@ export class QuorateNode {
     await engine.close();
   }
 
-  private feedTopologies(): TopologyFeed {
-    const { config, clock, log, view, metadata, foundations, onTopology } = this.parts;
-    const { node, link, machine, tls } = foundations;
+  private createTopologyFeed(): TopologyFeed {
+    const { config, clock, log, view, metadata, infrastructure, onTopology } = this.components;
+    const { node, link, platform, tls } = infrastructure;
     return new TopologyFeed({
       clock,
       log,
       node,
       clusterId: config.clusterId,
-      directoryId: Buffer.from(foundations.identity.directoryId).toString('hex'),
+      directoryId: Buffer.from(infrastructure.identity.directoryId).toString('hex'),
       firstAddresses: config.initialCluster
         .filter((member) => member.node !== node)
         .map(({ client }) => formatAddress(client)),
       view,
       link,
-      isInformed: () => metadata.isInformed,
+      isInformed: () => metadata.hasKnownLeader,
       onTopology,
-      watch: (options) => machine.watchTopology({ ...options, dial: tls.dial }),
+      watch: (options) => platform.watchTopology({ ...options, dial: tls.dial }),
     });
   }
 
-  private tellTopologies(): TopologyService {
-    const { clock, view } = this.parts;
+  private createTopologyService(): TopologyService {
+    const { clock, view } = this.components;
     const topologies = new TopologyService({
       clock,
       topology: () => view.topology,
@@ -188,16 +192,16 @@ export class QuorateNode {
     view.onUpdate = () => {
       topologies.onTopology();
       this.port.onTopology();
-      this.migrations.look();
-      this.pins.look();
+      this.migrations.reconcile();
+      this.pins.reconcile();
     };
     return topologies;
   }
 
   /** Acts for the cluster whenever this node leads the metadata group. */
-  private decide(): Controller {
-    const { clock, log, metadata, view, foundations } = this.parts;
-    const { transport, node } = foundations;
+  private createController(): Controller {
+    const { clock, log, metadata, view, infrastructure } = this.components;
+    const { transport, node } = infrastructure;
     return new Controller({
       node,
       metadata,
@@ -206,32 +210,32 @@ export class QuorateNode {
       log,
       isConnected: (other) =>
         transport.peers().some((peer) => peer.node === other && peer.connected),
-      report: (shard) => this.status.shardReport(shard),
+      requestReport: (shard) => this.status.fetchMembershipReport(shard),
     });
   }
 
-  private tellAddress(): OwnAddress {
-    const { clock, log, view, announced } = this.parts;
-    return new OwnAddress({
+  private createAddressAnnouncer(): AddressAnnouncer {
+    const { clock, log, view, announced } = this.components;
+    return new AddressAnnouncer({
       clock,
       log,
       own: announced,
       topology: () => view.topology,
-      tell: async (command) => {
+      proposeMetaCommand: async (command) => {
         await this.metadataCalls.changeText(JSON.stringify(command), false);
       },
     });
   }
 
-  private recordRecoveries(): RecoveredGroups {
-    const { clock, log, view, foundations } = this.parts;
+  private createRecoveryReporter(): RecoveryReporter {
+    const { clock, log, view, infrastructure } = this.components;
     const run = (text: string): Promise<unknown> => this.metadataCalls.changeText(text, false);
-    return new RecoveredGroups({ host: foundations.host, view, clock, log, run });
+    return new RecoveryReporter({ host: infrastructure.host, view, clock, log, run });
   }
 
   /** Starts the migration drivers of the shards that this node leads. */
-  private driveMigrations(): MigrationDrivers {
-    const { clock, log, view, shards, onFatal } = this.parts;
+  private createMigrationDrivers(): MigrationDrivers {
+    const { clock, log, view, shards, onFatal } = this.components;
     return new MigrationDrivers({
       clock,
       log,
@@ -239,41 +243,41 @@ export class QuorateNode {
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
       stepAtTarget: stepsThrough(this.leaderCalls),
-      tell: async (command) => {
+      proposeMetaCommand: async (command) => {
         await this.metadataCalls.changeText(JSON.stringify(command), false);
       },
     });
   }
 
   /** Into their hash slots and out of them, in the shards that this node leads. */
-  private drivePins(): PinDrivers {
-    const { clock, log, view, shards, onFatal } = this.parts;
+  private createPinDrivers(): PinDrivers {
+    const { clock, log, view, shards, onFatal } = this.components;
     return new PinDrivers({
       clock,
       log,
       onFatal,
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
-      tell: async (command) => {
+      proposeMetaCommand: async (command) => {
         await this.metadataCalls.changeText(JSON.stringify(command), false);
       },
     });
   }
 
   private adminMethods(): AdminMethods {
-    const { config, view, rights, foundations } = this.parts;
+    const { config, view, permissions, infrastructure } = this.components;
     const { status, metadataCalls } = this;
-    const { identity } = foundations;
-    const entry = new ClusterEntry({ config, identity, metadataCalls, view });
+    const { identity } = infrastructure;
+    const admission = new ClusterAdmission({ config, identity, metadataCalls, view });
     const methods = adminMethods({
       groups: () => this.replicas.groups(),
       leaderCalls: this.leaderCalls,
-      node: () => status.node(),
+      node: () => status.nodeStatus(),
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologies.patchesSince(version, digest),
-      rights: () => rights.current,
-      initCluster: (request, forwarded) => entry.init(request, forwarded),
-      join: (request, forwarded) => entry.join(request, forwarded),
+      rights: () => permissions.current,
+      initCluster: (request, forwarded) => admission.init(request, forwarded),
+      join: (request, forwarded) => admission.join(request, forwarded),
       changeCluster: ({ command, ifVersion }, forwarded) =>
         metadataCalls.changeText(command, forwarded, ifVersion),
     });

@@ -3,7 +3,7 @@ import { readFileSync } from 'node:fs';
 import { moreFiles } from '../../storage/index.js';
 
 /** What is to be said at the start, while there is still time; `statistics`: of the engine. */
-export function warningOfTables(
+export function checkOpenTableFiles(
   statistics: Readonly<Record<string, number>>,
   filesMax = openFilesMax(),
 ): string | undefined {

@@ -16,8 +16,8 @@ import { RespListener, type RespListenerOptions } from '../resp/resp-listener.js
 import { ScanCursors } from '../resp/commands/scan-cursors.js';
 import { Store } from '../resp/store.js';
 import type { ClientServices } from './client-services.js';
-import { listeningAt } from './foundations.js';
-import type { NodeParts } from './node-parts.js';
+import { resolveListenAddress } from './foundations.js';
+import type { NodeComponents } from './node-parts.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 
@@ -30,19 +30,19 @@ const unfinishedBytesMax = 256 * MiB;
 /** Commands up to this size are served also when others have used up `unfinishedBytesMax`. */
 const exemptBytes = 64 * KiB;
 /** What a command has beside its keys and values. */
-const wordsBytes = 64 * KiB;
+const commandOverheadBytes = 64 * KiB;
 /** Its commands write codes of this cluster level. */
-const levelMin = 4;
+const clusterLevelMin = 4;
 /** Redis' own default. */
 const connectionsMax = 10_000;
 /** From the client port up to that of /metrics, unless told otherwise. */
-const httpDistance = 2;
+const httpPortOffset = 2;
 /** Between two looks at clients that listen or wait: a token may have been revoked, or have expired. */
-const checkEveryMs = 1000;
-const everyInterface = new Set(['0.0.0.0', '::']);
+const permissionCheckIntervalMs = 1000;
+const wildcardHosts = new Set(['0.0.0.0', '::']);
 
 export interface RedisPortsOptions {
-  readonly parts: NodeParts;
+  readonly components: NodeComponents;
   readonly services: ClientServices;
 }
 
@@ -59,10 +59,10 @@ export class RedisPorts {
 
   constructor(options: RedisPortsOptions) {
     this.options = options;
-    const { parts, services } = options;
+    const { components, services } = options;
     const { dispatch, limits, deadlines } = services;
-    const { config, clock } = parts;
-    const { meters, host } = parts.foundations;
+    const { config, clock } = components;
+    const { meters, host } = components.infrastructure;
     this.startedMs = clock.monotonicMs();
     this.context = {
       store: new Store({
@@ -75,7 +75,7 @@ export class RedisPorts {
       messages: services.messages,
       cursors: new ScanCursors(),
       parameters: new Parameters(),
-      accessControl: parts.accessControl,
+      accessControl: components.accessControl,
       mayFlush: config.redisFlush,
       countKeys: () => services.countKeys(),
       wallMs: () => clock.wallMs(),
@@ -86,33 +86,33 @@ export class RedisPorts {
       resetCounts: () => {
         meters.commandCounts.reset();
       },
-      info: () => this.facts(),
+      info: () => this.buildInfoSections(),
     };
   }
 
   /** Rejects with a message that names the address when it is taken, and the operator has chosen it. */
   async open(): Promise<void> {
-    const { redisPlainAddress } = this.options.parts.config;
+    const { redisPlainAddress } = this.options.components.config;
     if (redisPlainAddress !== undefined) this.plain = await this.listen(redisPlainAddress);
-    if (this.hasLevel) {
-      this.opening = this.openCluster(true);
+    if (this.hasRequiredLevel) {
+      this.opening = this.openClusterPort(true);
       await this.opening;
     }
     this.isOpen = true;
-    this.stopChecks = this.options.parts.clock.every(checkEveryMs, () => {
-      if (!this.options.parts.accessControl.isOn) return;
+    this.stopChecks = this.options.components.clock.every(permissionCheckIntervalMs, () => {
+      if (!this.options.components.accessControl.isOn) return;
       this.plain?.checkRights();
       this.cluster?.checkRights();
     });
   }
 
   /** Opens the port for Redis Cluster, once, when the cluster has come to its level. */
-  follow(): void {
-    if (this.isOpen && this.hasLevel) this.opening ??= this.openCluster(false);
+  openIfLevelReached(): void {
+    if (this.isOpen && this.hasRequiredLevel) this.opening ??= this.openClusterPort(false);
   }
 
-  private get hasLevel(): boolean {
-    return this.options.parts.view.topology.level >= levelMin;
+  private get hasRequiredLevel(): boolean {
+    return this.options.components.view.topology.level >= clusterLevelMin;
   }
 
   get connections(): number {
@@ -126,16 +126,16 @@ export class RedisPorts {
     await Promise.all([this.plain?.close(), this.cluster?.close()]);
   }
 
-  private facts(): Readonly<Record<string, Section>> {
+  private buildInfoSections(): Readonly<Record<string, Section>> {
     const { user, system } = process.cpuUsage();
-    const { clock, foundations } = this.options.parts;
-    const figures = [...foundations.meters.commandCounts.figures()];
+    const { clock, infrastructure } = this.options.components;
+    const figures = [...infrastructure.meters.commandCounts.figures()];
     const uptimeSeconds = Math.floor((clock.monotonicMs() - this.startedMs) / 1000);
     const rss = process.memoryUsage.rss();
     return {
       Server: {
         quorate_version: packageVersion,
-        quorate_node: foundations.node,
+        quorate_node: infrastructure.node,
         process_id: process.pid,
         uptime_in_seconds: uptimeSeconds,
         uptime_in_days: Math.floor(uptimeSeconds / 86_400),
@@ -152,21 +152,25 @@ export class RedisPorts {
     };
   }
 
-  private async openCluster(isStarting: boolean): Promise<void> {
-    const { config, log, announced, foundations } = this.options.parts;
+  private async openClusterPort(isStarting: boolean): Promise<void> {
+    const { config, log, announced, infrastructure } = this.options.components;
     const wanted = config.redisAddress;
     if (wanted === 'off') return;
     try {
       const address = wanted ?? this.defaultAddress();
-      const isNamed = wanted !== undefined && !everyInterface.has(wanted.host);
+      const isNamed = wanted !== undefined && !wildcardHosts.has(wanted.host);
       const host = isNamed ? wanted.host : parseAddress(announced.clientAddress)?.host;
-      const told = { host: host ?? address.host, port: address.port, ...config.redisAnnounce };
-      this.cluster = await this.listen(listeningAt(config, address), {
-        cluster: this.topologyAt(told),
+      const announcedAddress = {
+        host: host ?? address.host,
+        port: address.port,
+        ...config.redisAnnounce,
+      };
+      this.cluster = await this.listen(resolveListenAddress(config, address), {
+        cluster: this.createClusterTopology(announcedAddress),
         countKeys: () => Promise.resolve(this.countOwnKeys()),
       });
-      foundations.transport.redisAddress = formatAddress(told);
-      foundations.transport.ledShards = () => this.led().map(({ id }) => id);
+      infrastructure.transport.redisAddress = formatAddress(announcedAddress);
+      infrastructure.transport.ledShards = () => this.listLedShards().map(({ id }) => id);
     } catch (error) {
       if (isStarting && wanted !== undefined) throw error;
       const reason = messageOf(error);
@@ -176,13 +180,13 @@ export class RedisPorts {
 
   /** Throws when another node has it: that node could not start again. */
   private defaultAddress(): Address {
-    const { config, view } = this.options.parts;
+    const { config, view } = this.options.components;
     const { host, port } = config.clientAddress;
     const address = { host, port: port - redisPortDistance };
     const text = formatAddress(address);
     const owner = view.topology.nodes.find(({ clientAddress, peerAddress }) => {
       const other = parseAddress(clientAddress);
-      const isHttp = other?.host === host && other.port + httpDistance === address.port;
+      const isHttp = other?.host === host && other.port + httpPortOffset === address.port;
       return isHttp || clientAddress === text || peerAddress === text;
     });
     if (owner === undefined && address.port > 0) return address;
@@ -190,36 +194,36 @@ export class RedisPorts {
     throw new Error(`${text} ${why}: choose another one with --redis-address, or off`);
   }
 
-  private topologyAt(redisAddress: Address): ClusterTopology {
-    const { clock, view, foundations } = this.options.parts;
-    const { node, identity, transport } = foundations;
+  private createClusterTopology(redisAddress: Address): ClusterTopology {
+    const { clock, view, infrastructure } = this.options.components;
+    const { node, identity, transport } = infrastructure;
     return new ClusterTopology({
       clock,
       own: { node, redisAddress },
       view,
       peers: () => transport.peers(),
-      leaderOf: (shard) => this.leaderOf(shard),
+      leaderOf: (shard) => this.findLeader(shard),
       directoryOf: (other) => (other === node ? identity.directoryId : identity.known(other)),
     });
   }
 
-  private leaderOf(record: ShardRecord): number | undefined {
-    const { shards, view, foundations } = this.options.parts;
-    const shard = shards.answering(record.id)?.shard;
-    if (shard !== undefined) return shard.isLeader ? foundations.node : shard.leaderNode;
-    const leader = foundations.transport
+  private findLeader(record: ShardRecord): number | undefined {
+    const { shards, view, infrastructure } = this.options.components;
+    const shard = shards.findServingShard(record.id)?.shard;
+    if (shard !== undefined) return shard.isLeader ? infrastructure.node : shard.leaderNode;
+    const leader = infrastructure.transport
       .peers()
       .find(({ ledShards }) => ledShards.includes(record.id));
     return leader?.node ?? view.remote(record).bestNode;
   }
 
-  private led(): readonly LocalShard[] {
-    return this.options.parts.shards.all().filter(({ group }) => group.isLeader);
+  private listLedShards(): readonly LocalShard[] {
+    return this.options.components.shards.all().filter(({ group }) => group.isLeader);
   }
 
   /** Clients of Redis Cluster add up what all masters say. */
   private countOwnKeys(): number {
-    return this.led().reduce((sum, { shard }) => sum + shard.keys, 0);
+    return this.listLedShards().reduce((sum, { shard }) => sum + shard.keys, 0);
   }
 
   private listen(
@@ -228,15 +232,15 @@ export class RedisPorts {
   ): Promise<RespListener> {
     const { limits } = this.options.services;
     const keyCount = new KeyCount(
-      this.options.parts.clock,
+      this.options.components.clock,
       context.countKeys ?? this.context.countKeys,
     );
     return RespListener.open({
       address,
-      tls: this.options.parts.foundations.tls.ports,
+      tls: this.options.components.infrastructure.tls.ports,
       limits: {
         argumentBytesMax: limits.valueBytesMax,
-        commandBytesMax: limits.requestBytesMax + wordsBytes,
+        commandBytesMax: limits.requestBytesMax + commandOverheadBytes,
         argumentsMax: limits.batchLengthMax,
         runningMax,
         unreadBytesMax,
@@ -245,7 +249,7 @@ export class RedisPorts {
       allUnreadBytesMax,
       context: { ...this.context, ...context, keyCount },
       connectionsMax,
-      budget: this.options.parts.foundations.budget,
+      budget: this.options.components.infrastructure.budget,
     });
   }
 }

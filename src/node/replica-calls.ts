@@ -1,8 +1,8 @@
 /** What other nodes and operators can ask of the replicas on this node. */
 import { invalid } from '../errors.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
-import type { NodeParts } from './node-parts.js';
-import type { FiguresOf, NodeStatus } from './node-status.js';
+import type { NodeComponents } from './node-parts.js';
+import type { MigrationStatsSource, NodeStatus } from './node-status.js';
 import type { AdminGroup } from '../router/leader-calls.js';
 import { metadataGroup } from '../meta/topology.js';
 import type {
@@ -13,19 +13,23 @@ import type {
 import { shardFigures } from '../router/shard-stats.js';
 import { stepHere } from '../router/migration-steps.js';
 
-export class ReplicaCalls {
-  private readonly parts: NodeParts;
+export class ReplicaAdmin {
+  private readonly components: NodeComponents;
   private readonly status: NodeStatus;
-  private readonly exportsOf: FiguresOf;
+  private readonly listMigrationStats: MigrationStatsSource;
 
-  constructor(parts: NodeParts, status: NodeStatus, exportsOf: FiguresOf) {
-    this.parts = parts;
+  constructor(
+    components: NodeComponents,
+    status: NodeStatus,
+    listMigrationStats: MigrationStatsSource,
+  ) {
+    this.components = components;
     this.status = status;
-    this.exportsOf = exportsOf;
+    this.listMigrationStats = listMigrationStats;
   }
 
   groups(): readonly AdminGroup[] {
-    return this.parts.foundations.host.allGroups().map((group) => ({
+    return this.components.infrastructure.host.allGroups().map((group) => ({
       id: group.id,
       isLeader: () => group.isLeader,
       leaderNode: () => group.leaderNode,
@@ -40,9 +44,9 @@ export class ReplicaCalls {
   }
 
   private takeHash(id: GroupId): Promise<number> {
-    if (id === metadataGroup) return this.parts.metadata.takeHash();
+    if (id === metadataGroup) return this.components.metadata.proposeHash();
     return new Promise((resolve, reject) => {
-      const local = this.parts.shards.get(id);
+      const local = this.components.shards.get(id);
       if (local === undefined) throw new Error(`this node no longer has a replica of group ${id}`);
       local.shard.takeHash((error, index) => {
         if (error === undefined) resolve(index);
@@ -52,19 +56,19 @@ export class ReplicaCalls {
   }
 
   private shardFigures(id: GroupId, withSlots: boolean): ShardFiguresReply {
-    const local = this.parts.shards.get(id);
+    const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    return shardFigures(local.shard.slotFigures(), this.exportsOf(id), withSlots);
+    return shardFigures(local.shard.slotFigures(), this.listMigrationStats(id), withSlots);
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
-    const { shards, foundations, config } = this.parts;
+    const { shards, infrastructure, config } = this.components;
     const nowMs = shards.get(groupId(request.shardId))?.shard.nowMs ?? 0;
     const bytes = request.steps.reduce((sum, step) => sum + step.length, 0);
-    await foundations.host.throttle.wait('bulk', bytes);
+    await infrastructure.host.throttle.wait('bulk', bytes);
     const local = shards.get(groupId(request.shardId));
     if (local === undefined) throw invalid('only shards take part in migrations');
-    return stepHere(local.shard, request, !shards.hasRoom(local.id), {
+    return stepHere(local.shard, request, !shards.hasDiskCapacity(local.id), {
       nowMs,
       gapMsMax: config.migrationTimeGapMs,
     });

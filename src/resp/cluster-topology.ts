@@ -21,7 +21,7 @@ export interface ClusterTopologyOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
   /** This node, and where its clients reach it. */
   readonly own: { readonly node: number; readonly redisAddress: Address };
-  readonly view: Pick<ClusterView, 'topology' | 'shardOf'>;
+  readonly view: Pick<ClusterView, 'topology' | 'findOwningShard'>;
   readonly peers: () => readonly Peer[];
   /** As far as this node knows. */
   readonly leaderOf: (shard: ShardRecord) => number | undefined;
@@ -50,7 +50,7 @@ export class ClusterTopology {
   /** Says where commands for a slot go; undefined while its shard has no leader that can be reached. */
   serverOf(slot: Slot): Address | 'here' | undefined {
     const { view, leaderOf, peers } = this.options;
-    const shard = view.shardOf(slot);
+    const shard = view.findOwningShard(slot);
     if (shard === undefined) return undefined;
     const leader = leaderOf(shard);
     if (leader === this.own) return 'here';
@@ -61,7 +61,7 @@ export class ClusterTopology {
   }
 
   hasReplicaOf(slot: Slot): boolean {
-    const replicas = this.options.view.shardOf(slot)?.replicas ?? [];
+    const replicas = this.options.view.findOwningShard(slot)?.replicas ?? [];
     return replicas.some(({ node }) => node === this.own);
   }
 

@@ -18,7 +18,7 @@ import type {
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';
-import { metadataGroup, shardRecordOf } from '../meta/topology.js';
+import { metadataGroup, findShard } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
 import { atLeader, retryMs } from './run-at-leader.js';
@@ -188,7 +188,7 @@ export class LeaderCalls {
   private addresses(id: number, local: AdminGroup | undefined): readonly string[] {
     const { view, addressOf } = this.options;
     const { topology } = view;
-    const shard = shardRecordOf(topology, id);
+    const shard = findShard(topology, id);
     if (shard === undefined && id !== metadataGroup)
       throw invalid(`cluster '${topology.clusterId}' has no shard ${id}: see quorate shard list`);
     const { replicas } = shard ?? { replicas: topology.metadata };

@@ -4,7 +4,7 @@
  */
 import type { ChangeClusterReply, ChangeClusterRequest } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
-import type { Metadata } from '../cluster/metadata.js';
+import type { MetadataService } from '../cluster/metadata.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../meta/meta-machine.js';
@@ -17,7 +17,7 @@ const patienceMs = 1500;
 const lookEveryMs = 20;
 
 export interface MetadataCallsOptions {
-  readonly metadata: Pick<Metadata, 'isLeader' | 'leaderNode' | 'run'>;
+  readonly metadata: Pick<MetadataService, 'isLeader' | 'leaderNode' | 'run'>;
   /** Client addresses at which a node may be, also before there is a topology; none when it is not known. */
   readonly addressesOf: (node: number) => readonly string[];
   readonly view: ClusterView;

@@ -1,11 +1,11 @@
 /** What the leader of a shard tells of its slots, and of the migrations that it drives. */
 import type { ExportFigures, ShardFiguresReply, SlotFigures } from '../../proto/messages.js';
-import type { MigrationFigures } from '../cluster/migration/order.js';
+import type { MigrationStats } from '../cluster/migration/order.js';
 import type { Shard } from '../shard/shard.js';
 
 export function shardFigures(
   slots: ReturnType<Shard['slotFigures']>,
-  exports: Iterable<readonly [id: number, MigrationFigures]>,
+  exports: Iterable<readonly [id: number, MigrationStats]>,
   withSlots: boolean,
 ): ShardFiguresReply {
   const figures = Array.from(slots, ({ slot, state, operationsPerSecond }): SlotFigures => {
@@ -23,14 +23,15 @@ export function shardFigures(
   };
 }
 
-function exportFigures([migrationId, figures]: readonly [number, MigrationFigures]): ExportFigures {
-  const { bytes: bytesSent, records: recordsSent, freezes, ...rest } = figures;
+function exportFigures([migrationId, figures]: readonly [number, MigrationStats]): ExportFigures {
+  const { bytes: bytesSent, records: recordsSent, freezes, stallReason, ...rest } = figures;
   const sorted = freezes.toSorted((a, b) => a - b);
   const at = (share: number): number =>
     sorted[Math.min(sorted.length - 1, Math.floor(share * sorted.length))] ?? 0;
   return {
     migrationId,
     ...rest,
+    trouble: stallReason,
     bytesSent,
     recordsSent,
     freezes: sorted.length,

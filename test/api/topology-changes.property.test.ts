@@ -5,11 +5,11 @@ import type { WatchEvent } from '../../proto/messages.js';
 import { routingReply } from '../../src/api/admin-service.js';
 import { Routes } from '../../src/client/routes.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { edited, editsBetween } from '../../src/meta/list-edits.js';
-import { keyOfPin } from '../../src/meta/pins.js';
-import { digestOf } from '../../src/meta/topology-patch.js';
-import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { applyEdits, diffLists } from '../../src/meta/list-edits.js';
+import { decodePinKey } from '../../src/meta/pins.js';
+import { digestTopology } from '../../src/meta/topology-patch.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { rangeOf } from '../../src/slots/slot-map.js';
 import { anySlot } from '../../src/slots/slot.js';
 import { after, apply, directoryOf } from '../meta/clusters.js';
@@ -65,10 +65,10 @@ function act(topology: Topology, action: Action): Topology {
 
 /** The topology as a node has it after a restart: other objects, with another order of fields. */
 function reloaded(topology: Topology): Topology {
-  const pieces = [...changedPieces(noCluster, topology)].map(
+  const pieces = [...diffTopologyRecords(emptyTopology, topology)].map(
     ([name, text = '']) => [name, text] as const,
   );
-  return joinPieces(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)));
+  return decodeTopology(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)));
 }
 
 /** What a client does with the borders of all ranges and with all pins of these topologies. */
@@ -82,7 +82,7 @@ function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
   return {
     version: routes.mapVersion,
     endpoints: inTurn(() => routes.nextEndpoint()),
-    keys: pins.map((pin) => routes.slotOf(keyOfPin(pin))),
+    keys: pins.map((pin) => routes.slotOf(decodePinKey(pin))),
     slots: [...new Set([...borders, ...pins.map(({ slot }) => slot)])]
       .map(anySlot)
       .map((slot) => [
@@ -95,7 +95,7 @@ function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
 
 /** Compares a node and a client with the whole topology after each event. Notes which lists had news. */
 async function play(init: MetaCommand, history: Action[][][], seen: Set<string>): Promise<void> {
-  let topology = after(noCluster, init);
+  let topology = after(emptyTopology, init);
   const [source, node, routes] = [
     new Source(topology),
     new Follower(reloaded(topology)),
@@ -120,7 +120,7 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
     whole.useTopology(routingReply(topology));
     deepStrictEqual(waysOf(routes, [before, topology]), waysOf(whole, [before, topology]));
   }
-  expect(digestOf(node.view.topology)).to.equal(digestOf(reloaded(topology)));
+  expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));
 }
 
 describe('any changes of the topology', () => {
@@ -145,9 +145,9 @@ describe('any changes of the topology', () => {
     fc.assert(
       fc.property(list, list, (before, now) => {
         expect(
-          edited(
+          applyEdits(
             before,
-            editsBetween(before, now, ({ id }) => id),
+            diffLists(before, now, ({ id }) => id),
           ),
         ).to.deep.equal(now);
       }),

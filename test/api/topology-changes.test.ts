@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { stepsMax } from '../../src/api/topology-history.js';
 import { QuorateClient } from '../../src/client/index.js';
-import { digestOf } from '../../src/meta/topology-patch.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { digestTopology } from '../../src/meta/topology-patch.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { bytes, until } from '../client/fake-cluster.js';
 import { FakeNode } from '../client/fake-node.js';
 import { after, clusterOf, firstNode, initOf } from '../meta/clusters.js';
@@ -81,7 +81,7 @@ describe('changes of the topology, sent to a node', () => {
     await other.take(v2, v3);
     await node.ask(other);
     expect(node.view.topology).to.deep.equal(v3);
-    expect(source.get(v3.version, digestOf(v3)).document).to.equal('');
+    expect(source.get(v3.version, digestTopology(v3)).document).to.equal('');
     for (const topology of [v2, v4]) await source.take(topology);
     expect([other.sent, source.sent, node.troubles]).to.deep.equal([[2], [1, 1], []]);
     expect(node.view.topology).to.deep.equal(v4);
@@ -151,7 +151,9 @@ describe('changes of the topology, sent to a client', () => {
 
   beforeEach(async () => {
     node = await new FakeNode().start();
-    source = new Source(after(noCluster, initOf([firstNode(1, { clientAddress: node.endpoint })])));
+    source = new Source(
+      after(emptyTopology, initOf([firstNode(1, { clientAddress: node.endpoint })])),
+    );
     let stop = (): void => undefined;
     node.onWatch = (watcher) => {
       stop();

@@ -4,7 +4,7 @@ import type { WatchEvent } from '../../proto/messages.js';
 import type { ReplySink } from '../../src/api/endpoints/stream-methods.js';
 import { TopologyService, type KnownLeader } from '../../src/api/topology-service.js';
 import { KvError } from '../../src/errors.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import type { Clock } from '../../src/observe/clock.js';
 
 const codec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
@@ -53,7 +53,7 @@ function world(): {
   pass: (ms: number) => Promise<void>;
   named: number[];
 } {
-  let topology: Topology = noCluster;
+  let topology: Topology = emptyTopology;
   let leaders: readonly KnownLeader[] = [];
   let tick: () => void = () => undefined;
   const named: number[] = [];
@@ -81,7 +81,7 @@ function world(): {
     service,
     named,
     change: async (version) => {
-      topology = { ...noCluster, version };
+      topology = { ...emptyTopology, version };
       service.onTopology();
       await turn();
     },

@@ -2,22 +2,22 @@ import { expect } from 'chai';
 import { topologyReply } from '../../src/api/admin-service.js';
 import { noRights, type Rights } from '../../src/auth/rights.js';
 import { startNewRights, startRights } from '../../src/cli/auth-steps.js';
-import { changeRights } from '../../src/meta/rights.js';
-import type { RightsCommand } from '../../src/meta/rights-commands.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { changePermissions } from '../../src/meta/rights.js';
+import type { PermissionCommand } from '../../src/meta/rights-commands.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 
 describe('the first rights of a cluster', () => {
   it('are completed by a repetition when the first attempt ended halfway', async () => {
     let rights: Rights = noRights;
-    let failing: RightsCommand['kind'] | undefined = 'setUser';
+    let failing: PermissionCommand['kind'] | undefined = 'setUser';
     const client: Parameters<typeof startRights>[0] = {
-      topology: () => Promise.resolve(topologyReply({ ...noCluster, level: 4 })),
+      topology: () => Promise.resolve(topologyReply({ ...emptyTopology, level: 4 })),
       status: () => Promise.reject(new Error('the cluster has no nodes')),
       rights: () => Promise.resolve(rights),
       changeCluster: (command) => {
-        const { kind } = command as RightsCommand;
+        const { kind } = command as PermissionCommand;
         if (kind === failing) return Promise.reject(new Error('no leader'));
-        const changed = changeRights(rights, command as RightsCommand);
+        const changed = changePermissions(rights, command as PermissionCommand);
         if ('kind' in changed) return Promise.reject(new Error(changed.message));
         rights = { ...changed, version: rights.version + 1 };
         return Promise.resolve({ version: rights.version, changed: true, issued: '{}' });
@@ -34,7 +34,7 @@ describe('the first rights of a cluster', () => {
   });
 
   it('do not come to a cluster that is in use, where clients have no tokens', async () => {
-    const topology = topologyReply({ ...noCluster, level: 4 });
+    const topology = topologyReply({ ...emptyTopology, level: 4 });
     const shard = { shardId: 1, replicas: [1], nodes: [1], replication: 1 };
     const figures = { keys: 1, bytes: 9, operationsPerSecond: 0, slots: [], exports: [] };
     const refused = (): Promise<never> => Promise.reject(new Error('it is in use'));

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView, RemoteReplicas } from '../../src/cluster/cluster-view.js';
-import { noCluster, type ShardRecord, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type ShardRecord, type Topology } from '../../src/meta/topology.js';
 import { anySlot, slot, slotOf } from '../../src/slots/slot.js';
 
 function shard(id: number, nodes: readonly number[]): ShardRecord {
@@ -10,7 +10,7 @@ function shard(id: number, nodes: readonly number[]): ShardRecord {
 }
 
 const half = (version: number, low: number, high: number): Topology => ({
-  ...noCluster,
+  ...emptyTopology,
   version,
   shards: [shard(1, [1, 2, 3]), shard(2, [2, 3, 4])],
   slots: [
@@ -29,17 +29,17 @@ function ordersOf<T>(items: readonly T[]): readonly (readonly T[])[] {
 
 describe("a node's view of the cluster", () => {
   it('knows no shard before there is a cluster', () => {
-    expect(new ClusterView().shardOf(slot(5))).to.equal(undefined);
+    expect(new ClusterView().findOwningShard(slot(5))).to.equal(undefined);
   });
 
   it('takes newer topologies and ignores older ones', () => {
     const view = new ClusterView();
     view.update(half(3, 1, 2));
-    expect(view.shardOf(slot(0))?.id).to.equal(1);
+    expect(view.findOwningShard(slot(0))?.id).to.equal(1);
     view.update(half(2, 2, 1));
-    expect(view.shardOf(slot(0))?.id).to.equal(1);
+    expect(view.findOwningShard(slot(0))?.id).to.equal(1);
     view.update(half(4, 2, 1));
-    expect(view.shardOf(slot(0))?.id).to.equal(2);
+    expect(view.findOwningShard(slot(0))?.id).to.equal(2);
     expect(view.version).to.equal(4);
   });
 
@@ -58,19 +58,21 @@ describe("a node's view of the cluster", () => {
       sinceMs: 0,
     } as const;
     view.update(half(3, 1, 2));
-    expect(view.slotOf(key)).to.equal(slotOf(key));
-    expect(view.ownerOf(pin.slot)).to.equal(undefined);
+    expect(view.findKeySlot(key)).to.equal(slotOf(key));
+    expect(view.findOwner(pin.slot)).to.equal(undefined);
     view.learnOwner(pin.slot, { shard: 1, epoch: 1 });
-    expect(view.shardOf(pin.slot)?.id).to.equal(1);
-    expect(view.shardOf(slotOf(key))?.id, 'of its hash slot nothing was said').to.equal(2);
-    const next = { ...noCluster.next, pin: 16_385 };
+    expect(view.findOwningShard(pin.slot)?.id).to.equal(1);
+    expect(view.findOwningShard(slotOf(key))?.id, 'of its hash slot nothing was said').to.equal(2);
+    const next = { ...emptyTopology.next, pin: 16_385 };
     view.update({ ...half(4, 1, 2), pins: [pin], next });
-    expect([view.slotOf(key), view.slotAt(slotOf(key), key)]).to.deep.equal([16_384, 16_384]);
+    expect([view.findKeySlot(key), view.findScanSlot(slotOf(key), key)]).to.deep.equal([
+      16_384, 16_384,
+    ]);
     view.learnOwner(pin.slot, { shard: 2, epoch: 3 });
-    expect(view.shardOf(pin.slot)?.id).to.equal(2);
+    expect(view.findOwningShard(pin.slot)?.id).to.equal(2);
     view.update({ ...half(5, 1, 2), next });
-    expect(view.slotOf(key)).to.equal(slotOf(key));
-    expect(view.ownerOf(pin.slot), 'it is gone').to.equal(undefined);
+    expect(view.findKeySlot(key)).to.equal(slotOf(key));
+    expect(view.findOwner(pin.slot), 'it is gone').to.equal(undefined);
   });
 
   it('D31: keeps the owner with the highest epoch, whatever the version of the map', () => {
@@ -78,13 +80,15 @@ describe("a node's view of the cluster", () => {
     view.update(half(3, 1, 2));
     view.learnOwner(slot(5), { shard: 2, epoch: 3 });
     view.learnOwner(slot(6), { shard: 2, epoch: 1 });
-    expect([view.shardOf(slot(5))?.id, view.shardOf(slot(6))?.id]).to.deep.equal([2, 1]);
+    expect([view.findOwningShard(slot(5))?.id, view.findOwningShard(slot(6))?.id]).to.deep.equal([
+      2, 1,
+    ]);
     view.update(half(4, 1, 2));
     view.learnOwner(slot(5), { shard: 1, epoch: 2 });
-    expect(view.ownerOf(slot(5))).to.include({ shard: 2, epoch: 3 });
+    expect(view.findOwner(slot(5))).to.include({ shard: 2, epoch: 3 });
     const caughtUp = half(5, 1, 2);
     view.update({ ...caughtUp, slots: caughtUp.slots.map((each) => ({ ...each, epoch: 4 })) });
-    expect(view.ownerOf(slot(5))).to.include({ shard: 1, epoch: 4 });
+    expect(view.findOwner(slot(5))).to.include({ shard: 1, epoch: 4 });
   });
 
   it('R74: agrees with other nodes on the owner, whatever hints each got, in any order', () => {
@@ -98,8 +102,8 @@ describe("a node's view of the cluster", () => {
     for (const order of ordersOf(news)) {
       const view = new ClusterView();
       for (const tell of order) tell(view);
-      expect(view.shardOf(slot(5))?.id).to.equal(2);
-      expect(view.ownerOf(slot(5))).to.include({ shard: 2, epoch: 4 });
+      expect(view.findOwningShard(slot(5))?.id).to.equal(2);
+      expect(view.findOwner(slot(5))).to.include({ shard: 2, epoch: 4 });
     }
   });
 
@@ -107,9 +111,11 @@ describe("a node's view of the cluster", () => {
     const view = new ClusterView();
     view.learnOwner(slot(5), { shard: 2, epoch: 3 });
     view.learnOwner(slot(6), { shard: 2, epoch: 1 });
-    expect(view.shardOf(slot(5))).to.equal(undefined);
+    expect(view.findOwningShard(slot(5))).to.equal(undefined);
     view.update(half(3, 1, 2));
-    expect([view.shardOf(slot(5))?.id, view.shardOf(slot(6))?.id]).to.deep.equal([2, 1]);
+    expect([view.findOwningShard(slot(5))?.id, view.findOwningShard(slot(6))?.id]).to.deep.equal([
+      2, 1,
+    ]);
   });
 
   it('asks the last known leader of a remote shard first, and unreachable nodes last', () => {
@@ -136,9 +142,9 @@ describe("a node's view of the cluster", () => {
   it('keeps what it knows of the remaining nodes when replicas change', () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]));
     remote.learn(2);
-    remote.follow(shard(1, [5, 3, 2]));
+    remote.update(shard(1, [5, 3, 2]));
     expect(remote.bestNode).to.equal(2);
-    remote.follow(shard(1, [5]));
+    remote.update(shard(1, [5]));
     expect(remote.bestNode).to.equal(5);
   });
 });

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { nodeId, replicaId, type GroupId } from '../../raft/index.js';
 import { Controller } from '../../src/cluster/controller.js';
-import type { ShardReport } from '../../src/cluster/decisions.js';
+import type { MembershipReport } from '../../src/cluster/decisions.js';
 import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { nodeOf, shardRecordOf, type Topology } from '../../src/meta/topology.js';
+import { findNode, findShard, type Topology } from '../../src/meta/topology.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { after, apply, clusterOf, joinOf } from '../meta/clusters.js';
 
@@ -24,7 +24,8 @@ class Stage {
   isLeader = true;
   /** Called instead of running the next commands. */
   obstacle: (() => Promise<void>) | undefined;
-  report = (shard: GroupId): Promise<ShardReport | undefined> => Promise.resolve(this.said(shard));
+  report = (shard: GroupId): Promise<MembershipReport | undefined> =>
+    Promise.resolve(this.said(shard));
   private readonly controller: Controller;
 
   constructor() {
@@ -49,7 +50,7 @@ class Stage {
       log: (level, _, message) => this.lines.push({ level, message }),
       // A node has no connection to itself.
       isConnected: (node) => node !== 1 && !this.away.has(node),
-      report: (shard) => {
+      requestReport: (shard) => {
         this.asked.push(shard);
         return this.report(shard);
       },
@@ -69,16 +70,16 @@ class Stage {
   }
 
   stateOf(node: number): string | undefined {
-    return nodeOf(this.topology, node)?.state;
+    return findNode(this.topology, node)?.state;
   }
 
   get warnings(): readonly string[] {
     return this.lines.filter(({ level }) => level === 'warn').map(({ message }) => message);
   }
 
-  private said(shard: number): ShardReport {
+  private said(shard: number): MembershipReport {
     const { metadata } = this.topology;
-    const replicas = shard === 0 ? metadata : (shardRecordOf(this.topology, shard)?.replicas ?? []);
+    const replicas = shard === 0 ? metadata : (findShard(this.topology, shard)?.replicas ?? []);
     return { voters: replicas.map(({ replica }) => replica), learners: [] };
   }
 
@@ -128,7 +129,7 @@ describe('the controller of the cluster', () => {
         'setMetadata',
         'endOperation',
       ]);
-      const nodes = shardRecordOf(stage.topology, 1)?.replicas.map(({ node }) => node);
+      const nodes = findShard(stage.topology, 1)?.replicas.map(({ node }) => node);
       expect(nodes).to.have.members([1, 3, 4]);
       const infos = stage.lines.filter(({ level }) => level === 'info');
       expect(infos.map(({ message }) => message).slice(0, 3)).to.deep.equal([

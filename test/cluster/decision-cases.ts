@@ -3,12 +3,12 @@ import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
 import {
   decide,
-  type ShardReport,
-  type Sight,
-  type Situation,
+  type MembershipReport,
+  type ConnectionState,
+  type DecisionInput,
 } from '../../src/cluster/decisions.js';
 import type { CommandOf, MetaCommand } from '../../src/meta/commands.js';
-import { metadataGroup, shardRecordOf, type Topology } from '../../src/meta/topology.js';
+import { metadataGroup, findShard, type Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
 export const nowMs = 10_000_000;
@@ -30,10 +30,10 @@ export interface World {
   readonly metadataNodes?: readonly number[];
 }
 
-export function situationOf(world: World): Situation {
+export function situationOf(world: World): DecisionInput {
   const { topology, silent = {}, leadingMs = nowMs } = world;
   const seen = new Map(
-    topology.nodes.map(({ id }): [typeof id, Sight] => {
+    topology.nodes.map(({ id }): [typeof id, ConnectionState] => {
       const ms = silent[id];
       return [
         id,
@@ -43,7 +43,7 @@ export function situationOf(world: World): Situation {
   );
   return {
     topology,
-    seen,
+    connections: seen,
     nowMs,
     wallMs,
     leadingSinceMs: nowMs - leadingMs,
@@ -52,8 +52,8 @@ export function situationOf(world: World): Situation {
   };
 }
 
-function reportsOf({ topology, voters, learners = [], metadata }: World): Situation['reports'] {
-  const metadataReport: ShardReport | undefined = metadata && {
+function reportsOf({ topology, voters, learners = [], metadata }: World): DecisionInput['reports'] {
+  const metadataReport: MembershipReport | undefined = metadata && {
     voters: metadata.voters.map(replicaId),
     learners: (metadata.learners ?? []).map(replicaId),
   };
@@ -61,7 +61,7 @@ function reportsOf({ topology, voters, learners = [], metadata }: World): Situat
   if (voters === null) return new Map(first);
   return new Map([
     ...first,
-    ...topology.shards.map((shard): [typeof shard.id, ShardReport] => {
+    ...topology.shards.map((shard): [typeof shard.id, MembershipReport] => {
       const named = shard.replicas.map(({ replica }) => replica);
       const said = shard.id === 1 && voters !== undefined ? voters.map(replicaId) : named;
       return [shard.id, { voters: said, learners: learners.map(replicaId) }];
@@ -78,11 +78,11 @@ export function decided(world: World): readonly MetaCommand[] {
 }
 
 export function nodesOf(topology: Topology): readonly number[] {
-  return (shardRecordOf(topology, 1)?.replicas ?? []).map(({ node }) => node);
+  return (findShard(topology, 1)?.replicas ?? []).map(({ node }) => node);
 }
 
 export function replicasOf(topology: Topology): readonly number[] {
-  return (shardRecordOf(topology, 1)?.replicas ?? []).map(({ replica }) => replica);
+  return (findShard(topology, 1)?.replicas ?? []).map(({ replica }) => replica);
 }
 
 /** Nodes 4 and 5 join later, so that shard 1 has its replicas on 1, 2 and 3. */

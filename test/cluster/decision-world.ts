@@ -6,16 +6,16 @@ import { expect } from 'chai';
 import { nodeId, replicaId, type GroupId, type NodeId } from '../../raft/index.js';
 import {
   decide,
-  groupsInQuestion,
-  type ShardReport,
-  type Sight,
-  type Situation,
+  listGroupsNeedingReports,
+  type MembershipReport,
+  type ConnectionState,
+  type DecisionInput,
 } from '../../src/cluster/decisions.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import {
   metadataGroup,
-  nodeOf,
-  noCluster,
+  findNode,
+  emptyTopology,
   type ShardRecord,
   type Topology,
 } from '../../src/meta/topology.js';
@@ -60,21 +60,21 @@ class ShardModel {
   }
 
   /** Takes one step like the membership keeper, if the group can commit it: add, promote, then remove. */
-  step(wanted: readonly number[], issuedBelow: number, isLive: (id: number) => boolean): void {
+  step(wanted: readonly number[], nextReplicaId: number, isLive: (id: number) => boolean): void {
     const { voters, learners } = this.members;
     this.history.push(this.members);
     if (this.history.length > delayMax + 1) this.history.shift();
     if (!majority(voters, isLive)) return;
     for (const id of learners)
       if (isLive(id)) this.caughtUp.set(id, (this.caughtUp.get(id) ?? 0) + 1);
-    const next = this.next(wanted, issuedBelow, isLive);
+    const next = this.next(wanted, nextReplicaId, isLive);
     if (next === undefined || !majority(next.voters, isLive)) return;
     this.history[this.history.length - 1] = next;
   }
 
   private next(
     wanted: readonly number[],
-    issuedBelow: number,
+    nextReplicaId: number,
     isLive: (id: number) => boolean,
   ): Members | undefined {
     const { voters, learners } = this.members;
@@ -86,7 +86,7 @@ class ShardModel {
         voters: new Set([...voters, ready]),
         learners: new Set([...learners].filter((id) => id !== ready)),
       };
-    if ([...voters, ...learners].some((id) => id >= issuedBelow)) return undefined;
+    if ([...voters, ...learners].some((id) => id >= nextReplicaId)) return undefined;
     const missing = wanted.filter((id) => !voters.has(id) && !learners.has(id));
     if (missing.length > 0) {
       for (const id of missing) this.caughtUp.delete(id);
@@ -110,7 +110,7 @@ export class DecisionWorld {
   private readonly topologies: Topology[] = [];
   private readonly stoppedAtMs = new Map<number, number>();
   private readonly nodeOfReplica = new Map<number, number>();
-  private readonly seen = new Map<NodeId, Sight>();
+  private readonly seen = new Map<NodeId, ConnectionState>();
   private leadingSinceMs = 0;
   private nowMs = 0;
   private delay = 0;
@@ -120,7 +120,7 @@ export class DecisionWorld {
     const hosts = ['a', 'a', 'b', 'b', 'c', 'd', 'e', 'f'];
     const nodes = hosts.map((host, at) => firstNode(at + 1, { labels: { host } }));
     this.topology = after(
-      noCluster,
+      emptyTopology,
       initOf(nodes, { shards: 5, replication, nowMs: 0 }),
       { kind: 'setMetadata', nodes: [1, 3, 5] },
       { kind: 'setSetting', name: 'suspectAfterMs', value: 2_000 },
@@ -143,7 +143,7 @@ export class DecisionWorld {
         if (this.isUp(event.node)) this.stoppedAtMs.set(event.node, this.nowMs);
         return;
       case 'start':
-        if (nodeOf(this.topology, event.node)?.state !== 'removed')
+        if (findNode(this.topology, event.node)?.state !== 'removed')
           this.stoppedAtMs.delete(event.node);
         return;
       case 'newLeader':
@@ -162,7 +162,7 @@ export class DecisionWorld {
         return;
       case 'remove':
         this.run({ kind: 'removeNode', node: event.node, force: true, nowMs: this.nowMs });
-        if (nodeOf(this.topology, event.node)?.state === 'removed')
+        if (findNode(this.topology, event.node)?.state === 'removed')
           this.stoppedAtMs.set(event.node, -Infinity);
     }
   }
@@ -197,14 +197,14 @@ export class DecisionWorld {
       expect(replicas.length, what).to.equal(replication);
       for (const { node } of replicas) {
         expect(this.isUp(node), `${what}: node ${node} is there`).to.equal(true);
-        expect(nodeOf(this.topology, node)?.state, `${what}: node ${node}`).to.equal('up');
+        expect(findNode(this.topology, node)?.state, `${what}: node ${node}`).to.equal('up');
       }
       const { voters, learners } = this.membersOf(id);
       expect([...voters], what).to.have.members(replicas.map(({ replica }) => replica));
       expect(learners.size, what).to.equal(0);
     }
     const { metadata } = this.topology;
-    const nodes = metadata.map(({ node }) => nodeOf(this.topology, node));
+    const nodes = metadata.map(({ node }) => findNode(this.topology, node));
     expect(nodes.map((node) => node?.state)).to.deep.equal(['up', 'up', 'up', 'up', 'up']);
     expect(new Set(nodes.map((node) => node?.labels['host'])).size, 'hosts').to.equal(5);
     const { voters, learners } = this.membersOf(metadataGroup);
@@ -245,7 +245,7 @@ export class DecisionWorld {
     if (command.kind === 'endOperation' && command.state === 'done') this.expectLeft(command.id);
     if (command.kind !== 'replaceReplica') return;
     this.expectQuorum(command.shard);
-    if (nodeOf(this.topology, command.from)?.state === 'draining') return;
+    if (findNode(this.topology, command.from)?.state === 'draining') return;
     const awayMs = this.nowMs - (this.stoppedAtMs.get(command.from) ?? this.nowMs);
     expect(awayMs, `node ${command.from} was away`).to.be.at.least(replaceAfterMs);
     expect(this.nowMs - this.leadingSinceMs).to.be.at.least(replaceAfterMs);
@@ -275,7 +275,8 @@ export class DecisionWorld {
     const shrinks = nodes.length < present.length;
     for (const node of present) {
       const awayMs = this.nowMs - (this.stoppedAtMs.get(node) ?? this.nowMs);
-      const isLost = awayMs >= replaceAfterMs || nodeOf(this.topology, node)?.state === 'draining';
+      const isLost =
+        awayMs >= replaceAfterMs || findNode(this.topology, node)?.state === 'draining';
       if (!nodes.includes(node)) expect(isLost || shrinks, `node ${node} is lost`).to.equal(true);
       else expect(isLost || this.isUp(node), `node ${node} is there`).to.equal(true);
     }
@@ -310,12 +311,12 @@ export class DecisionWorld {
   }
 
   /** Returns reports as the Controller gets them: possibly old, and only of shards with a leader. */
-  private situation(): Situation {
+  private situation(): DecisionInput {
     const { topology, seen, nowMs, leadingSinceMs } = this;
     const metadataNodes = this.metadataNodes().map(nodeId);
-    const facts = { topology, seen, nowMs, metadataNodes, leadingSinceMs };
-    const reports = new Map<GroupId, ShardReport>();
-    for (const id of groupsInQuestion(facts)) {
+    const facts = { topology, connections: seen, nowMs, metadataNodes, leadingSinceMs };
+    const reports = new Map<GroupId, MembershipReport>();
+    for (const id of listGroupsNeedingReports(facts)) {
       const { history, members } = this.shardOf(id);
       if (id === metadataGroup) {
         reports.set(id, {

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { groupId, nodeId } from '../../raft/index.js';
-import { decide, groupsInQuestion } from '../../src/cluster/decisions.js';
+import { decide, listGroupsNeedingReports } from '../../src/cluster/decisions.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { shardRecordOf } from '../../src/meta/topology.js';
+import { findShard } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 import {
   replaceAfterMs,
@@ -88,7 +88,7 @@ describe('decisions about nodes', () => {
 
   it('say nothing about a node without connection data, or without a cluster', () => {
     const situation = situationOf({ topology: after(three, down(2)) });
-    expect(decide({ ...situation, seen: new Map() })).to.deep.equal([]);
+    expect(decide({ ...situation, connections: new Map() })).to.deep.equal([]);
     const { topology } = situation;
     expect(decide({ ...situation, topology: { ...topology, version: 0 } })).to.deep.equal([]);
   });
@@ -97,7 +97,7 @@ describe('decisions about nodes', () => {
 describe('decisions about lost replicas', () => {
   const lost = { silent: { 2: replaceAfterMs } } as const;
   const lostReplica =
-    shardRecordOf(spareCluster(), 1)?.replicas.find(({ node }) => node === 2)?.replica ?? 0;
+    findShard(spareCluster(), 1)?.replicas.find(({ node }) => node === 2)?.replica ?? 0;
   const rows: readonly (World & { readonly title: string; readonly expected: string[] })[] = [
     {
       title: 'replace the replica of a node that stays down',
@@ -198,7 +198,7 @@ describe('decisions about lost replicas', () => {
     const silent = { 1: replaceAfterMs, 2: replaceAfterMs };
     const commands = decided({ topology: cluster, silent });
     const liveIn = (shard: number): number =>
-      (shardRecordOf(cluster, shard)?.replicas ?? []).filter(({ node }) => node > 2).length;
+      (findShard(cluster, shard)?.replicas ?? []).filter(({ node }) => node > 2).length;
     const begun = commands.map((each) => (each.kind === 'replaceReplica' ? each.shard : 0));
     expect(begun.length).to.equal(3);
     expect(new Set(begun).size).to.equal(3);
@@ -406,7 +406,7 @@ describe('decisions about a drain', () => {
 });
 
 describe('the groups whose members the leader asks for', () => {
-  const asked = (world: World): readonly number[] => groupsInQuestion(situationOf(world));
+  const asked = (world: World): readonly number[] => listGroupsNeedingReports(situationOf(world));
   const cluster = after(clusterOf(3, { shards: 2 }), joinOf(4));
 
   it('are none while all nodes are up', () => {

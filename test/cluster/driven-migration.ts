@@ -1,7 +1,7 @@
 /** The driver of a migration between two shards of one replica each, with a manual clock. */
 import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
-import type { MigrationOrder, SourceShard } from '../../src/cluster/migration/order.js';
+import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/order.js';
 import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
@@ -23,13 +23,13 @@ export class DrivenMigration {
   readonly slot: Slot = slotOf(bytes('{a}'));
   readonly two = new TwoShards([this.slot]);
   readonly told: MetaCommand[] = [];
-  order: MigrationOrder | undefined = {
+  order: MigrationSpec | undefined = {
     target: groupId(targetShard),
     slots: [{ first: this.slot, last: this.slot }],
     goal: 'go',
     canFail: true,
     bytesPerSecond: 1_000_000_000,
-    epochOf: () => 0,
+    getMapEpoch: () => 0,
     freezeMsMax: 2000,
     giveUpMs: 10_000,
     pausedChangesMax: 100,
@@ -52,7 +52,7 @@ export class DrivenMigration {
       shard: this.source(),
       clock,
       log: () => undefined,
-      order: () => this.order,
+      spec: () => this.order,
       stepAtTarget: async (_target, steps, slots) => {
         if (this.isTargetAway()) throw away('the target');
         for (const step of steps) await this.two.step(this.two.target, step);
@@ -61,7 +61,7 @@ export class DrivenMigration {
           await new Promise<void>((resolve) => clock.after(this.targetMs, resolve));
         return new Map(slots.map((each) => [each, this.two.stateAt(this.two.target, each)]));
       },
-      tell: (command) => {
+      proposeMetaCommand: (command) => {
         if (this.metadataIsAway) return Promise.reject(away('the metadata group'));
         this.told.push(command);
         if (command.kind === 'failMigration') this.change({ goal: 'drop' });
@@ -71,7 +71,7 @@ export class DrivenMigration {
     });
   }
 
-  change(changes: Partial<MigrationOrder>): void {
+  change(changes: Partial<MigrationSpec>): void {
     if (this.order !== undefined) this.order = { ...this.order, ...changes };
   }
 
@@ -101,7 +101,7 @@ export class DrivenMigration {
       for (let turn = 0; turn < turns; turn++) await new Promise((next) => setImmediate(next));
       if (ms >= msMax) return ms;
       clock.jump(stepMs);
-      if (ms % lookEveryMs === 0) this.driver.look();
+      if (ms % lookEveryMs === 0) this.driver.wakeUp();
     }
     return clock.monotonicMs() - sinceMs;
   }

@@ -8,7 +8,7 @@ const leadingNode = (cluster: ShardCluster): number | undefined => cluster.leade
 
 /** Tells whether the shard has disk space, as its leader reports it. */
 function hasRoom(cluster: ShardCluster): boolean | undefined {
-  return cluster.leader?.running?.shards.hasRoom(shardId);
+  return cluster.leader?.running?.shards.hasDiskCapacity(shardId);
 }
 
 describe('a shard with replicas on nearly full disks', () => {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { decide, groupsInQuestion } from '../../src/cluster/decisions.js';
-import { movingWithinHost } from '../../src/cluster/instance-spreading.js';
+import { decide, listGroupsNeedingReports } from '../../src/cluster/decisions.js';
+import { listShardsMovingWithinHost } from '../../src/cluster/instance-spreading.js';
 import { nextReplicaMove } from '../../src/cluster/spreading.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
@@ -24,7 +24,7 @@ describe('the balancing of instances', () => {
     let topology = hostsOf(16, 48);
     for (let round = 0; round < 50; round++) {
       const situation = situationOf({ topology });
-      const asked = groupsInQuestion(situation);
+      const asked = listGroupsNeedingReports(situation);
       const reports = new Map([...situation.reports].filter(([id]) => asked.includes(id)));
       topology = after(topology, ...decide({ ...situation, reports }));
     }
@@ -48,8 +48,10 @@ describe('the balancing of instances', () => {
 
   it('hurries only the moves that give one host two voters', () => {
     const topology = after(hostsOf(2, 2), joinOf(7));
-    expect(movingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id)).to.deep.equal([1]);
-    expect(movingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
+    expect(
+      listShardsMovingWithinHost(after(topology, replace(1, 4))).map(({ id }) => id),
+    ).to.deep.equal([1]);
+    expect(listShardsMovingWithinHost(after(topology, replace(1, 7)))).to.deep.equal([]);
   });
 
   it('pauses the drain of an instance while its host may be stopping', () => {

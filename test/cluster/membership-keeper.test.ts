@@ -13,9 +13,9 @@ import {
   type ReplicaId,
 } from '../../raft/index.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
-import { nextStep, type MembershipStep } from '../../src/cluster/membership-keeper.js';
+import { nextMembershipStep, type MembershipStep } from '../../src/cluster/membership-keeper.js';
 
-type Status = Parameters<typeof nextStep>[0];
+type Status = Parameters<typeof nextMembershipStep>[0];
 
 const idMax = 8;
 
@@ -30,7 +30,7 @@ interface Situation {
   readonly leader?: number;
   readonly wanted: readonly number[];
   readonly down?: readonly number[];
-  readonly issuedBelow?: number;
+  readonly nextReplicaId?: number;
   /** Match indexes of lagging replicas. All others have 100. */
   readonly behind?: Readonly<Record<number, number>>;
   readonly status?: Partial<Status>;
@@ -59,7 +59,7 @@ function statusOf(membership: Membership, leader: ReplicaId, index = 90): Status
 
 function stepIn(situation: Situation): MembershipStep | undefined {
   const { voters, learners = [], leader = voters[0] ?? 1, wanted, down = [] } = situation;
-  const { behind = {}, issuedBelow = idMax + 11 } = situation;
+  const { behind = {}, nextReplicaId = idMax + 11 } = situation;
   const status = statusOf(
     membershipOf(voters.map(member), learners.map(member)),
     replicaId(leader),
@@ -68,11 +68,11 @@ function stepIn(situation: Situation): MembershipStep | undefined {
     ...peer,
     match: behind[peer.id] ?? peer.match,
   }));
-  return nextStep(
+  return nextMembershipStep(
     { ...status, progress, ...situation.status },
     {
       replicas: wanted.map(member).map(({ id, node }) => ({ replica: id, node })),
-      issuedBelow,
+      nextReplicaId,
       isConnected: (node: NodeId) => !down.some((id) => member(id).node === node),
     },
   );
@@ -159,7 +159,7 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
   ],
   [
     "D06: an old topology, which does not know a member's id, removes nothing",
-    { voters: [1, 2, 4], wanted: [1, 2, 3], issuedBelow: 4 },
+    { voters: [1, 2, 4], wanted: [1, 2, 3], nextReplicaId: 4 },
     undefined,
   ],
   [
@@ -249,12 +249,12 @@ describe('the members of a shard', () => {
         const leader = replicaId(voters[seed % voters.length] ?? 1);
         const model = new Model(membershipOf(voters.map(member), learning.map(member)), leader);
         const replicas = wanted.map(member).map(({ id, node }) => ({ replica: id, node }));
-        const facts = { replicas, issuedBelow: idMax + 1, isConnected: () => true };
+        const facts = { replicas, nextReplicaId: idMax + 1, isConnected: () => true };
         let steps = 0;
         for (;;) {
           const { membership } = model;
           const status = statusOf(membership, model.leader, model.index);
-          const step = nextStep(status, facts);
+          const step = nextMembershipStep(status, facts);
           if (step === undefined && !model.promote()) break;
           if (step !== undefined) model.take(step);
           if (step?.kind === 'change' && step.change.remove.length > 0) {

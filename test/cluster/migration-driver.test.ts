@@ -28,7 +28,7 @@ describe('the driver of a migration', () => {
       migration.change({ bytesPerSecond: 40_000 });
       migration.begin();
       await migration.pass(15_000);
-      expect(migration.driver.figures.bytes).to.be.within(500_000, 900_000);
+      expect(migration.driver.stats.bytes).to.be.within(500_000, 900_000);
       expect(migration.ended).to.equal(false);
       migration.change({ bytesPerSecond: 100_000_000 });
       expect(await migration.until(() => migration.ended)).to.be.below(1000);
@@ -45,7 +45,7 @@ describe('the driver of a migration', () => {
       migration.begin();
       await migration.pass(1000);
       expect(source.index, 'entries in its log').to.be.below(30);
-      expect(migration.driver.figures.trouble).to.match(/into a pin or back/);
+      expect(migration.driver.stats.stallReason).to.match(/into a pin or back/);
       await migration.pass(15_000);
       expect(kindsOf(migration)).to.include('failMigration');
     }));

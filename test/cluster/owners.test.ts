@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { groupId } from '../../raft/index.js';
-import { ownerTold } from '../../src/cluster/local-shards.js';
+import { ownerFromSlotState } from '../../src/cluster/local-shards.js';
 import { slot } from '../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
 import {
@@ -68,13 +68,13 @@ describe('the owner of a slot, as the shard reports it', () => {
     const two = new TwoShards([slot(7)]);
     const told: string[] = [];
     const tell = (shard: number) => (_: unknown, state: SlotState) => {
-      const owner = ownerTold(groupId(shard), state);
+      const owner = ownerFromSlotState(groupId(shard), state);
       if (owner !== undefined) told.push(`${shard} says ${owner.shard}@${owner.epoch}`);
     };
     two.source.machine.onOwnership = tell(sourceShard);
     two.target.machine.onOwnership = tell(targetShard);
     await two.migrate();
     expect([...new Set(told)]).to.deep.equal(['1 says 1@1', '1 says 2@2', '2 says 2@2']);
-    expect(ownerTold(groupId(1), absentSlotState), 'never here').to.equal(undefined);
+    expect(ownerFromSlotState(groupId(1), absentSlotState), 'never here').to.equal(undefined);
   });
 });

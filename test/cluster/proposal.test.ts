@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import { proposalOf, type Proposal } from '../../src/cluster/proposal.js';
+import { prepareProposal, type Proposal } from '../../src/cluster/proposal.js';
 import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import {
   after,
   apply,
@@ -23,8 +23,8 @@ function proposed(
   levels: Levels,
   ifVersion = 0,
 ): Proposal {
-  const sight = { topology, levelOf: (node: number) => levels[node], hasTls: false };
-  return proposalOf({ command, ifVersion }, sight);
+  const sight = { topology, getNodeLevel: (node: number) => levels[node], hasTls: false };
+  return prepareProposal({ command, ifVersion }, sight);
 }
 
 function refusal(...given: Parameters<typeof proposed>): KvError {
@@ -57,8 +57,8 @@ describe('D16: the metadata leader proposes', () => {
     const enable = { kind: 'enableRights', enabled: true } as const;
     const ready = after(cluster, setLevel);
     expect(refusal(enable, ready, {}).message).to.contain('start each node with --tls');
-    const sight = { topology: ready, levelOf: () => 4, hasTls: true };
-    expect(proposalOf({ command: enable, ifVersion: 0 }, sight).command).to.equal(enable);
+    const sight = { topology: ready, getNodeLevel: () => 4, hasTls: true };
+    expect(prepareProposal({ command: enable, ifVersion: 0 }, sight).command).to.equal(enable);
     const off = { ...enable, enabled: false };
     expect(proposed(off, ready, {}).command).to.equal(off);
     const alone = after(clusterOf(1), setLevel);
@@ -81,7 +81,7 @@ describe('D16: the metadata leader proposes', () => {
     for (const clientAddress of bad) {
       const node = firstNode(1, { clientAddress });
       for (const command of [initOf([node]), joinOf(9, { clientAddress })]) {
-        const { code, message } = refusal(command, noCluster, { 1: 4 });
+        const { code, message } = refusal(command, emptyTopology, { 1: 4 });
         expect(code).to.equal('KV_INVALID');
         expect(message)
           .to.contain(`other nodes cannot connect to ${clientAddress}`)
@@ -135,13 +135,13 @@ describe('D16: the metadata leader proposes', () => {
   it('a new cluster with the highest level that all its nodes support', () => {
     const init = initOf(firstNodes(3));
     const levelWith = (levels: Levels): number | undefined => {
-      const { command } = proposed(init, noCluster, levels);
+      const { command } = proposed(init, emptyTopology, levels);
       return command.kind === 'init' ? command.level : undefined;
     };
     expect(levelWith({ 1: 4, 2: 4, 3: 4 })).to.equal(4);
     expect(levelWith({ 1: 4, 2: 9, 3: 5 }), 'nor more than it knows itself').to.equal(4);
     expect(levelWith({ 1: 4, 2: 3, 3: 4 }), 'an old program can read it').to.equal(undefined);
-    const { code, message } = refusal(init, noCluster, { 1: 4, 2: 4 });
+    const { code, message } = refusal(init, emptyTopology, { 1: 4, 2: 4 });
     expect([code, message]).to.deep.equal([
       'KV_UNAVAILABLE',
       'node 3 has not connected yet: start it, then try again',

@@ -12,13 +12,13 @@ import {
 } from '../../raft/index.js';
 import { MemoryEngine, RaftLog } from '../../storage/index.js';
 import { firstLevel } from '../../src/config/level.js';
-import { Metadata } from '../../src/cluster/metadata.js';
-import { RecoveredGroups } from '../../src/cluster/recovered-groups.js';
+import { MetadataService } from '../../src/cluster/metadata.js';
+import { RecoveryReporter } from '../../src/cluster/recovered-groups.js';
 import { KvError } from '../../src/errors.js';
 import { Host, type HostedGroup } from '../../src/group/host.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import { parseMetaCommand } from '../../src/meta/commands.js';
-import { shardRecordOf, type Topology } from '../../src/meta/topology.js';
+import { findShard, type Topology } from '../../src/meta/topology.js';
 import { MemoryNetwork } from '../../src/transport/memory-transport.js';
 import { quickRaft, smallLimits, tickMs } from '../group/cluster.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
@@ -28,7 +28,7 @@ import { clusterOf, firstNode, initOf, joinOf } from '../meta/clusters.js';
 const clock = new ManualClock();
 
 /** A metadata group of one, on node 1, of the given generation; it leads. */
-async function metadataOf(generation: number): Promise<{ metadata: Metadata; host: Host }> {
+async function metadataOf(generation: number): Promise<{ metadata: MetadataService; host: Host }> {
   const fail = (error: Error): void => {
     throw error;
   };
@@ -56,11 +56,11 @@ async function metadataOf(generation: number): Promise<{ metadata: Metadata; hos
     seed: 1,
     onFatal: fail,
   });
-  const metadata = new Metadata({
+  const metadata = new MetadataService({
     host,
     engine,
-    addressOf: () => '',
-    levelOf: () => firstLevel,
+    getClientAddress: () => '',
+    getNodeLevel: () => firstLevel,
     hasTls: false,
     onTopology: () => undefined,
   });
@@ -151,7 +151,7 @@ function topologyAfter(
     generation: 5,
     status: () => status,
   };
-  const recovered = new RecoveredGroups({
+  const recovered = new RecoveryReporter({
     clock,
     log: () => undefined,
     host: { allGroups: () => [group] },
@@ -168,7 +168,7 @@ function topologyAfter(
 }
 
 function replicasIn(topology: Topology): readonly number[] {
-  return (shardRecordOf(topology, shard)?.replicas ?? []).map(({ replica }) => replica);
+  return (findShard(topology, shard)?.replicas ?? []).map(({ replica }) => replica);
 }
 
 describe('D07: the member list that a recovered shard reports', () => {

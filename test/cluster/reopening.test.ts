@@ -68,7 +68,7 @@ class LoneNode {
       onFatal,
       isConnected: () => true,
       isDiskFull: () => false,
-      metadata: { open, drop: () => undefined },
+      metadata: { open, detach: () => undefined },
       onOwner: () => undefined,
     });
     return { log, host, shards };
@@ -90,7 +90,7 @@ describe('a node that reopens its replicas', () => {
       metadata: [],
     };
     const first = await node.open();
-    first.shards.follow(topology);
+    first.shards.applyTopology(topology);
     await node.settle();
     expect(first.host.opened).to.have.lengthOf(5);
     first.shards.close();
@@ -100,7 +100,7 @@ describe('a node that reopens its replicas', () => {
     const { log, host, shards } = await node.open();
     const recovering = shards.recover(log.recovered);
     // The metadata group, which is the first of all, has applied it by now.
-    shards.follow(topology);
+    shards.applyTopology(topology);
     await recovering;
     await node.settle();
     expect(host.opened).to.deep.equal([1, 2, 3, 4, 5]);

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { doneBefore } from '../../src/cluster/repetition.js';
+import { findPreviousResult } from '../../src/cluster/repetition.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { after, apply, clusterOf } from '../meta/clusters.js';
@@ -56,7 +56,7 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
       expect(apply(now, command).result.kind).to.equal('refused');
       const { version } = now;
       const { issued } = first.result as { readonly issued?: object };
-      expect(doneBefore(now, command)).to.deep.equal({
+      expect(findPreviousResult(now, command)).to.deep.equal({
         kind: 'done',
         changed: false,
         version,
@@ -68,8 +68,8 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
     const command: MetaCommand = { kind: 'setWeight', node: 1, weight: 7 };
     const now = after(cluster, command);
     expect(apply(now, command, cluster.version).result).to.include({ reason: 'versionMoved' });
-    expect(doneBefore(now, command)).to.deep.include({ kind: 'done', changed: false });
-    expect(doneBefore(cluster, command), 'not done yet').to.equal(undefined);
+    expect(findPreviousResult(now, command)).to.deep.include({ kind: 'done', changed: false });
+    expect(findPreviousResult(cluster, command), 'not done yet').to.equal(undefined);
   });
 
   const running = after(cluster, start(move));
@@ -86,7 +86,7 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
   for (const [name, [topology, command]] of Object.entries(others))
     it(`is not confused with another migration: ${name}`, () => {
       expect(apply(topology, command).result.kind).to.equal('refused');
-      expect(doneBefore(topology, command)).to.equal(undefined);
+      expect(findPreviousResult(topology, command)).to.equal(undefined);
     });
 
   it('is not confused with another merge or split', () => {
@@ -95,6 +95,7 @@ describe('a repeated change of the cluster whose first reply was lost', () => {
       { kind: 'mergeShard', shard: 1, into: [2, 3], nowMs },
       { kind: 'splitShard', shard: 1, into: 2, nowMs },
     ];
-    for (const command of commands) expect(doneBefore(merging, command)).to.equal(undefined);
+    for (const command of commands)
+      expect(findPreviousResult(merging, command)).to.equal(undefined);
   });
 });

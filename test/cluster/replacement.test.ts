@@ -58,8 +58,8 @@ describe('the replacement of a replica', () => {
       await from.start();
       // The replica exists but hears no member, so another node must be asked.
       expect(from.shard?.group.replica).to.equal(replica.old);
-      expect(from.running?.shards.answering(shardId)).to.equal(undefined);
-      expect(to.running?.shards.answering(shardId)?.group.replica).to.equal(replica.new);
+      expect(from.running?.shards.findServingShard(shardId)).to.equal(undefined);
+      expect(to.running?.shards.findServingShard(shardId)?.group.replica).to.equal(replica.new);
       await expectGone(cluster, from, replica.old);
     }));
 
@@ -67,7 +67,7 @@ describe('the replacement of a replica', () => {
     withShardCluster({}, async (cluster) => {
       await cluster.write(60);
       const answers = (node: ShardNode): boolean =>
-        node.running?.shards.answering(shardId) !== undefined;
+        node.running?.shards.findServingShard(shardId) !== undefined;
       const votes = (node: ShardNode): boolean => {
         const { incoming = [] } = node.shard?.group.membership.membership ?? {};
         return incoming.includes(replicaId(node.shard?.group.replica ?? 0));

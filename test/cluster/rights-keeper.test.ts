@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { noRights, type Rights } from '../../src/auth/rights.js';
-import { RightsKeeper } from '../../src/cluster/rights-keeper.js';
+import { PermissionCache } from '../../src/cluster/rights-keeper.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const rightsAt = (version: number): Rights => ({ ...noRights, version });
@@ -10,20 +10,20 @@ describe('the rights that a node knows', () => {
   const state = { wanted: 0, answer: noRights };
   const clock = new ManualClock();
 
-  const keeper = (kept?: Rights): RightsKeeper =>
-    new RightsKeeper({
-      ...{ clock, kept, log: () => undefined, write: () => undefined },
-      wanted: () => state.wanted,
+  const keeper = (kept?: Rights): PermissionCache =>
+    new PermissionCache({
+      ...{ clock, stored: kept, log: () => undefined, write: () => undefined },
+      requiredVersion: () => state.wanted,
       addresses: () => ['node'],
-      ask: () => Promise.resolve(state.answer),
+      fetchPermissions: () => Promise.resolve(state.answer),
     });
 
   it('stay those of before until it has a change', async () => {
     Object.assign(state, { wanted: 0, answer: noRights });
     const node = keeper();
-    node.follow();
+    node.refresh();
     state.wanted = 5;
-    node.follow();
+    node.refresh();
     await nextTurn();
     // Nobody needed a right, and the change has not arrived: no user must be refused meanwhile.
     expect([node.areMissing, node.known.version]).to.deep.equal([false, 0]);
@@ -37,7 +37,7 @@ describe('the rights that a node knows', () => {
   it('are missing where they were changed before it came', async () => {
     Object.assign(state, { wanted: 5, answer: noRights });
     const node = keeper();
-    node.follow();
+    node.refresh();
     await nextTurn();
     expect(node.areMissing).to.equal(true);
     state.answer = rightsAt(5);
@@ -45,7 +45,7 @@ describe('the rights that a node knows', () => {
     await nextTurn();
     expect(node.areMissing).to.equal(false);
     const restarted = keeper(rightsAt(4));
-    restarted.follow();
+    restarted.refresh();
     expect(restarted.areMissing).to.equal(false);
     restarted.close();
   });

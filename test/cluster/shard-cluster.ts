@@ -19,7 +19,7 @@ import {
 import type { SlotOwner } from '../../src/cluster/cluster-view.js';
 import { Host } from '../../src/group/host.js';
 import type { MetaCommand } from '../../src/meta/meta-machine.js';
-import { shardRecordOf, type ReplicaRecord, type Topology } from '../../src/meta/topology.js';
+import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology.js';
 import type { Slot } from '../../src/slots/slot.js';
 import { silentLog } from '../../src/observe/log.js';
 import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';
@@ -31,7 +31,7 @@ import { ManualClock } from '../support/manual-clock.js';
 
 const noMetadata: MetadataReplica = {
   open: () => Promise.reject(new Error('there is no metadata group here')),
-  drop: () => undefined,
+  detach: () => undefined,
 };
 
 /** Removes the metadata group from a topology. */
@@ -104,7 +104,7 @@ export class ShardNode {
     const options = { node, host, engine, clock, isConnected, isDiskFull, metadata, ...told };
     const shards = new LocalShards(options);
     await shards.recover(log.recovered);
-    shards.follow(shardsOf(topology));
+    shards.applyTopology(shardsOf(topology));
     await host.start();
     this.running = { host, log, transport, shards };
   }
@@ -188,7 +188,7 @@ export class ShardCluster {
   }
 
   get replicas(): readonly ReplicaRecord[] {
-    return shardRecordOf(this.topology, shardId)?.replicas ?? [];
+    return findShard(this.topology, shardId)?.replicas ?? [];
   }
 
   node(id: number): ShardNode {
@@ -214,7 +214,7 @@ export class ShardCluster {
   /** Changes the topology, and sends it to every running node. */
   change(command: MetaCommand): void {
     this.topology = after(this.topology, command);
-    for (const { running } of this.nodes) running?.shards.follow(shardsOf(this.topology));
+    for (const { running } of this.nodes) running?.shards.applyTopology(shardsOf(this.topology));
   }
 
   /** Replaces the replica on a node, and returns the old and the new id. */

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { leaderMoves, nextReplicaMove } from '../../src/cluster/spreading.js';
+import { planLeaderMoves, nextReplicaMove } from '../../src/cluster/spreading.js';
 import { nodeId, replicaId } from '../../raft/index.js';
 import type { ShardRecord, Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
@@ -119,10 +119,10 @@ describe('the balancing of leaders', () => {
   it('takes one step', () => {
     fc.assert(
       fc.property(placementsBy(fc.integer({ min: 1, max: 1000 })), (start) => {
-        const moves = leaderMoves(start);
+        const moves = planLeaderMoves(start);
         if (moves.length === 0) return;
         const topology = after(start, { kind: 'setLeaders', leaders: moves });
-        expect(leaderMoves(topology)).to.deep.equal([]);
+        expect(planLeaderMoves(topology)).to.deep.equal([]);
       }),
     );
   });

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { Courtesy, Throttle } from '../../src/cluster/migration/throttle.js';
+import { ClientBackoff, Throttle } from '../../src/cluster/migration/throttle.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the pace of a migration', () => {
@@ -17,23 +17,23 @@ describe('the pace of a migration', () => {
 
   it('rests after each piece for as long as the piece took, at most a second, if clients are busy', () => {
     const clock = new ManualClock();
-    const courtesy = new Courtesy(clock);
+    const courtesy = new ClientBackoff(clock);
     courtesy.begin(1000);
     clock.jump(300);
-    expect(courtesy.restMs(1000 + 29), 'below 100 operations a second').to.equal(0);
-    expect(courtesy.restMs(1000 + 30)).to.equal(300);
+    expect(courtesy.backoffMs(1000 + 29), 'below 100 operations a second').to.equal(0);
+    expect(courtesy.backoffMs(1000 + 30)).to.equal(300);
     clock.jump(5000);
-    expect(courtesy.restMs(9000)).to.equal(1000);
+    expect(courtesy.backoffMs(9000)).to.equal(1000);
   });
 
   it('counts the waits for its rate as rest', () => {
     const clock = new ManualClock();
-    const courtesy = new Courtesy(clock);
+    const courtesy = new ClientBackoff(clock);
     courtesy.begin(0);
-    courtesy.rested(100);
+    courtesy.addIdleTime(100);
     clock.jump(300);
-    expect(courtesy.restMs(9000), '200 of work, 100 of rest').to.equal(100);
-    courtesy.rested(200);
-    expect(courtesy.restMs(9000)).to.equal(0);
+    expect(courtesy.backoffMs(9000), '200 of work, 100 of rest').to.equal(100);
+    courtesy.addIdleTime(200);
+    expect(courtesy.backoffMs(9000)).to.equal(0);
   });
 });

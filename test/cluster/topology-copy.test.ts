@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { mock } from 'node:test';
 import { readTopologyCache, writeTopologyCache } from '../../src/cluster/topology-cache.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 
 describe('the copy of the topology', () => {
   it('R45: is synced before it replaces the old file, and its directory afterwards', () => {
@@ -17,7 +17,7 @@ describe('the copy of the topology', () => {
       fsyncSync(file);
     });
     try {
-      for (const version of [1, 2]) writeTopologyCache(directory, { ...noCluster, version });
+      for (const version of [1, 2]) writeTopologyCache(directory, { ...emptyTopology, version });
       expect(readTopologyCache(directory)?.version).to.equal(2);
       expect(versions, 'what was there when each was synced').to.deep.equal([undefined, 1, 1, 2]);
     } finally {

@@ -1,30 +1,32 @@
 import { expect } from 'chai';
-import { TopologyKeeper } from '../../src/cluster/topology-cache.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { TopologyCacheWriter } from '../../src/cluster/topology-cache.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-const at = (version: number): Topology => ({ ...noCluster, version });
+const at = (version: number): Topology => ({ ...emptyTopology, version });
 
 class Stage {
   readonly clock = new ManualClock();
   readonly written: number[] = [];
-  readonly keeper = new TopologyKeeper(this.clock, ({ version }) => this.written.push(version));
+  readonly keeper = new TopologyCacheWriter(this.clock, ({ version }) =>
+    this.written.push(version),
+  );
 }
 
 describe("the topology on a node's disk", () => {
   it('is written at once if the last write is more than a second ago', () => {
     const { clock, keeper, written } = new Stage();
-    keeper.keep(at(1));
+    keeper.save(at(1));
     expect(written).to.deep.equal([1]);
     clock.jump(1000);
-    keeper.keep(at(2));
+    keeper.save(at(2));
     expect(written).to.deep.equal([1, 2]);
   });
 
   it('is written at most once a second, always in its newest version', () => {
     const { clock, keeper, written } = new Stage();
     for (let version = 1; version <= 40; version++) {
-      keeper.keep(at(version));
+      keeper.save(at(version));
       clock.jump(100);
     }
     expect(written).to.deep.equal([1, 10, 20, 30, 40]);
@@ -35,9 +37,9 @@ describe("the topology on a node's disk", () => {
 
   it('is written before the node closes, not afterwards', () => {
     const { clock, keeper, written } = new Stage();
-    keeper.keep(at(1));
-    keeper.keep(at(2));
-    keeper.keep(at(3));
+    keeper.save(at(1));
+    keeper.save(at(2));
+    keeper.save(at(3));
     keeper.close();
     expect(written).to.deep.equal([1, 3]);
     clock.jump(5000);

@@ -5,10 +5,10 @@ import { join } from 'node:path';
 import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
 import { Identity } from '../../src/config/identity.js';
 import {
-  deleteFolder,
-  inheritedHost,
-  nodeIn,
-  storedInstances,
+  deleteInstanceDirectory,
+  findInheritedHostLabel,
+  findNodeInDirectory,
+  listStoredInstances,
 } from '../../src/instances/folders.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
@@ -32,9 +32,10 @@ describe('the folders of instances', () => {
     nodeFolder('instance-10', 4);
     nodeFolder('instance-3.copy', 5);
     symlinkSync(nodeFolder('disk', 6), join(root, 'instance-2'));
-    expect(storedInstances(root)).to.deep.equal([2, 10]);
-    for (const name of ['instance-2', 'instance-10']) await deleteFolder(join(root, name));
-    expect(storedInstances(root)).to.deep.equal([]);
+    expect(listStoredInstances(root)).to.deep.equal([2, 10]);
+    for (const name of ['instance-2', 'instance-10'])
+      await deleteInstanceDirectory(join(root, name));
+    expect(listStoredInstances(root)).to.deep.equal([]);
     expect(readdirSync(root)).to.have.members(['disk', 'instance-2', 'instance-3.copy']);
     expect(readdirSync(join(root, 'disk'))).to.deep.equal([]);
   });
@@ -43,12 +44,12 @@ describe('the folders of instances', () => {
     const folder = nodeFolder('instance-2', 4);
     writeTopologyCache(folder, clusterOf(3));
     mkdirSync(join(folder, 'photos'));
-    await deleteFolder(folder);
+    await deleteInstanceDirectory(folder);
     expect(readdirSync(folder)).to.deep.equal(['photos']);
   });
 
   it('never take a node of the same id in another directory for their own', () => {
-    expect(nodeIn(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
+    expect(findNodeInDirectory(nodeFolder('instance-2', 2), clusterOf(3))).to.equal(undefined);
   });
 
   it('give a new instance 1 the host label of the others', () => {
@@ -58,6 +59,6 @@ describe('the folders of instances', () => {
       folder,
       after(clusterOf(3), joinOf(4, { directoryId, labels: { host: 'a' } })),
     );
-    expect(inheritedHost(root)).to.equal('a');
+    expect(findInheritedHostLabel(root)).to.equal('a');
   });
 });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { loadConfig, type Config } from '../../src/config/config.js';
-import { configOf, layoutProblems, portsOf } from '../../src/instances/layout.js';
-import { coresOfQuota, wantedCount } from '../../src/instances/resources.js';
+import { instanceConfig, validateLayout, listInstancePorts } from '../../src/instances/layout.js';
+import { parseCpuQuota, resolveInstanceCount } from '../../src/instances/resources.js';
 
 function hostWith(flags: Record<string, unknown> = {}): Config {
   const cluster = 'initialCluster' in flags ? { nodeId: 1 } : { join: 'other:7400' };
@@ -14,10 +14,12 @@ const upTo = (count: number): number[] => Array.from({ length: count }, (_, at) 
 describe('the options of instances', () => {
   it('give 256 instances four different ports each', () => {
     const host = hostWith();
-    const ports = upTo(256).flatMap((instance) => portsOf(host, instance).map(({ port }) => port));
+    const ports = upTo(256).flatMap((instance) =>
+      listInstancePorts(host, instance).map(({ port }) => port),
+    );
     expect(ports.slice(0, 8)).to.deep.equal([7400, 7401, 7402, 7379, 7404, 7405, 7406, 7383]);
     expect(new Set(ports).size).to.equal(1024);
-    expect(layoutProblems(host, upTo(256))).to.deep.equal([]);
+    expect(validateLayout(host, upTo(256))).to.deep.equal([]);
   });
 
   it('make the further instances of a first node join, and shift every address', () => {
@@ -28,8 +30,8 @@ describe('the options of instances', () => {
       redisAnnounce: 'outside:16000',
       redisPlainAddress: 'a:6001',
     });
-    expect(configOf(host, 1)).to.equal(host);
-    expect(configOf(host, 3)).to.deep.include({
+    expect(instanceConfig(host, 1)).to.equal(host);
+    expect(instanceConfig(host, 3)).to.deep.include({
       nodeId: 0,
       initialCluster: [],
       join: ['127.0.0.1:7400', 'b:7400'],
@@ -58,8 +60,8 @@ describe('the options of instances', () => {
   ] as const;
   for (const [flags, count, text] of refusals)
     it(`refuse ${JSON.stringify(flags)} from ${count} instances on`, () => {
-      expect(layoutProblems(hostWith(flags), upTo(count - 1))).to.deep.equal([]);
-      expect(layoutProblems(hostWith(flags), upTo(count)).join()).to.include(text);
+      expect(validateLayout(hostWith(flags), upTo(count - 1))).to.deep.equal([]);
+      expect(validateLayout(hostWith(flags), upTo(count)).join()).to.include(text);
     });
 
   it('refuse a number that is none, or out of range', () => {
@@ -69,11 +71,11 @@ describe('the options of instances', () => {
 
   it('take cores, memory and the quota of a container into account for auto', () => {
     const auto = (cores: number, memoryMib: number): number =>
-      wantedCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
+      resolveInstanceCount(hostWith({ instances: 'auto' }), { cores, memoryMib });
     expect([auto(16, 65_536), auto(16, 2048), auto(16, 100), auto(192, 1e6)]).to.deep.equal([
       16, 3, 1, 64,
     ]);
     const quotas = ['250000 100000\n', '50000 100000\n', 'max 100000\n'];
-    expect(quotas.map(coresOfQuota)).to.deep.equal([2, 1, Infinity]);
+    expect(quotas.map(parseCpuQuota)).to.deep.equal([2, 1, Infinity]);
   });
 });

@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import {
-  receiversAmong,
-  nextStep,
+  listReceivingNodes,
+  nextInstanceStep,
   type InstanceFacts,
-  type Step,
+  type InstanceStep,
 } from '../../src/instances/steps.js';
-import { nodeOf, type Topology } from '../../src/meta/topology.js';
+import { findNode, type Topology } from '../../src/meta/topology.js';
 import { down, drain, replace } from '../cluster/decision-cases.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
@@ -18,13 +18,13 @@ const joined = after(labelled, joinOf(4, { labels: labelsOf(2) }));
 const draining = after(joined, drain(4));
 
 /** Decides for a host whose instances are the nodes 1 and 4; by default for the second. */
-function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): Step {
-  const first = nodeOf(topology, 1);
+function stepOf(topology: Topology, facts: Partial<InstanceFacts> = {}): InstanceStep {
+  const first = findNode(topology, 1);
   if (first === undefined) throw new Error('no node 1');
-  const node = facts.instance === 1 ? first : nodeOf(topology, 4);
-  return nextStep({
+  const node = facts.instance === 1 ? first : findNode(topology, 4);
+  return nextInstanceStep({
     topology,
-    first,
+    firstNode: first,
     node,
     instance: 2,
     count: 2,
@@ -82,7 +82,7 @@ describe('the next step of an instance', () => {
 
   it('delays a stop only for moves within the host', () => {
     const moving = after(joined, replace(1, 4));
-    expect(receiversAmong(moving, [1, 4])).to.deep.equal([4]);
-    expect(receiversAmong(moving, [2, 4])).to.deep.equal([]);
+    expect(listReceivingNodes(moving, [1, 4])).to.deep.equal([4]);
+    expect(listReceivingNodes(moving, [2, 4])).to.deep.equal([]);
   });
 });

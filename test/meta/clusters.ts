@@ -1,7 +1,7 @@
 /** Commands and clusters for the tests of the metadata group. */
-import { applyCommand, type Application } from '../../src/meta/apply-command.js';
+import { applyCommand, type CommandApplication } from '../../src/meta/apply-command.js';
 import type { CommandOf, MetaCommand, MetaResult } from '../../src/meta/commands.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 
 type FirstNode = CommandOf<'init'>['nodes'][number];
 
@@ -46,7 +46,11 @@ export function firstNodes(count: number): readonly FirstNode[] {
   return Array.from({ length: count }, (_, at) => firstNode(at + 1));
 }
 
-export function apply(topology: Topology, command: MetaCommand, ifVersion?: number): Application {
+export function apply(
+  topology: Topology,
+  command: MetaCommand,
+  ifVersion?: number,
+): CommandApplication {
   return applyCommand(topology, ifVersion === undefined ? { command } : { command, ifVersion });
 }
 
@@ -61,7 +65,7 @@ export function after(topology: Topology, ...commands: readonly MetaCommand[]): 
 }
 
 export function clusterOf(nodes: number, fields: Partial<CommandOf<'init'>> = {}): Topology {
-  return after(noCluster, initOf(firstNodes(nodes), fields));
+  return after(emptyTopology, initOf(firstNodes(nodes), fields));
 }
 
 export function reasonOf(result: MetaResult): string {

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { decodeMetaCommand, encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
 import {
-  noCluster,
-  nodeOf,
-  shardRecordOf,
-  slotMapOf,
+  emptyTopology,
+  findNode,
+  findShard,
+  toSlotMap,
   type Topology,
 } from '../../src/meta/topology.js';
 import {
@@ -24,7 +24,7 @@ function issuedBy(topology: Topology, command: MetaCommand): unknown {
 }
 
 function replicasOf(topology: Topology, shard: number): readonly string[] {
-  const { replicas = [] } = shardRecordOf(topology, shard) ?? {};
+  const { replicas = [] } = findShard(topology, shard) ?? {};
   return replicas.map(({ replica, node }) => `${replica} on ${node}`);
 }
 
@@ -41,7 +41,7 @@ describe('nodes of the cluster', () => {
 
   it('D40: a node keeps its id when its address changes', () => {
     const moved = after(clusterOf(3), joinOf(2, { peerAddress: 'elsewhere:1' }));
-    expect(nodeOf(moved, 2)).to.deep.include({
+    expect(findNode(moved, 2)).to.deep.include({
       peerAddress: 'elsewhere:1',
       directoryId: directoryOf(2),
     });
@@ -50,9 +50,9 @@ describe('nodes of the cluster', () => {
 
   it('D40: a first node without a directory id reports it only once', () => {
     const nodes = [firstNode(1, { directoryId: '' }), firstNode(2, { directoryId: '' })];
-    const cluster = after(noCluster, initOf(nodes));
+    const cluster = after(emptyTopology, initOf(nodes));
     const known = after(cluster, joinOf(2));
-    expect(nodeOf(known, 2)?.directoryId).to.equal(directoryOf(2));
+    expect(findNode(known, 2)?.directoryId).to.equal(directoryOf(2));
     expect(issuedBy(known, joinOf(2))).to.deep.equal({ changed: false, node: 2 });
     const wiped = joinOf(2, { directoryId: directoryOf(77) });
     expect(issuedBy(known, wiped)).to.equal('addressTaken');
@@ -65,7 +65,7 @@ describe('nodes of the cluster', () => {
       force: false,
       nowMs: 9,
     });
-    expect(nodeOf(removed, 4)).to.deep.include({ state: 'removed', stateSinceMs: 9 });
+    expect(findNode(removed, 4)).to.deep.include({ state: 'removed', stateSinceMs: 9 });
     const again = joinOf(5, { peerAddress: 'node-4:7401', clientAddress: 'node-4:7400' });
     expect(issuedBy(removed, again)).to.deep.equal({ changed: true, node: 5 });
     expect(
@@ -75,20 +75,20 @@ describe('nodes of the cluster', () => {
 
   it('the topology keeps the time since a node is down, also when that is reported again', () => {
     const down = after(clusterOf(3), { kind: 'setNodeState', node: 2, state: 'down', nowMs: 50 });
-    expect(nodeOf(down, 2)).to.deep.include({ state: 'down', stateSinceMs: 50 });
+    expect(findNode(down, 2)).to.deep.include({ state: 'down', stateSinceMs: 50 });
     const { topology } = apply(down, { kind: 'setNodeState', node: 2, state: 'down', nowMs: 60 });
     expect(topology).to.equal(down);
   });
 
   it('a repeated drain is one operation, and undraining ends it', () => {
     const draining = after(clusterOf(3), { kind: 'drain', node: 2, nowMs: 5 });
-    expect(nodeOf(draining, 2)?.state).to.equal('draining');
+    expect(findNode(draining, 2)?.state).to.equal('draining');
     expect(issuedBy(draining, { kind: 'drain', node: 2, nowMs: 6 })).to.deep.equal({
       changed: false,
       operation: 1,
     });
     const back = after(draining, { kind: 'undrain', node: 2, nowMs: 7 });
-    expect(nodeOf(back, 2)).to.deep.include({ state: 'up', stateSinceMs: 7 });
+    expect(findNode(back, 2)).to.deep.include({ state: 'up', stateSinceMs: 7 });
     expect(back.operations[0]).to.deep.include({ kind: 'drainNode', state: 'cancelled' });
     expect(apply(back, { kind: 'undrain', node: 2, nowMs: 8 }).topology).to.equal(back);
   });
@@ -125,7 +125,7 @@ describe('nodes of the cluster', () => {
   it('a node is up again after a cancelled drain, and stays empty after a completed one', () => {
     const draining = after(clusterOf(3), { kind: 'drain', node: 2, nowMs: 5 });
     const ended = (state: 'done' | 'cancelled'): string | undefined =>
-      nodeOf(after(draining, { kind: 'endOperation', id: 1, state, progress: '', nowMs: 6 }), 2)
+      findNode(after(draining, { kind: 'endOperation', id: 1, state, progress: '', nowMs: 6 }), 2)
         ?.state;
     expect(ended('cancelled')).to.equal('up');
     expect(ended('done')).to.equal('draining');
@@ -168,7 +168,7 @@ describe('nodes of the cluster', () => {
     const cluster = clusterOf(1);
     const labels = { constructor: 'x', hasownproperty: 'y' };
     const named = after(cluster, { kind: 'setLabels', node: 1, labels });
-    expect(nodeOf(named, 1)?.labels).to.deep.equal(labels);
+    expect(findNode(named, 1)?.labels).to.deep.equal(labels);
     const wicked: Record<string, string> = JSON.parse('{"__proto__":"x"}');
     const command = encodeMetaCommand({
       kind: 'setLabels',
@@ -176,20 +176,20 @@ describe('nodes of the cluster', () => {
       labels: wicked,
     });
     const { topology } = apply(named, decodeMetaCommand(command).command);
-    expect(Object.getPrototypeOf(nodeOf(topology, 1)?.labels)).to.equal(Object.prototype);
+    expect(Object.getPrototypeOf(findNode(topology, 1)?.labels)).to.equal(Object.prototype);
   });
 
   it('a node without a host label counts as a host of its own', () => {
     const nodes = [firstNode(1), firstNode(2, { labels: { host: '1' } })];
-    expect(after(noCluster, initOf(nodes)).shards[0]?.replicas).to.have.length(2);
+    expect(after(emptyTopology, initOf(nodes)).shards[0]?.replicas).to.have.length(2);
   });
 });
 
 describe('slot map of a topology', () => {
   it('has the version and ranges of the topology, once a cluster exists', () => {
-    expect(slotMapOf(noCluster)).to.equal(undefined);
+    expect(toSlotMap(emptyTopology)).to.equal(undefined);
     const { slots } = clusterOf(3, { shards: 2 });
-    expect(slotMapOf(clusterOf(3, { shards: 2 }))).to.deep.equal({ version: 1, ranges: slots });
+    expect(toSlotMap(clusterOf(3, { shards: 2 }))).to.deep.equal({ version: 1, ranges: slots });
   });
 });
 
@@ -200,21 +200,21 @@ describe('shards and their replicas', () => {
     const removed = after(cluster, { kind: 'removeReplica', shard: 1, node: 1 });
     const again = after(removed, { kind: 'addReplica', shard: 1, node: 1 });
     const idsOf = (topology: Topology): readonly number[] =>
-      shardRecordOf(topology, 1)?.replicas.map(({ replica }) => replica) ?? [];
+      findShard(topology, 1)?.replicas.map(({ replica }) => replica) ?? [];
     const [added] = idsOf(again).filter((id) => !idsOf(removed).includes(id));
     expect(added).to.equal(cluster.next.replica);
-    expect(shardRecordOf(again, 1)?.founders).to.deep.equal(shardRecordOf(cluster, 1)?.founders);
+    expect(findShard(again, 1)?.founders).to.deep.equal(findShard(cluster, 1)?.founders);
   });
 
   it("the wanted number of replicas follows the operator's changes, so that repair does not undo them", () => {
     const more = after(cluster, { kind: 'addReplica', shard: 1, node: 4 });
-    expect(shardRecordOf(more, 1)?.replication).to.equal(4);
+    expect(findShard(more, 1)?.replication).to.equal(4);
     const less = after(
       more,
       { kind: 'removeReplica', shard: 1, node: 4 },
       { kind: 'removeReplica', shard: 1, node: 2 },
     );
-    expect(shardRecordOf(less, 1)?.replication).to.equal(2);
+    expect(findShard(less, 1)?.replication).to.equal(2);
     expect(issuedBy(more, { kind: 'addReplica', shard: 1, node: 4 })).to.deep.equal({
       changed: false,
       replica: cluster.next.replica,
@@ -224,11 +224,11 @@ describe('shards and their replicas', () => {
   it('a replica on a node that is down can be removed if the others have a majority', () => {
     const down = after(cluster, { kind: 'setNodeState', node: 1, state: 'down', nowMs: 1 });
     const left = after(down, { kind: 'removeReplica', shard: 1, node: 1 });
-    expect(shardRecordOf(left, 1)?.replicas).to.have.length(2);
+    expect(findShard(left, 1)?.replicas).to.have.length(2);
   });
 
   const replace: MetaCommand = { kind: 'replaceReplica', shard: 1, from: 1, to: 4, nowMs: 1 };
-  const at = shardRecordOf(cluster, 1)?.replicas.findIndex(({ node }) => node === 1) ?? -1;
+  const at = findShard(cluster, 1)?.replicas.findIndex(({ node }) => node === 1) ?? -1;
 
   it("D01: a replacement puts a new replica in the old one's place and opens an operation", () => {
     const replacing = after(cluster, replace);
@@ -267,7 +267,7 @@ describe('shards and their replicas', () => {
       { kind: 'endOperation', id: 1, state: 'done', progress: '', nowMs: 2 },
       { ...replace, from: 2, to: 5 },
     );
-    const nodes = shardRecordOf(done, 1)?.replicas.map(({ node }) => node);
+    const nodes = findShard(done, 1)?.replicas.map(({ node }) => node);
     expect(nodes).to.have.members([3, 4, 5]);
   });
 

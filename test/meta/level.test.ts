@@ -3,15 +3,15 @@ import { groupId, replicaId } from '../../raft/index.js';
 import { machineKey, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
 import { encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
-import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
-import { noCluster, parseTopology, type Topology } from '../../src/meta/topology.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
+import { emptyTopology, parseTopology, type Topology } from '../../src/meta/topology.js';
 import { after, apply, clusterOf, firstNodes, initOf, reasonOf } from './clusters.js';
 
 const versionOf = (command: MetaCommand): string | undefined =>
   /^\{"version":(\d+)/.exec(Buffer.from(encodeMetaCommand(command)).toString())?.[1];
 
 const piecesOf = (topology: Topology): readonly (readonly [string, string])[] =>
-  [...changedPieces(noCluster, topology)].map(([name, text]) => [name, text ?? '']);
+  [...diffTopologyRecords(emptyTopology, topology)].map(([name, text]) => [name, text ?? '']);
 
 const headOf = (topology: Topology): string => new Map(piecesOf(topology)).get('map/head') ?? '';
 
@@ -39,8 +39,8 @@ describe('D16: the cluster level in the topology', () => {
   });
 
   it('survives a restart and a snapshot, and is 3 by default', () => {
-    expect(joinPieces(piecesOf(raised)).level).to.equal(4);
-    expect(joinPieces(piecesOf(old)).level).to.equal(3);
+    expect(decodeTopology(piecesOf(raised)).level).to.equal(4);
+    expect(decodeTopology(piecesOf(old)).level).to.equal(3);
     const { level: _, ...released } = old;
     expect(parseTopology(JSON.stringify(released)).level).to.equal(3);
   });
@@ -53,7 +53,7 @@ describe('D16: the cluster level in the topology', () => {
     batch.put(key, Buffer.from('no JSON'));
     await engine.write(batch, { sync: false });
     await machine.load();
-    expect(machine.topology).to.deep.equal(noCluster);
+    expect(machine.topology).to.deep.equal(emptyTopology);
     const { start, end } = machine.range;
     expect([Buffer.compare(start, key), Buffer.compare(key, end)]).to.deep.equal([-1, -1]);
   });
@@ -67,7 +67,7 @@ describe('D16: the cluster level in the topology', () => {
 
 describe('a cluster for a restore', () => {
   const restoring = initOf(firstNodes(3), { level: 4, restoring: 'backup-1' });
-  const born = after(noCluster, restoring);
+  const born = after(emptyTopology, restoring);
 
   it('has shards without slots, a map that says where they belong, and a free migration number', () => {
     const plain = clusterOf(3, { level: 4 });

@@ -7,8 +7,8 @@ import {
   type MetaCommand,
   type MetaResult,
 } from '../../src/meta/meta-machine.js';
-import { changedPieces } from '../../src/meta/topology-pieces.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { diffTopologyRecords } from '../../src/meta/topology-pieces.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 import { clusterOf, firstNodes, initOf, joinOf, reasonOf } from './clusters.js';
 
 const prefix = replicaPrefix(groupId(0), replicaId(1));
@@ -119,7 +119,7 @@ describe('state machine of the metadata group', () => {
   it('D40: keeps the first cluster and refuses every other init, in the same batch and later', async () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
-    expect(machine.topology).to.deep.equal(noCluster);
+    expect(machine.topology).to.deep.equal(emptyTopology);
     const [first, second] = await apply(machine, engine, [initNamed('one'), initNamed('two')]);
     expect(first).to.deep.equal({ kind: 'done', changed: true, version: 1, issued: {} });
     expect(second === undefined ? '' : reasonOf(second)).to.equal('initTwice');
@@ -264,7 +264,7 @@ describe('state machine of the metadata group', () => {
     const engine = new MemoryEngine();
     const machine = await open(engine);
     const formatOf = (): unknown => {
-      const head = changedPieces(noCluster, machine.topology).get('map/head') ?? '';
+      const head = diffTopologyRecords(emptyTopology, machine.topology).get('map/head') ?? '';
       return (JSON.parse(head) as Record<string, unknown>)['format'];
     };
     const [init] = history;

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { CommandOf, MetaCommand } from '../../src/meta/commands.js';
-import { slotsLeft } from '../../src/meta/migrations.js';
+import { countRemainingSlots } from '../../src/meta/migrations.js';
 import type { MigrationRecord, MigrationState, Topology } from '../../src/meta/topology.js';
 import { after, apply, clusterOf, reasonOf } from './clusters.js';
 
@@ -80,7 +80,7 @@ describe('a migration in the topology', () => {
     expect(ownerOf(half, 49)).to.deep.equal({ shard: 2, epoch: 2 });
     expect(ownerOf(half, 50)).to.deep.equal({ shard: 1, epoch: 1 });
     expect(migrationOf(half)).to.deep.include({ state: 'running', moved: 50, keys: 10 });
-    expect(slotsLeft(half, migrationOf(half))).to.equal(50);
+    expect(countRemainingSlots(half, migrationOf(half))).to.equal(50);
     const whole = after(half, moved(50, 99));
     expect(migrationOf(whole)).to.deep.include({
       state: 'done',

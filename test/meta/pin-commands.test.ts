@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { homeOf, pinsMax } from '../../src/meta/pins.js';
+import { hashSlotOfPin, pinsMax } from '../../src/meta/pins.js';
 import { planRebalance } from '../../src/meta/rebalance.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { after, apply, firstNodes, initOf } from './clusters.js';
 import { refuses } from './refusal-rows.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');
 const pin = (text: string, shard: number, isPrefix = false): MetaCommand => ({
@@ -40,7 +40,7 @@ const moved = (id: number, slot: number): MetaCommand => ({
 });
 
 /** Four shards; 'a' hashes to slot 15495, of shard 4. */
-const cluster = after(noCluster, initOf(firstNodes(3)));
+const cluster = after(emptyTopology, initOf(firstNodes(3)));
 const slotOfA = slotOf(Buffer.from('a'));
 
 function only({ pins }: Topology): Topology['pins'][number] {
@@ -53,7 +53,7 @@ describe('a pin in the metadata group', () => {
   it('D25: begins in the shard of its hash slot, and migrates to the target once it has its keys', () => {
     const begun = after(cluster, pin('a', 2));
     expect(only(begun)).to.include({ slot: 16_384, state: 'pinning', shard: 4, epoch: 0 });
-    expect(homeOf(only(begun))).to.equal(slotOfA);
+    expect(hashSlotOfPin(only(begun))).to.equal(slotOfA);
     const there = after(begun, filled(16_384));
     expect(only(there)).to.include({ state: 'pinned', shard: 4, epoch: 1, target: 2 });
     const [migration] = there.migrations;

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { placeReplacement } from '../../src/meta/placement.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { after, clusterOf, firstNode, firstNodes, initOf, joinOf } from './clusters.js';
 
 interface Share {
@@ -35,7 +35,7 @@ describe('placement of replicas', () => {
           ...node,
           labels: { host: `h${node.id % hosts}` },
         }));
-        const shares = sharesOf(after(noCluster, initOf(nodes, { shards, replication })));
+        const shares = sharesOf(after(emptyTopology, initOf(nodes, { shards, replication })));
         expect(spread(shares.map(({ replicas }) => replicas))).to.be.at.most(1);
         expect(spread(shares.map(({ firsts }) => firsts))).to.be.at.most(1);
       }),
@@ -55,7 +55,7 @@ describe('placement of replicas', () => {
           // No node can have more than one replica of a shard, whatever its weight.
           fc.pre(each.every((weight) => weight * replication <= total));
           const nodes = each.map((weight, at) => firstNode(at + 1, { weight }));
-          const shares = sharesOf(after(noCluster, initOf(nodes, { shards, replication })));
+          const shares = sharesOf(after(emptyTopology, initOf(nodes, { shards, replication })));
           shares.forEach(({ replicas, firsts }, at) => {
             const share = (shards * (each[at] ?? 0)) / total;
             expect(Math.abs(replicas - replication * share)).to.be.at.most(1.5);
@@ -69,7 +69,7 @@ describe('placement of replicas', () => {
 
   it('gives even a very heavy node only one replica of each shard', () => {
     const nodes = [firstNode(1, { weight: 1000 }), firstNode(2), firstNode(3)];
-    const topology = after(noCluster, initOf(nodes, { shards: 10, replication: 2 }));
+    const topology = after(emptyTopology, initOf(nodes, { shards: 10, replication: 2 }));
     expect(sharesOf(topology).map(({ replicas }) => replicas)).to.deep.equal([10, 5, 5]);
   });
 

@@ -4,7 +4,7 @@ import { groupId } from '../../raft/index.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { countSlots } from '../../src/slots/slot-spans.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { planRebalance, problemOfRebalance } from '../../src/meta/rebalance.js';
+import { planRebalance, validateRebalanceOptions } from '../../src/meta/rebalance.js';
 import type { SlotRange } from '../../src/slots/slot-map.js';
 import type { ShardRecord, Topology } from '../../src/meta/topology.js';
 import { after, clusterOf } from './clusters.js';
@@ -177,7 +177,7 @@ describe('the plan of a rebalance', () => {
   it('refuses invalid options', () => {
     const cluster = clusterOf(3, { shards: 2 });
     const said = (weights: readonly (readonly [number, number])[], thresholdPercent = 2): unknown =>
-      problemOfRebalance(cluster, { weights: new Map(weights), thresholdPercent });
+      validateRebalanceOptions(cluster, { weights: new Map(weights), thresholdPercent });
     expect(said([[3, 5]])).to.match(/no shard 3/);
     expect(said([[1, -1]])).to.match(/weight of shard 1 must be 0 to 1000000, got -1/);
     expect(said([[1, Number.NaN]])).to.match(/got NaN/);

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { after, firstNode, initOf } from './clusters.js';
 
 const three = after(
-  noCluster,
+  emptyTopology,
   initOf([firstNode(1), firstNode(2), firstNode(3)], { shards: 1, replication: 3 }),
 );
 
@@ -81,9 +81,8 @@ describe('D07: the topology after a recovery', () => {
 });
 
 function expectReadBack(now: Topology): void {
-  const pieces = [...changedPieces(noCluster, now)].map(([name, text]): [string, string] => [
-    name,
-    text ?? '',
-  ]);
-  expect(joinPieces(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(now);
+  const pieces = [...diffTopologyRecords(emptyTopology, now)].map(
+    ([name, text]): [string, string] => [name, text ?? ''],
+  );
+  expect(decodeTopology(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(now);
 }

@@ -1,6 +1,6 @@
 /** Rows of commands that must be refused, one test each. */
 import { expect } from 'chai';
-import type { MetaCommand, RefusalReason } from '../../src/meta/commands.js';
+import type { MetaCommand, RejectionReason } from '../../src/meta/commands.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { apply, reasonOf } from './clusters.js';
 import { deeplyFrozen } from './topology-check.js';
@@ -8,7 +8,7 @@ import { deeplyFrozen } from './topology-check.js';
 export type Row = readonly [
   name: string,
   command: MetaCommand,
-  reason: RefusalReason,
+  reason: RejectionReason,
   says: string,
 ];
 

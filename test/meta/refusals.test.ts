@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { MetaCommand } from '../../src/meta/commands.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 import {
   after,
   apply,
@@ -18,7 +18,7 @@ const three = firstNodes(3);
 const onOneHost = three.map((node) => ({ ...node, labels: { host: 'a' } }));
 
 describe('init of a cluster', () => {
-  refuses(noCluster, [
+  refuses(emptyTopology, [
     ['every other command before it', joinOf(1), 'noCluster', 'quorate cluster init'],
     ['no shards', initOf(three, { shards: 0 }), 'badShardCount', 'from 1 to 1024, got 0'],
     ['too many shards', initOf(three, { shards: 1025 }), 'badShardCount', '1025'],
@@ -262,7 +262,7 @@ describe('refusals about nodes', () => {
     ],
   ]);
 
-  const lonely = after(noCluster, initOf(three, { replication: 1, shards: 1 }));
+  const lonely = after(emptyTopology, initOf(three, { replication: 1, shards: 1 }));
   const holder = lonely.shards[0]?.replicas[0]?.node ?? 0;
   const target = three.find(({ id }) => id !== holder)?.id ?? 0;
   const moving = after(lonely, {
@@ -453,7 +453,7 @@ describe('refusals about shards, settings and operations', () => {
 
   it('refuses the 257th node', () => {
     const nodes = Array.from({ length: 256 }, (_, at) => firstNode(at + 1));
-    const filled = after(noCluster, initOf(nodes, { shards: 1 }));
+    const filled = after(emptyTopology, initOf(nodes, { shards: 1 }));
     const { result } = apply(filled, joinOf(300));
     expect(reasonOf(result)).to.equal('tooManyNodes');
     const room = after(filled, {

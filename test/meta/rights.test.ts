@@ -3,16 +3,20 @@ import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { noRights, type Rights } from '../../src/auth/rights.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
-import { encodeMetaCommand, type MetaCommand, versionOf } from '../../src/meta/commands.js';
+import {
+  encodeMetaCommand,
+  type MetaCommand,
+  requiredCommandVersion,
+} from '../../src/meta/commands.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
-import type { RightsCommand } from '../../src/meta/rights-commands.js';
+import type { PermissionCommand } from '../../src/meta/rights-commands.js';
 import { clusterOf, firstNodes, initOf } from './clusters.js';
 
 const hash = 'a1'.repeat(32);
 const role = { kind: 'setRole', read: [''], write: [], backup: false, operate: false } as const;
 
 /** One of each kind, each of which changes something. */
-const history: readonly RightsCommand[] = [
+const history: readonly PermissionCommand[] = [
   { ...role, name: 'reader' },
   { ...role, name: 'other', operate: true },
   { kind: 'setUser', name: 'ann', roles: ['reader'] },
@@ -61,7 +65,7 @@ describe('The rights in the metadata group', () => {
 
   it('refuse what is malformed, unknown or in use, and change nothing then', () => {
     const rights = after(history.slice(0, 8));
-    const cases: readonly (readonly [RightsCommand, string])[] = [
+    const cases: readonly (readonly [PermissionCommand, string])[] = [
       [{ ...role, name: 'No Name' }, 'badRight'],
       [{ ...role, name: 'r', read: ['%%'] }, 'badRight'],
       [{ kind: 'setUser', name: 'default', roles: [] }, 'badRight'],
@@ -78,7 +82,7 @@ describe('The rights in the metadata group', () => {
   });
 
   it('need cluster level 4, and no topology tells them', () => {
-    expect(history.map(versionOf)).to.deep.equal(history.map(() => 4));
+    expect(history.map(requiredCommandVersion)).to.deep.equal(history.map(() => 4));
     const [first] = history;
     if (first === undefined) throw new Error('no command');
     const { topology } = applyCommand(clusterOf(3), { command: first });

@@ -2,11 +2,11 @@
 import { expect } from 'chai';
 import { overlap } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
-import { homeOf, ruleOf } from '../../src/meta/pins.js';
-import { settingOf } from '../../src/meta/settings.js';
+import { hashSlotOfPin, toPinRule } from '../../src/meta/pins.js';
+import { getSetting } from '../../src/meta/settings.js';
 import {
-  hostOf,
-  nodeOf,
+  getNodeHost,
+  findNode,
   type MigrationRecord,
   type NodeRecord,
   type ReplicaRecord,
@@ -81,7 +81,7 @@ export class TopologyCheck {
       expect(shards.some(({ id }) => id === shard)).to.equal(true);
       if (epoch > 0) this.checkOwner(slot, shard, epoch);
       this.owners[slot] = shard;
-      const home = homeOf(pin);
+      const home = hashSlotOfPin(pin);
       const isIn = (place: number): boolean =>
         migrations.some(
           (each) =>
@@ -96,7 +96,7 @@ export class TopologyCheck {
     }
     for (const [at, pin] of pins.entries())
       for (const other of pins.slice(at + 1))
-        expect(overlap(ruleOf(pin), ruleOf(other)), 'keys in common').to.equal(false);
+        expect(overlap(toPinRule(pin), toPinRule(other)), 'keys in common').to.equal(false);
   }
 
   private checkNodes({ nodes, next }: Topology): void {
@@ -147,7 +147,7 @@ export class TopologyCheck {
       expect(replica).to.be.lessThan(topology.next.replica);
       expect(this.replicas.get(replica) ?? place).to.equal(place);
       this.replicas.set(replica, place);
-      expect(nodeOf(topology, node)?.state, `node of replica ${replica}`).to.not.be.oneOf([
+      expect(findNode(topology, node)?.state, `node of replica ${replica}`).to.not.be.oneOf([
         undefined,
         'removed',
       ]);
@@ -225,7 +225,7 @@ function checkPromotions(before: Topology, { migrations, settings }: Topology): 
   const active = migrations.filter(isActive);
   const begun = active.filter(({ id, state }) => state === 'running' && !ran.has(id));
   for (const { id, source, target } of begun) {
-    expect(active.length, `with ${id}`).to.be.at.most(settingOf(settings, 'migrationsMax'));
+    expect(active.length, `with ${id}`).to.be.at.most(getSetting(settings, 'migrationsMax'));
     expect(active.filter((each) => each.source === source).length, `source of ${id}`).to.equal(1);
     expect(active.filter((each) => each.target === target).length).to.be.at.most(2);
   }
@@ -239,9 +239,9 @@ const endings: readonly string[] = ['done', 'cancelled', 'failed'];
 
 function hostsDiffer(replicas: readonly ReplicaRecord[], topology: Topology, what: string): void {
   const hosts = replicas
-    .map(({ node }) => nodeOf(topology, node))
+    .map(({ node }) => findNode(topology, node))
     .filter((node): node is NodeRecord => node !== undefined)
-    .map(hostOf);
+    .map(getNodeHost);
   expect(new Set(hosts).size, `hosts of ${what} differ: ${hosts.join(', ')}`).to.equal(
     replicas.length,
   );

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import { decodeMetaCommand, encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
-import { changedPieces, joinPieces } from '../../src/meta/topology-pieces.js';
-import { noCluster, type Topology } from '../../src/meta/topology.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import { cases, isFullSize } from '../support/cases.js';
 import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';
@@ -13,7 +13,7 @@ import { deeplyFrozen, TopologyCheck } from './topology-check.js';
 function play(commands: readonly MetaCommand[], happened?: Map<string, number>): Topology {
   const check = new TopologyCheck();
   const pieces = new Map<string, string>();
-  let topology = noCluster;
+  let topology = emptyTopology;
   for (const each of commands) {
     const before = deeplyFrozen(topology);
     const { topology: next, result } = applyCommand(
@@ -27,14 +27,16 @@ function play(commands: readonly MetaCommand[], happened?: Map<string, number>):
     expect(next.version).to.equal(result.version);
     if (changed) expect({ ...next, version: before.version }).to.not.deep.equal(before);
     else expect(next).to.equal(before);
-    for (const [name, text] of changedPieces(before, next)) {
+    for (const [name, text] of diffTopologyRecords(before, next)) {
       if (text === undefined) pieces.delete(name);
       else pieces.set(name, text);
     }
     check.check(next);
     topology = next;
   }
-  expect(joinPieces([...pieces].toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(topology);
+  expect(decodeTopology([...pieces].toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(
+    topology,
+  );
   return topology;
 }
 
@@ -145,7 +147,7 @@ describe('any sequence of metadata commands', () => {
   });
 
   it('stores and loads any slot map unchanged', () => {
-    const base = after(noCluster, initOf([firstNode(1)], { shards: 3 }));
+    const base = after(emptyTopology, initOf([firstNode(1)], { shards: 3 }));
     const borders = fc.uniqueArray(fc.integer({ min: 1, max: 16_383 }), { maxLength: 300 });
     fc.assert(
       fc.property(borders, fc.array(fc.nat(2), { minLength: 301, maxLength: 301 }), (cuts, by) => {
@@ -158,10 +160,12 @@ describe('any sequence of metadata commands', () => {
           epoch: 1 + (at % 5),
         }));
         const topology = { ...base, slots };
-        const pieces = [...changedPieces(noCluster, topology)].map(
+        const pieces = [...diffTopologyRecords(emptyTopology, topology)].map(
           ([name, text]): [string, string] => [name, text ?? ''],
         );
-        expect(joinPieces(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(topology);
+        expect(decodeTopology(pieces.toSorted(([a], [b]) => (a < b ? -1 : 1)))).to.deep.equal(
+          topology,
+        );
       }),
       { numRuns: cases(60) },
     );

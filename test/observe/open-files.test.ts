@@ -1,23 +1,23 @@
 import { expect } from 'chai';
 import { existsSync } from 'node:fs';
-import { warningOfTables } from '../../src/node/open-files.js';
+import { checkOpenTableFiles } from '../../src/node/open-files.js';
 
 describe("RocksDB's tables and the limit of open files", () => {
   const tables = { 'num-files-at-level0': 2, 'num-files-at-level6': 499, 'block-cache-usage': 1e9 };
 
   it('cause a warning from half of the limit on, with both numbers and the remedy', () => {
-    expect(warningOfTables(tables, 1002)).to.equal(undefined);
-    expect(warningOfTables(tables, 1000))
+    expect(checkOpenTableFiles(tables, 1002)).to.equal(undefined);
+    expect(checkOpenTableFiles(tables, 1000))
       .to.include('501 table files')
       .and.to.include('1000 files')
       .and.to.include('LimitNOFILE');
   });
 
   it('use the limit of this process', () => {
-    expect(warningOfTables({ 'num-files-at-level6': 1 })).to.equal(undefined);
+    expect(checkOpenTableFiles({ 'num-files-at-level6': 1 })).to.equal(undefined);
     // Elsewhere than on Linux it is not known.
     const isKnown = existsSync('/proc/self/limits');
-    const warning = warningOfTables({ 'num-files-at-level6': 2 ** 40 });
+    const warning = checkOpenTableFiles({ 'num-files-at-level6': 2 ** 40 });
     expect(warning !== undefined).to.equal(isKnown);
   });
 });

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import { defaultLimits } from '../../src/config/limits.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import { noCluster, type PinRecord, type ShardRecord } from '../../src/meta/topology.js';
+import { emptyTopology, type PinRecord, type ShardRecord } from '../../src/meta/topology.js';
 import { clusterCommands } from '../../src/resp/commands/cluster-commands.js';
 import { ClusterTopology, type Peer } from '../../src/resp/cluster-topology.js';
 import type { CommandContext } from '../../src/resp/command.js';
@@ -58,7 +58,7 @@ class Stage {
       });
     const view = new ClusterView(nodeId(1));
     view.update({
-      ...noCluster,
+      ...emptyTopology,
       version: 1,
       shards: [shard(1, [1, 2, 3]), shard(2, [1, 2, 3]), shard(3, [2, 3, 4])],
       slots: [
@@ -67,7 +67,7 @@ class Stage {
         { first: 8192, last: 16_383, shard: 3, epoch: 1 },
       ],
       pins: [pinned],
-      next: { ...noCluster.next, pin: 16_385 },
+      next: { ...emptyTopology.next, pin: 16_385 },
     });
     const cluster = new ClusterTopology({
       clock: this.clock,
@@ -81,7 +81,7 @@ class Stage {
     const messages = new Messages(unused);
     this.context = {
       store: {
-        slotOf: (key) => view.slotOf(key),
+        slotOf: (key) => view.findKeySlot(key),
         ...{ read: unused, write: unused, scan: unused, perform: unused },
         ...{ limits: defaultLimits, monotonicMs: unused },
       },

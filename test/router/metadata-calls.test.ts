@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import { noCluster } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology.js';
 import { MetadataCalls } from '../../src/router/metadata-calls.js';
 import { ManualClock } from '../support/manual-clock.js';
 
@@ -10,7 +10,7 @@ const metadata = [{ replica: replicaId(2), node: nodeId(2) }];
 /** Node 1, without the metadata group; node 2 makes each change version 7. */
 function changeAtNodeOne() {
   const [clock, view] = [new ManualClock(), new ClusterView(nodeId(1))];
-  view.update({ ...noCluster, version: 6, metadata });
+  view.update({ ...emptyTopology, version: 6, metadata });
   const calls = new MetadataCalls({
     metadata: {
       isLeader: false,
@@ -43,7 +43,7 @@ describe('a change of the cluster through a node that does not lead the metadata
     const { view, state, reply, pass } = changeAtNodeOne();
     await pass(100);
     expect(state.answered).to.equal(false);
-    view.update({ ...noCluster, version: 7, metadata });
+    view.update({ ...emptyTopology, version: 7, metadata });
     await pass(100);
     expect(state.answered).to.equal(true);
     expect((await reply).version).to.equal(7);

@@ -13,14 +13,14 @@ const chunkRecordsMax = 512;
 /** Few enough changes to be copied while the slots are frozen. */
 const freezeLagMax = 512;
 /** Rounds of changes after which slots are frozen though they lag more: writers may be as fast as we are. */
-const patientRounds = 20;
-const hurriedLagMax = 16_384;
+const catchUpRoundsMax = 20;
+const forcedFreezeLagMax = 16_384;
 
 export interface MigrationCopyOptions {
   /** Id of the migration. */
   readonly id: number;
   readonly shard: Pick<SourceShard, 'slotState' | 'scanPart' | 'changesPart'>;
-  readonly target: Pick<MigrationTarget, 'part'>;
+  readonly target: Pick<MigrationTarget, 'getSlotMigration'>;
 }
 
 export class MigrationCopy {
@@ -29,49 +29,49 @@ export class MigrationCopy {
   /** Bytes of changes in the last one; the changes left for the freeze are about as many. */
   private roundBytes = 0;
   /** The least lag of the slots at hand since their copy is complete. */
-  private leastLag = Number.POSITIVE_INFINITY;
+  private lowestLag = Number.POSITIVE_INFINITY;
 
   constructor(options: MigrationCopyOptions) {
     this.options = options;
   }
 
   /** Resets the counters for the next slots. */
-  begin(): void {
-    this.beginRounds();
-    this.leastLag = Number.POSITIVE_INFINITY;
+  resetForBatch(): void {
+    this.resetRounds();
+    this.lowestLag = Number.POSITIVE_INFINITY;
   }
 
   /** Slots that stood still take writes again. */
-  beginRounds(): void {
+  resetRounds(): void {
     this.rounds = 0;
     this.roundBytes = 0;
   }
 
   /** Changes were sent that came after the copy. */
-  noteRound(bytes: number): void {
+  recordRound(bytes: number): void {
     this.rounds++;
     this.roundBytes = bytes;
   }
 
   isComplete(slots: readonly Slot[]): boolean {
-    return slots.every((slot) => this.options.target.part(slot)?.copied === true);
+    return slots.every((slot) => this.options.target.getSlotMigration(slot)?.copied === true);
   }
 
   /** Changes that the target does not have yet. */
   lag(slots: readonly Slot[]): number {
-    return slots.reduce((sum, slot) => sum + this.lagOf(slot), 0);
+    return slots.reduce((sum, slot) => sum + this.getSlotLag(slot), 0);
   }
 
   /** Unlike the copy, changes may never end: only fewer of them than ever are progress. */
-  isLeast(lag: number): boolean {
-    if (lag >= this.leastLag) return false;
-    this.leastLag = lag;
+  recordLowestLag(lag: number): boolean {
+    if (lag >= this.lowestLag) return false;
+    this.lowestLag = lag;
     return true;
   }
 
   /** Little is missing, and the last round was smaller than a chunk; or there is no end of it. */
-  isTimeToFreeze(lag: number): boolean {
-    if (this.rounds >= patientRounds) return lag <= hurriedLagMax;
+  shouldFreeze(lag: number): boolean {
+    if (this.rounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
     return lag === 0 || (lag <= freezeLagMax && this.rounds > 0 && this.roundBytes < chunkBytesMax);
   }
 
@@ -92,19 +92,19 @@ export class MigrationCopy {
 
   private async nextPart(
     slot: Slot,
-    room: { readonly bytesMax: number; readonly lengthMax: number },
+    limits: { readonly bytesMax: number; readonly lengthMax: number },
   ): Promise<ChunkPart | undefined> {
     const { shard, id, target } = this.options;
     // A target that has not answered yet is assumed to have nothing. If it has data, it ignores this part.
-    const migration = target.part(slot);
+    const migration = target.getSlotMigration(slot);
     if (migration?.copied !== true)
-      return shard.scanPart(slot, migration?.cursor ?? new Uint8Array(), room);
-    if (this.lagOf(slot) === 0) return undefined;
-    return shard.changesPart(slot, { migration: id, after: migration.through }, room);
+      return shard.scanPart(slot, migration?.cursor ?? new Uint8Array(), limits);
+    if (this.getSlotLag(slot) === 0) return undefined;
+    return shard.changesPart(slot, { migration: id, after: migration.through }, limits);
   }
 
-  private lagOf(slot: Slot): number {
+  private getSlotLag(slot: Slot): number {
     const { change } = this.options.shard.slotState(slot);
-    return Math.max(0, change - (this.options.target.part(slot)?.through ?? 0));
+    return Math.max(0, change - (this.options.target.getSlotMigration(slot)?.through ?? 0));
   }
 }

@@ -5,7 +5,7 @@
 import { groupId, type GroupId } from '../../../raft/index.js';
 import type { MetaCommand } from '../../meta/commands.js';
 import { isEnded } from '../../meta/migrations.js';
-import { settingOf } from '../../meta/settings.js';
+import { getSetting } from '../../meta/settings.js';
 import type { MigrationRecord, Topology } from '../../meta/topology.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -13,7 +13,7 @@ import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { isExport } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
-import type { MigrationFigures, MigrationOrder, SourceShard, StepAtTarget } from './order.js';
+import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './order.js';
 
 export interface MigrationDriversOptions {
   readonly clock: Clock;
@@ -22,29 +22,29 @@ export interface MigrationDriversOptions {
   /** Shards of this node. */
   readonly shards: () => Iterable<SourceShard>;
   readonly stepAtTarget: StepAtTarget;
-  readonly tell: (command: MetaCommand) => Promise<void>;
+  readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
   readonly onFatal: (error: Error) => void;
 }
 
-const lookEveryMs = 200;
+const reconcileIntervalMs = 200;
 /** Each takes its key and some 30 bytes in the engine, for each record that it touched. */
 const pausedChangesMax = 10_000_000;
 
 export class MigrationDrivers {
   private readonly options: MigrationDriversOptions;
   private readonly drivers = new Map<number, MigrationDriver>();
-  private readonly stop: Cancel;
+  private readonly stopTimer: Cancel;
   private closed = false;
 
   constructor(options: MigrationDriversOptions) {
     this.options = options;
-    this.stop = options.clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopTimer = options.clock.every(reconcileIntervalMs, () => {
+      this.reconcile();
     });
   }
 
   /** The topology has changed. */
-  look(): void {
+  reconcile(): void {
     if (this.closed) return;
     const { topology, shards } = this.options;
     const open = topology().migrations.filter((each) => !isEnded(each) && each.hasRun);
@@ -52,34 +52,42 @@ export class MigrationDrivers {
       if (!shard.isLeader) continue;
       const ids = new Set(open.filter(({ source }) => source === shard.id).map(({ id }) => id));
       for (const slot of shard.slotsInMigration) {
-        const id = exportOf(shard, slot);
+        const id = findExportingMigration(shard, slot);
         if (id !== undefined) ids.add(id);
       }
-      for (const id of ids) this.drive(id, shard);
+      for (const id of ids) this.startDriver(id, shard);
     }
   }
 
   /** Lists the figures of the migrations that this node drives from a shard. */
-  *figuresOf(shard: GroupId): Generator<readonly [id: number, MigrationFigures]> {
+  *listStats(shard: GroupId): Generator<readonly [id: number, MigrationStats]> {
     for (const [id, driver] of this.drivers)
-      if (driver.sourceId === shard) yield [id, driver.figures];
+      if (driver.sourceId === shard) yield [id, driver.stats];
   }
 
   close(): void {
     this.closed = true;
-    this.stop();
+    this.stopTimer();
     for (const driver of this.drivers.values()) driver.close();
   }
 
-  private drive(id: number, shard: SourceShard): void {
+  private startDriver(id: number, shard: SourceShard): void {
     const known = this.drivers.get(id);
     if (known !== undefined) {
-      known.look();
+      known.wakeUp();
       return;
     }
-    const { clock, log, stepAtTarget, tell, onFatal } = this.options;
-    const order = (): MigrationOrder | undefined => this.orderOf(id, shard);
-    const driver = new MigrationDriver({ id, shard, stepAtTarget, clock, log, order, tell });
+    const { clock, log, stepAtTarget, proposeMetaCommand, onFatal } = this.options;
+    const spec = (): MigrationSpec | undefined => this.buildSpec(id, shard);
+    const driver = new MigrationDriver({
+      id,
+      shard,
+      stepAtTarget,
+      clock,
+      log,
+      spec,
+      proposeMetaCommand,
+    });
     this.drivers.set(id, driver);
     driver
       .run()
@@ -92,47 +100,49 @@ export class MigrationDrivers {
       });
   }
 
-  private orderOf(id: number, shard: SourceShard): MigrationOrder | undefined {
+  private buildSpec(id: number, shard: SourceShard): MigrationSpec | undefined {
     // A replica that was removed leads nothing any more, whatever it says.
     if (![...this.options.shards()].includes(shard)) return undefined;
     const topology = this.options.topology();
     const record = topology.migrations.find((each) => each.id === id);
-    const here = [...shard.slotsInMigration].filter((slot) => exportOf(shard, slot) === id);
+    const exportedSlots = [...shard.slotsInMigration].filter(
+      (slot) => findExportingMigration(shard, slot) === id,
+    );
     const { settings } = topology;
     const limits = {
-      bytesPerSecond: record?.bytesPerSecond || settingOf(settings, 'migrationBytesPerSecond'),
-      epochOf: (slot: Slot) => epochOf(topology, slot),
-      freezeMsMax: settingOf(settings, 'freezeMsMax'),
-      giveUpMs: settingOf(settings, 'migrationGiveUpMs'),
+      bytesPerSecond: record?.bytesPerSecond || getSetting(settings, 'migrationBytesPerSecond'),
+      getMapEpoch: (slot: Slot) => findMapEpoch(topology, slot),
+      freezeMsMax: getSetting(settings, 'freezeMsMax'),
+      giveUpMs: getSetting(settings, 'migrationGiveUpMs'),
       pausedChangesMax,
     };
     if (record !== undefined && !isEnded(record)) {
       const { target, slots, state } = record;
       const canFail = state !== 'cancelling' && state !== 'failing';
-      return { ...limits, target, slots, goal: goalOf(record), canFail };
+      return { ...limits, target, slots, goal: goalForState(record), canFail };
     }
-    const [first] = here;
+    const [first] = exportedSlots;
     if (first === undefined) return undefined;
     const target: GroupId = groupId(shard.slotState(first).migration?.peer ?? 0);
-    const slots = here.map((slot) => ({ first: slot, last: slot }));
+    const slots = exportedSlots.map((slot) => ({ first: slot, last: slot }));
     // Not heard of yet: a newer topology says more.
     const goal = record === undefined && id >= topology.next.migration ? 'pause' : 'settle';
     return { ...limits, target, slots, goal, canFail: false };
   }
 }
 
-function epochOf({ slots, pins }: Topology, slot: Slot): number {
+function findMapEpoch({ slots, pins }: Topology, slot: Slot): number {
   if (isPin(slot)) return pins.find((pin) => pin.slot === slot)?.epoch ?? 0;
   return slots.find(({ last }) => slot <= last)?.epoch ?? 0;
 }
 
-function goalOf({ state }: MigrationRecord): MigrationOrder['goal'] {
+function goalForState({ state }: MigrationRecord): MigrationSpec['goal'] {
   if (state === 'running') return 'go';
   return state === 'cancelling' || state === 'failing' ? 'drop' : 'pause';
 }
 
 /** The migration that takes the slot from here; undefined: none does, or it only comes. */
-function exportOf(shard: SourceShard, slot: Slot): number | undefined {
+function findExportingMigration(shard: SourceShard, slot: Slot): number | undefined {
   const { ownership, migration } = shard.slotState(slot);
   return isExport(ownership) ? migration?.id : undefined;
 }

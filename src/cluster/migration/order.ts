@@ -25,12 +25,12 @@ export type StepAtTarget = (
   target: GroupId,
   steps: readonly MigrationStep[],
   slots: readonly Slot[],
-  patienceMs: number,
+  timeoutMs: number,
   source: { readonly logTimeMs: number; readonly hasExpiring: boolean },
 ) => Promise<ReadonlyMap<Slot, SlotState>>;
 
 /** What is wanted of a migration: as the topology says, or what follows from its silence. */
-export interface MigrationOrder {
+export interface MigrationSpec {
   readonly target: GroupId;
   /** All that are to go. */
   readonly slots: readonly SlotSpan[];
@@ -43,7 +43,7 @@ export interface MigrationOrder {
   readonly canFail: boolean;
   readonly bytesPerSecond: number;
   /** Epoch of a slot in the map, which learns of a new owner once that serves the slot. */
-  readonly epochOf: (slot: Slot) => number;
+  readonly getMapEpoch: (slot: Slot) => number;
   readonly freezeMsMax: number;
   readonly giveUpMs: number;
   /** Changes to slots on their way that are kept while it is paused; it fails beyond. */
@@ -51,7 +51,7 @@ export interface MigrationOrder {
 }
 
 /** How far it is; for people. */
-export interface MigrationFigures {
+export interface MigrationStats {
   /** What it has not handed over yet. */
   readonly slotsLeft: number;
   readonly keysLeft: number;
@@ -64,5 +64,5 @@ export interface MigrationFigures {
   /** Freeze times of the last handovers in ms, oldest first. */
   readonly freezes: readonly number[];
   /** Reason why the migration makes no progress; empty if it does. */
-  readonly trouble: string;
+  readonly stallReason: string;
 }

@@ -5,7 +5,7 @@
  */
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands.js';
-import { homeOf, isBetween, ownerOf, ruleOf } from '../../meta/pins.js';
+import { hashSlotOfPin, isPinInTransition, findSlotOwner, toPinRule } from '../../meta/pins.js';
 import type { PinRecord, Topology } from '../../meta/topology.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -21,37 +21,37 @@ export interface PinDriversOptions {
   readonly topology: () => Topology;
   /** Shards of this node. */
   readonly shards: () => Iterable<PinnedShard>;
-  readonly tell: (command: MetaCommand) => Promise<void>;
+  readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
   readonly onFatal: (error: Error) => void;
 }
 
-const lookEveryMs = 200;
+const reconcileIntervalMs = 200;
 /** Limits of one entry: a larger one would hold the log for too long. */
-const room = { bytesMax: 256 * 1024, lengthMax: 512 };
+const entryLimits = { bytesMax: 256 * 1024, lengthMax: 512 };
 
 export class PinDrivers {
   private readonly options: PinDriversOptions;
-  private readonly driven = new Set<Slot>();
+  private readonly activePins = new Set<Slot>();
   /** What stood in the way of a pin last, so that it is logged once. */
-  private readonly troubles = new Map<Slot, string>();
-  private readonly stop: Cancel;
+  private readonly stallReasons = new Map<Slot, string>();
+  private readonly stopTimer: Cancel;
   private closed = false;
 
   constructor(options: PinDriversOptions) {
     this.options = options;
-    this.stop = options.clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopTimer = options.clock.every(reconcileIntervalMs, () => {
+      this.reconcile();
     });
   }
 
   /** The topology has changed. */
-  look(): void {
+  reconcile(): void {
     if (this.closed) return;
     const topology = this.options.topology();
     for (const pin of topology.pins) {
-      if (!isBetween(pin) || this.driven.has(pin.slot)) continue;
+      if (!isPinInTransition(pin) || this.activePins.has(pin.slot)) continue;
       // On its way to the shard of its hash slot it is a migration's.
-      if (ownerOf(topology, homeOf(pin)) !== pin.shard) continue;
+      if (findSlotOwner(topology, hashSlotOfPin(pin)) !== pin.shard) continue;
       for (const shard of this.options.shards())
         if (shard.id === pin.shard && shard.isLeader) this.start(pin, shard);
     }
@@ -59,32 +59,32 @@ export class PinDrivers {
 
   close(): void {
     this.closed = true;
-    this.stop();
+    this.stopTimer();
   }
 
   private start(pin: PinRecord, shard: PinnedShard): void {
     const { slot } = pin;
-    this.driven.add(slot);
-    const work = pin.state === 'pinning' ? this.fill(pin, shard) : this.drain(pin, shard);
+    this.activePins.add(slot);
+    const work = pin.state === 'pinning' ? this.fillPin(pin, shard) : this.drainPin(pin, shard);
     work
       .then(() => {
-        this.troubles.delete(slot);
+        this.stallReasons.delete(slot);
       })
       .catch((error: unknown) => {
         // Begun anew with the next look; what was done stays done.
-        if (error instanceof KvError) this.noteTrouble(slot, error.message);
+        if (error instanceof KvError) this.recordStall(slot, error.message);
         // What is under way while the node stops finds log and engine closed.
         else if (!this.closed)
           this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
       })
       .finally(() => {
-        this.driven.delete(slot);
+        this.activePins.delete(slot);
       });
   }
 
-  private noteTrouble(slot: Slot, message: string): void {
-    if (this.troubles.get(slot) === message) return;
-    this.troubles.set(slot, message);
+  private recordStall(slot: Slot, message: string): void {
+    if (this.stallReasons.get(slot) === message) return;
+    this.stallReasons.set(slot, message);
     this.options.log('warn', { pin: slot, message }, 'a pin waits');
   }
 
@@ -92,43 +92,45 @@ export class PinDrivers {
    * The first step is said again each time: what this leader logs is applied behind all that the log held
    * when it was elected, so that the states are known then.
    */
-  private async fill(pin: PinRecord, shard: PinnedShard): Promise<void> {
+  private async fillPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot, migration: id } = pin;
-    const { key, isPrefix } = ruleOf(pin);
+    const { key, isPrefix } = toPinRule(pin);
     await shard.pinStep({ kind: 'pin', pin: slot, id, key, isPrefix });
-    await this.carry(pin, shard, homeOf(pin));
+    await this.moveKeys(pin, shard, hashSlotOfPin(pin));
     await shard.pinStep({ kind: 'pinned', pin: slot, id });
     if (shard.slotState(slot).ended < id) return;
     const nowMs = Math.floor(this.options.clock.wallMs());
-    await this.options.tell({ kind: 'pinFilled', slot, nowMs });
+    await this.options.proposeMetaCommand({ kind: 'pinFilled', slot, nowMs });
   }
 
-  private async drain(pin: PinRecord, shard: PinnedShard): Promise<void> {
+  private async drainPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot } = pin;
-    const home = homeOf(pin);
-    await shard.pinStep({ kind: 'unpin', pin: slot, home });
-    await this.carry(pin, shard, slot);
-    await shard.pinStep({ kind: 'unpinned', pin: slot, home });
-    const hash = shard.slotState(home);
-    const isBack = isServing(hash) && hash.pins.every((each) => each.slot !== slot);
+    const hashSlot = hashSlotOfPin(pin);
+    await shard.pinStep({ kind: 'unpin', pin: slot, home: hashSlot });
+    await this.moveKeys(pin, shard, slot);
+    await shard.pinStep({ kind: 'unpinned', pin: slot, home: hashSlot });
+    const hashSlotState = shard.slotState(hashSlot);
+    const isBack =
+      isServing(hashSlotState) && hashSlotState.pins.every((each) => each.slot !== slot);
     // Nothing has come back to a hash slot that does not know the pin yet.
-    if (isBack && hash.lastPin >= slot) await this.options.tell({ kind: 'pinGone', slot });
+    if (isBack && hashSlotState.lastPin >= slot)
+      await this.options.proposeMetaCommand({ kind: 'pinGone', slot });
   }
 
   /** What is left, piece by piece, out of the slot that the keys are to leave. */
-  private async carry(pin: PinRecord, shard: PinnedShard, from: Slot): Promise<void> {
+  private async moveKeys(pin: PinRecord, shard: PinnedShard, from: Slot): Promise<void> {
     const { slot } = pin;
-    const home = homeOf(pin);
+    const hashSlot = hashSlotOfPin(pin);
     const isBack = pin.state !== 'pinning';
     const wanted = isBack ? SlotOwnership.draining : SlotOwnership.filling;
     for (;;) {
       const { ownership, migration, instance } = shard.slotState(slot);
-      const isOver = ownership !== wanted || migration === undefined || migration.copied;
-      if (isOver || !shard.isLeader || this.closed) return;
+      const isFinished = ownership !== wanted || migration === undefined || migration.copied;
+      if (isFinished || !shard.isLeader || this.closed) return;
       // The slot may change meanwhile, or another leader be faster: a piece counts only where the one
       // before has ended, in this very instance, and names keys whose records are taken at apply.
-      const part = await shard.carriedPart(from, ruleOf(pin), migration.cursor, room);
-      await shard.pinStep({ kind: 'carry', pin: slot, home, isBack, instance, ...part });
+      const part = await shard.carriedPart(from, toPinRule(pin), migration.cursor, entryLimits);
+      await shard.pinStep({ kind: 'carry', pin: slot, home: hashSlot, isBack, instance, ...part });
     }
   }
 }

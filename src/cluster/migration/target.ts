@@ -12,7 +12,7 @@ import {
 import type { SourceShard, StepAtTarget } from './order.js';
 
 /** A target that was heard of within this time is there. */
-const heardWithinMs = 1000;
+const reachableForMs = 1000;
 
 export interface MigrationTargetOptions {
   /** Id of the migration. */
@@ -25,7 +25,7 @@ export interface MigrationTargetOptions {
 export class MigrationTarget {
   private readonly options: MigrationTargetOptions;
   private readonly reports = new Map<Slot, SlotState>();
-  private heardMs = Number.NEGATIVE_INFINITY;
+  private lastReplyMs = Number.NEGATIVE_INFINITY;
 
   constructor(options: MigrationTargetOptions) {
     this.options = options;
@@ -36,45 +36,45 @@ export class MigrationTarget {
     target: GroupId,
     steps: readonly MigrationStep[],
     slots: readonly Slot[],
-    withinMs: number,
+    timeoutMs: number,
   ): Promise<void> {
     const { clock, shard, stepAtTarget } = this.options;
     const hasExpiring = slots.some((slot) => shard.slotState(slot).expiring);
     const source = { logTimeMs: shard.nowMs, hasExpiring };
-    const reports = await this.within(
-      withinMs,
-      stepAtTarget(target, steps, slots, withinMs, source),
+    const reports = await this.withTimeout(
+      timeoutMs,
+      stepAtTarget(target, steps, slots, timeoutMs, source),
     );
     for (const [slot, report] of reports) this.reports.set(slot, report);
-    this.heardMs = clock.monotonicMs();
+    this.lastReplyMs = clock.monotonicMs();
   }
 
   /** Undefined: it has not said anything of the slot yet. */
-  state(slot: Slot): SlotState | undefined {
+  getSlotState(slot: Slot): SlotState | undefined {
     return this.reports.get(slot);
   }
 
   /** Its part in this very migration. */
-  part(slot: Slot): SlotMigration | undefined {
+  getSlotMigration(slot: Slot): SlotMigration | undefined {
     const migration = this.reports.get(slot)?.migration;
     return migration?.id === this.options.id ? migration : undefined;
   }
 
-  knowsAll(slots: readonly Slot[]): boolean {
+  hasReportsFor(slots: readonly Slot[]): boolean {
     return slots.every((slot) => this.reports.has(slot));
   }
 
   /**
    * Why it will never take one of the slots under this migration. Throws KvError when it will, but not yet.
    */
-  problemWith(slots: readonly Slot[]): string | undefined {
+  findPermanentRejection(slots: readonly Slot[]): string | undefined {
     for (const slot of slots) {
       const report = this.reports.get(slot);
-      if (report === undefined || this.part(slot) !== undefined) continue;
+      if (report === undefined || this.getSlotMigration(slot) !== undefined) continue;
       if (report.ownership === SlotOwnership.handedOver) {
         // It lets go of it in a moment: to be asked again.
         this.reports.delete(slot);
-        throw notYet(`the target has not yet deleted its old copy of slot ${slot}`);
+        throw retryableError(`the target has not yet deleted its old copy of slot ${slot}`);
       }
       return (
         `the target refuses slot ${slot}: it already has the slot, or has ended this migration; check ` +
@@ -84,24 +84,24 @@ export class MigrationTarget {
     return undefined;
   }
 
-  get isThere(): boolean {
-    return this.options.clock.monotonicMs() - this.heardMs < heardWithinMs;
+  get isReachable(): boolean {
+    return this.options.clock.monotonicMs() - this.lastReplyMs < reachableForMs;
   }
 
   /** Nothing is taken for granted before it was heard of again. */
-  doubt(): void {
-    this.heardMs = Number.NEGATIVE_INFINITY;
+  markUnreachable(): void {
+    this.lastReplyMs = Number.NEGATIVE_INFINITY;
   }
 
-  forget(): void {
+  clearReports(): void {
     this.reports.clear();
   }
 
   /** Waits no longer for a late answer, whatever its cause: slots may be frozen meanwhile. */
-  private within<T>(ms: number, work: Promise<T>): Promise<T> {
+  private withTimeout<T>(ms: number, work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       const cancel = this.options.clock.after(ms, () => {
-        reject(notYet('the target does not answer in time'));
+        reject(retryableError('the target does not answer in time'));
       });
       void work.then(resolve, reject).finally(cancel);
     });
@@ -109,6 +109,6 @@ export class MigrationTarget {
 }
 
 /** Tried again a little later. */
-export function notYet(message: string): KvError {
+export function retryableError(message: string): KvError {
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }

@@ -2,45 +2,48 @@
 import type { Clock } from '../../observe/clock.js';
 
 /** Allowed lead over the rate without a wait: shorter waits cost more than they are worth. */
-const slackMs = 20;
+const waitMsMin = 20;
 /** Time that was not used is not made up for beyond this. */
-const idleMsMax = 100;
+const idleCreditMsMax = 100;
 
 export class Throttle {
   private readonly clock: Clock;
   /** Bytes sent ahead of the rate, as of `atMs`; below 0: behind it. */
-  private ahead = 0;
-  private atMs: number;
+  private bytesAhead = 0;
+  private updatedMs: number;
 
   constructor(clock: Clock) {
     this.clock = clock;
-    this.atMs = clock.monotonicMs();
+    this.updatedMs = clock.monotonicMs();
   }
 
   add(bytes: number): void {
-    this.ahead += bytes;
+    this.bytesAhead += bytes;
   }
 
   /** Until the next piece may go, if the rate stays so; 0: it may. Asked again, it counts from then on. */
   waitMs(bytesPerSecond: number): number {
     const nowMs = this.clock.monotonicMs();
     const perMs = bytesPerSecond / 1000;
-    this.ahead = Math.max(this.ahead - (nowMs - this.atMs) * perMs, -idleMsMax * perMs);
-    this.atMs = nowMs;
-    const waitMs = this.ahead / perMs;
-    return waitMs > slackMs ? waitMs : 0;
+    this.bytesAhead = Math.max(
+      this.bytesAhead - (nowMs - this.updatedMs) * perMs,
+      -idleCreditMsMax * perMs,
+    );
+    this.updatedMs = nowMs;
+    const waitMs = this.bytesAhead / perMs;
+    return waitMs > waitMsMin ? waitMs : 0;
   }
 }
 
 /** Operations per second from which on a shard counts as busy. */
-const busyOperations = 100;
-const restMsMax = 1000;
+const busyOperationsPerSecond = 100;
+const backoffMsMax = 1000;
 
 /** Where clients are busy, as long again as a piece of work took is theirs alone. */
-export class Courtesy {
+export class ClientBackoff {
   private readonly clock: Clock;
-  private begunMs = 0;
-  private restedMs = 0;
+  private startedMs = 0;
+  private idleMs = 0;
   private operations = 0;
 
   constructor(clock: Clock) {
@@ -49,20 +52,20 @@ export class Courtesy {
 
   /** `operations`: that clients had asked for by now. */
   begin(operations: number): void {
-    this.begunMs = this.clock.monotonicMs();
-    this.restedMs = 0;
+    this.startedMs = this.clock.monotonicMs();
+    this.idleMs = 0;
     this.operations = operations;
   }
 
   /** Time since the beginning in which nothing was done anyway. */
-  rested(ms: number): void {
-    this.restedMs += ms;
+  addIdleTime(ms: number): void {
+    this.idleMs += ms;
   }
 
   /** Milliseconds to rest when the piece is done. */
-  restMs(operations: number): number {
-    const tookMs = this.clock.monotonicMs() - this.begunMs;
-    const isBusy = (operations - this.operations) * 1000 >= tookMs * busyOperations;
-    return isBusy ? Math.min(restMsMax, Math.max(0, tookMs - 2 * this.restedMs)) : 0;
+  backoffMs(operations: number): number {
+    const tookMs = this.clock.monotonicMs() - this.startedMs;
+    const isBusy = (operations - this.operations) * 1000 >= tookMs * busyOperationsPerSecond;
+    return isBusy ? Math.min(backoffMsMax, Math.max(0, tookMs - 2 * this.idleMs)) : 0;
   }
 }

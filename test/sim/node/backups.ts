@@ -164,7 +164,9 @@ export class Backups implements Script {
   private leaders(): Awaited<ReturnType<ClusterCalls['leaders']>> {
     const leaders = new Map<number, string>();
     for (const { id } of this.operator.topology.shards) {
-      const node = this.world.nodes.find(({ port }) => port?.parts.shards.get(id)?.group.isLeader);
+      const node = this.world.nodes.find(
+        ({ port }) => port?.components.shards.get(id)?.group.isLeader,
+      );
       if (node === undefined) throw new Unhealthy(`shard ${id} has no leader`);
       leaders.set(id, addressOf(node.place));
     }

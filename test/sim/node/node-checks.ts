@@ -59,9 +59,9 @@ export class NodeChecks {
   }
 
   afterEvent(node: SimNode): void {
-    const parts = node.port?.parts;
+    const parts = node.port?.components;
     if (parts === undefined) return;
-    for (const group of parts.foundations.host.allGroups()) this.afterEventOf(node, group);
+    for (const group of parts.infrastructure.host.allGroups()) this.afterEventOf(node, group);
     const { size } = node.port?.services.deadlines ?? { size: 0 };
     if (size > waitingMax) throw new Error(`node ${node.id}: ${size} calls wait`);
   }
@@ -96,9 +96,9 @@ export class NodeChecks {
 
   /** A process has come back with what its disk gave it: nothing that was promised may be gone. */
   started(node: SimNode): void {
-    const parts = node.port?.parts;
+    const parts = node.port?.components;
     if (parts === undefined) return;
-    const { host } = parts.foundations;
+    const { host } = parts.infrastructure;
     for (const [name, promised] of this.promises) {
       if (!name.startsWith(`${node.place}/`)) continue;
       const replica = Number(name.split('/')[2]);
@@ -156,7 +156,7 @@ export class NodeChecks {
     const status = driver.status();
     this.seen.set(name, { status, driver });
     this.checkGroup(driver, status, old);
-    const local = node.port?.parts.shards.get(driver.id);
+    const local = node.port?.components.shards.get(driver.id);
     if (local !== undefined && local.group === group) this.checkSlots(node, driver.id);
     this.mix(node, status);
   }
@@ -215,7 +215,7 @@ export class NodeChecks {
 
   /** At an epoch a slot is served by one shard alone (R71, R75). */
   private checkSlots(node: SimNode, group: GroupId): void {
-    const { shards, view } = node.port?.parts ?? {};
+    const { shards, view } = node.port?.components ?? {};
     const shard = shards?.get(group)?.shard;
     if (shard === undefined) return;
     for (const { slot } of view?.topology.pins ?? []) this.slots.add(slot);

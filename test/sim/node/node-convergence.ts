@@ -9,7 +9,12 @@ import {
 } from '../../../src/shard/migration/slot-state.js';
 import { isEnded } from '../../../src/meta/migrations.js';
 import { metadataGroup, type Topology } from '../../../src/meta/topology.js';
-import { homeOf, isBetween, nameOfPin, ownerOf } from '../../../src/meta/pins.js';
+import {
+  hashSlotOfPin,
+  isPinInTransition,
+  describePin,
+  findSlotOwner,
+} from '../../../src/meta/pins.js';
 import { isPin } from '../../../src/slots/pins.js';
 import { anySlot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { HostedGroup } from '../../../src/group/host.js';
@@ -83,7 +88,7 @@ export class NodeConvergence {
         );
       });
       const how = node.isDestroyed ? 'lost' : node.isRunning ? 'runs' : 'down';
-      return `\n  node ${node.id} ${how} map=${node.port?.parts.view.version ?? 0}${groups.join('')}`;
+      return `\n  node ${node.id} ${how} map=${node.port?.components.view.version ?? 0}${groups.join('')}`;
     });
     const { migrations, operations, pins, shards, metadata, nodes } = this.operator.topology;
     const open = operations.filter(({ state }) => state === 'running');
@@ -101,7 +106,7 @@ export class NodeConvergence {
 
   private maps({ version }: Topology): string | undefined {
     const behind = this.world.nodes.find(
-      ({ port, isDestroyed }) => !isDestroyed && port?.parts.view.version !== version,
+      ({ port, isDestroyed }) => !isDestroyed && port?.components.view.version !== version,
     );
     return behind && `node ${behind.id} does not know version ${version} of the topology`;
   }
@@ -138,15 +143,17 @@ export class NodeConvergence {
 
   private slots(topology: Topology): string | undefined {
     for (const node of this.world.nodes) {
-      for (const { id, shard } of node.port?.parts.shards.all() ?? []) {
+      for (const { id, shard } of node.port?.components.shards.all() ?? []) {
         const [moving] = shard.slotsInMigration;
         if (moving !== undefined) return `slot ${moving} is still on its way at shard ${id}`;
         for (const slot of slotsInUse(topology, this.world.plan.tags)) {
-          const owner = ownerOf(topology, slot);
+          const owner = findSlotOwner(topology, slot);
           const state = shard.slotState(slot);
           if (isServing(state) !== (owner === id))
             return `shard ${id} on node ${node.id} has slot ${slot} as ${state.ownership}, its owner is ${owner}`;
-          const named = isPin(slot) ? [] : topology.pins.filter((pin) => homeOf(pin) === slot);
+          const named = isPin(slot)
+            ? []
+            : topology.pins.filter((pin) => hashSlotOfPin(pin) === slot);
           const [pinned, wanted] = [pinsOf(state), numbersOf(named)];
           if (owner === id && !isPin(slot) && pinned !== wanted)
             return `shard ${id} on node ${node.id} has pins ${pinned} of slot ${slot}, wanted are ${wanted}`;
@@ -160,8 +167,8 @@ export class NodeConvergence {
 function openWork({ migrations, operations, pins }: Topology): string | undefined {
   const migration = migrations.find((each) => !isEnded(each));
   if (migration !== undefined) return `migration ${migration.id} is ${migration.state}`;
-  const pin = pins.find(isBetween);
-  if (pin !== undefined) return `pin ${pin.slot} (${nameOfPin(pin)}) is ${pin.state}`;
+  const pin = pins.find(isPinInTransition);
+  if (pin !== undefined) return `pin ${pin.slot} (${describePin(pin)}) is ${pin.state}`;
   const operation = operations.find(({ state }) => state === 'running');
   return (
     operation && `operation ${operation.id} is running: ${operation.what}: ${operation.progress}`
@@ -179,12 +186,12 @@ const numbersOf = (pins: readonly { readonly slot: number }[]): string =>
 const pinsOf = ({ pins }: SlotState): string => numbersOf(pins);
 
 function groupsOf({ port }: SimNode): readonly HostedGroup[] {
-  return port?.parts.foundations.host.allGroups() ?? [];
+  return port?.components.infrastructure.host.allGroups() ?? [];
 }
 
 /** No key outside of the slots that the shard has (R73). */
 async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Promise<void> {
-  const shard = node.port?.parts.shards.get(id)?.shard;
+  const shard = node.port?.components.shards.get(id)?.shard;
   if (shard === undefined) return;
   const prefix = replicaPrefix(id, replica);
   const range = { start: slotRange(prefix, 0).start, end: slotRange(prefix, slotLast).end };

@@ -178,7 +178,7 @@ export class NodeNemesis {
   /** Every membership that somebody goes by has a majority without it. */
   private isExpendable(gone: SimNode): boolean {
     for (const { port } of this.world.nodes) {
-      for (const group of port?.parts.foundations.host.allGroups() ?? []) {
+      for (const group of port?.components.infrastructure.host.allGroups() ?? []) {
         const { membership } = group.status().membership;
         const places = new Map(membership.members.map(({ id, node }) => [id, node]));
         if (!everyQuorum(membership, (id) => places.get(id) !== gone.id)) return false;

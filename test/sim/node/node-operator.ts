@@ -12,8 +12,8 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError } from '../../../src/errors.js';
 import { isEnded } from '../../../src/meta/migrations.js';
-import { isBetween } from '../../../src/meta/pins.js';
-import { noCluster, type MigrationRecord, type Topology } from '../../../src/meta/topology.js';
+import { isPinInTransition } from '../../../src/meta/pins.js';
+import { emptyTopology, type MigrationRecord, type Topology } from '../../../src/meta/topology.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { SimRandom } from '../random.js';
 import { Life } from './life.js';
@@ -45,9 +45,9 @@ export class NodeOperator {
 
   /** The newest that a node knows. */
   get topology(): Topology {
-    let newest = noCluster;
+    let newest = emptyTopology;
     for (const { port } of this.world.nodes) {
-      const known = port?.parts.view.topology;
+      const known = port?.components.view.topology;
       if (known !== undefined && known.version > newest.version) newest = known;
     }
     return newest;
@@ -102,7 +102,7 @@ export class NodeOperator {
   /** A pin whose way back to its hash slot was cancelled, or failed, goes on when that is said again. */
   private async endPins(): Promise<void> {
     for (;;) {
-      const between = this.topology.pins.filter(isBetween);
+      const between = this.topology.pins.filter(isPinInTransition);
       if (between.length === 0) return;
       for (const { key, isPrefix, state } of between)
         if (state === 'unpinning') await this.insist({ kind: 'unpinKeys', key, isPrefix });

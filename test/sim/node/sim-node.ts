@@ -7,7 +7,7 @@ import { MemoryEngine } from '../../../storage/index.js';
 import { RaftLogDamaged } from '../../../storage/raft-log/failure.js';
 import type { Config } from '../../../src/config/config.js';
 import { KvError } from '../../../src/errors.js';
-import type { Machine, NodeIdentity } from '../../../src/node/machine.js';
+import type { Platform, NodeIdentity } from '../../../src/node/machine.js';
 import { parseTopology, type Topology } from '../../../src/meta/topology.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';
 import { QuorateNode } from '../../../src/node/node.js';
@@ -144,12 +144,12 @@ export class SimNode {
         if (!life.isOver) world.logged(this, level, fields, message);
       },
       clock: life,
-      machine: this.machineOf(life),
+      platform: this.machineOf(life),
       onIdentity: (id) => {
         this.id = id;
       },
       onFatal: stop,
-      newPort: (port) => {
+      createPort: (port) => {
         if (!life.isOver) this.port = port;
         return {
           open: () => {
@@ -160,7 +160,7 @@ export class SimNode {
             return Promise.resolve();
           },
           onTopology: () => undefined,
-          leave: () => undefined,
+          markNotServing: () => undefined,
           close: () => Promise.resolve(),
         };
       },
@@ -260,7 +260,7 @@ export class SimNode {
     });
   }
 
-  private machineOf(life: Life): Machine {
+  private machineOf(life: Life): Platform {
     const { world, random } = this;
     const { applyMaxMs } = world.plan;
     const delayMs = (): number => (random.chance(0.5) ? random.tailed(0, applyMaxMs) : 0);
@@ -280,13 +280,13 @@ export class SimNode {
       writeTopology: (_config: Config, topology: Topology) => {
         if (!life.isOver) this.topology = JSON.stringify(topology);
       },
-      readRights: () => undefined,
-      writeRights: () => undefined,
+      readPermissions: () => undefined,
+      writePermissions: () => undefined,
       freeBytes: () => Promise.resolve(this.isNearlyFull ? MiB : 1000 * MiB),
-      openCalls: () => world.calls.of(this.place, life),
+      openForwarder: () => world.calls.of(this.place, life),
       watchTopology: (options) => world.calls.watch(this.place, life, options),
-      newTransport: (options) => world.peers.transport(options, life),
-      drawSeed: () => random.bits(),
+      createTransport: (options) => world.peers.transport(options, life),
+      randomSeed: () => random.bits(),
     };
   }
 

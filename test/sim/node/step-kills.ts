@@ -254,14 +254,16 @@ export class StepKills implements Script {
 
   private statesAt(group: GroupId): readonly SlotState[] {
     return this.world.nodes.flatMap(({ port }) => {
-      const shard = port?.parts.shards.get(group)?.shard;
+      const shard = port?.components.shards.get(group)?.shard;
       return shard === undefined ? [] : [shard.slotState(slot)];
     });
   }
 
   private leaderOf(group: GroupId): SimNode | undefined {
     return this.world.nodes.find(({ port }) =>
-      port?.parts.foundations.host.allGroups().some((each) => each.id === group && each.isLeader),
+      port?.components.infrastructure.host
+        .allGroups()
+        .some((each) => each.id === group && each.isLeader),
     );
   }
 
