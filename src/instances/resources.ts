@@ -54,9 +54,7 @@ export function resolveInstanceCount(config: Config, resources: Resources): numb
 
 /** Rejects if a port is taken. A new instance would notice that only after it has joined the cluster. */
 export async function checkPortsFree(ports: readonly InstancePort[]): Promise<void> {
-  for (const { host, port, option, instance } of ports.filter(
-    ({ isRequired }) => isRequired,
-  )) {
+  for (const { host, port, option, instance } of ports.filter(({ isRequired }) => isRequired)) {
     const server = createServer((socket) => socket.destroy()).listen(port, host);
     try {
       await once(server, 'listening');

@@ -452,8 +452,7 @@ export class MigrationDriver {
       freezeMs: this.freezes.unreportedMs,
       nowMs,
     };
-    if (spec.goal !== 'settle')
-      await this.proposeMetaCommand({ kind: 'moveSlots', ...report });
+    if (spec.goal !== 'settle') await this.proposeMetaCommand({ kind: 'moveSlots', ...report });
     await this.proposeAtSource(spec, 'collect', bareTerms(slots));
     this.freezes.markReported();
     await this.yieldToClients();
