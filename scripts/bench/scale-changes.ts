@@ -3,7 +3,7 @@ import { codecOf } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import { routingReply, topologyReply } from '../../src/api/admin-service.js';
 import { TopologyHistory } from '../../src/api/topology-history.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
 import { withShard } from '../../src/meta/effect.js';
 import { digestTopology, applyPatch } from '../../src/meta/topology-patch.js';

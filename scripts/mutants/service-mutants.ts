@@ -128,13 +128,18 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     find: "const outcome = this.isRead ? 'notApplied' : this.unknown ? 'unknown' : error.outcome;",
     replace: "const outcome = this.isRead ? 'notApplied' : error.outcome;",
     checks: [
-      tests(['client/odd-answers', 'client/broken-streams', 'client/batching', 'client/routing']),
+      tests([
+        'client/malformed-replies',
+        'client/broken-streams',
+        'client/batching',
+        'client/routing',
+      ]),
     ],
   },
   {
     name: 'broken-stream-told-as-failure',
     breaks: 'A batch counts as not applied when its stream breaks (R52)',
-    file: 'src/client/pipeline.ts',
+    file: 'src/client/batching/pipeline.ts',
     find: "return new KvError(`${endpoint}: ${text} while a request was under way`, {\n    code: 'KV_UNKNOWN_OUTCOME',\n    outcome: 'unknown',",
     replace:
       "return new KvError(`${endpoint}: ${text} while a request was under way`, {\n    code: 'KV_UNKNOWN_OUTCOME',\n    outcome: 'notApplied',",
@@ -143,10 +148,10 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'retry-under-a-new-sequence',
     breaks: 'A client reports open sequence numbers as finished (R50)',
-    file: 'src/client/session-book.ts',
+    file: 'src/client/session-tracker.ts',
     find: 'while (!this.open.has(this.lowest)) this.lowest += 1;',
     replace: 'this.lowest = sequence;',
-    checks: [tests('client/session-book')],
+    checks: [tests('client/session-tracker')],
   },
 
   {
@@ -161,10 +166,10 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'old-news-of-leaders',
     breaks: 'A node with old data sends clients back to the old leader',
-    file: 'src/client/routes.ts',
+    file: 'src/client/routing/routes.ts',
     find: 'if (address === undefined || term <= known || this.avoids(address)) continue;',
     replace: 'if (address === undefined || term === known || this.avoids(address)) continue;',
-    checks: [tests('client/leader-news')],
+    checks: [tests('client/leader-updates')],
   },
 
   // ---- sessions

@@ -23,7 +23,7 @@ export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'moved-node-keeps-its-address',
     breaks: 'A client looks for unchanged shards at the old address of a node',
-    file: 'src/client/routes.ts',
+    file: 'src/client/routing/routes.ts',
     find: 'if (moved.size === 0) return;',
     replace: 'if (moved.size >= 0) return;',
     checks: [tests('api/topology-changes.property')],

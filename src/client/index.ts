@@ -14,7 +14,7 @@ export type {
 export type { RedisArgument, RedisReply } from './store/redis.js';
 export type { CommitResult, KvTransaction } from './store/transaction.js';
 export { QuorateClient, type ClientOptions, type OperationOptions } from './quorate-client.js';
-export { QuorateLevel, type QuorateLevelOptions } from './quorate-level.js';
+export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';
 export { SessionToken } from './session-token.js';
 export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
 export { ReadLevel } from '../../proto/messages.js';

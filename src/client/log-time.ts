@@ -3,9 +3,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
 import { stopWatching, watchAbort } from './abort-watch.js';
 import { attemptMsMax, isPassing } from './attempts.js';
-import type { SessionBook } from './session-book.js';
+import type { SessionBook } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
-import { asKvError, cancelledError } from './wire.js';
+import { asKvError, cancelledError } from './unary-call.js';
 
 export interface CallBounds {
   /** Milliseconds since 1970. */

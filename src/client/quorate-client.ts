@@ -38,10 +38,10 @@ import type {
 } from '../../proto/messages.js';
 import type { Rights } from '../auth/rights.js';
 import { KvError } from '../errors.js';
-import { Batcher } from './batcher.js';
+import { Batcher } from './batching/batcher.js';
 import { checkToken, closedError, Connections, type Access } from './connections.js';
 import { LogTime, type CallBounds } from './log-time.js';
-import { Operation } from './operation.js';
+import { Operation } from './batching/operation.js';
 import {
   checkBatch,
   checkBytes,
@@ -58,13 +58,13 @@ import {
   withToken,
 } from './requests.js';
 import { RetriedCalls } from './retried-calls.js';
-import { Routes } from './routes.js';
+import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
-import { PipelineSender, UnarySender } from './senders.js';
-import { SessionBook } from './session-book.js';
+import { PipelineSender, UnarySender } from './batching/senders.js';
+import { SessionBook } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
-import { TopologyCache } from './topology-cache.js';
-import { asKvError, callUnary, cancelledError } from './wire.js';
+import { TopologyCache } from './routing/topology-cache.js';
+import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
 import type { Call } from '../../proto/definitions.js';
 import { rpc } from '../wire/rpc.js';

@@ -5,8 +5,8 @@ import { slotNamed, type Slot } from '../slots/slot.js';
 import { stopWatching, watchAbort } from './abort-watch.js';
 import { Attempts, attemptMsMax } from './attempts.js';
 import type { Connections } from './connections.js';
-import type { Routes } from './routes.js';
-import { asKvError, callUnary, cancelledError } from './wire.js';
+import type { Routes } from './routing/routes.js';
+import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { Call } from '../../proto/definitions.js';
 
 export interface RetriedCallOptions {

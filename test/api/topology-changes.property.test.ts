@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import type { WatchEvent } from '../../proto/messages.js';
 import { routingReply } from '../../src/api/admin-service.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import { applyEdits, diffLists } from '../../src/meta/list-edits.js';
 import { decodePinKey } from '../../src/meta/pins.js';

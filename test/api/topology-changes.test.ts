@@ -3,8 +3,8 @@ import { stepsMax } from '../../src/api/topology-history.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { digestTopology } from '../../src/meta/topology-patch.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology.js';
-import { bytes, until } from '../client/fake-cluster.js';
-import { FakeNode } from '../client/fake-node.js';
+import { bytes, until } from '../client/support/fake-cluster.js';
+import { FakeNode } from '../client/support/fake-node.js';
 import { after, clusterOf, firstNode, initOf } from '../meta/clusters.js';
 import { Follower, Source, turn } from './topology-stage.js';
 

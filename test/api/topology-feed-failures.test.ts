@@ -5,7 +5,7 @@ import { topologyReply } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
 import type { Topology } from '../../src/meta/topology.js';
-import { FakeNode, type Watcher } from '../client/fake-node.js';
+import { FakeNode, type Watcher } from '../client/support/fake-node.js';
 import { clusterOf } from '../meta/clusters.js';
 import { ManualClock } from '../support/manual-clock.js';
 

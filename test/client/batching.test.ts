@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import type { BatchRequest, OperationMessage, PutReply } from '../../proto/messages.js';
-import type { BatchCall } from './fake-node.js';
-import { refusal, text } from './fake-node.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
+import type { BatchCall } from './support/fake-node.js';
+import { refusal, text } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 const put = (key: string): OperationMessage => ({ put: { key: bytes(key), value: bytes('v') } });
 

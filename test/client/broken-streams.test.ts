@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { KvError } from '../../src/client/index.js';
 import { OutcomeCode, type IncrementReply } from '../../proto/messages.js';
-import { refusal, type BatchCall } from './fake-node.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
+import { refusal, type BatchCall } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 describe('a stream that breaks', () => {
   it('R50: applies no write twice if its batch had been applied', () =>

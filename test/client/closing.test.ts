@@ -5,7 +5,7 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import type { QuorateClient } from '../../src/client/index.js';
 import type { KvError } from '../../src/errors.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const program = join(import.meta.dirname, `closing-program.${extension}`);

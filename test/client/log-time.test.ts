@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { LogTime } from '../../src/client/log-time.js';
-import { SessionBook } from '../../src/client/session-book.js';
+import { SessionBook } from '../../src/client/session-tracker.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
-import { refusal, text } from './fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { refusal, text } from './support/fake-node.js';
 
 const refused = (code: ErrorCode): KvError =>
   new KvError(`refused: ${code}`, { code, outcome: 'notApplied' });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { QuorateClient } from '../../src/client/index.js';
-import { bytes, errorOf, withNodes } from './fake-cluster.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 
 const key = bytes('k');
 const value = bytes('v');

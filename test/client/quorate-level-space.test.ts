@@ -7,7 +7,7 @@ import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { KvError, QuorateClient, QuorateLevel } from '../../src/client/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, leaderOf, withCluster } from '../processes/fixture.js';
-import { withNodes } from './fake-cluster.js';
+import { withNodes } from './support/fake-cluster.js';
 
 type BytesLevel = QuorateLevel<Uint8Array, string>;
 

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { QuorateClient, QuorateLevel, type QuorateLevelOptions } from '../../src/client/index.js';
-import { tapeTest } from './tape-case.js';
+import { tapeTest } from './support/tape-case.js';
 
 type Options = Omit<QuorateLevelOptions<string, string>, 'space'>;
 

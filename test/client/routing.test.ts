@@ -1,12 +1,12 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { slotCount, slot, slotOf } from '../../src/slots/slot.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import { KvError } from '../../src/errors.js';
 import type { SlotRangeInfo } from '../../proto/messages.js';
-import type { FakeNode } from './fake-node.js';
-import { refusal, type BatchCall } from './fake-node.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
+import type { FakeNode } from './support/fake-node.js';
+import { refusal, type BatchCall } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 /** Answers like a node that does not lead: forwards unless a redirect is wanted. */
 const follow =

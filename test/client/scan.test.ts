@@ -8,8 +8,8 @@ import {
 } from '../../proto/messages.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { slot, slotCount, slotOf } from '../../src/slots/slot.js';
-import { bytes, errorOf, until, withNodes, type FakeCluster } from './fake-cluster.js';
-import { refusal, text, type FakeNode } from './fake-node.js';
+import { bytes, errorOf, until, withNodes, type FakeCluster } from './support/fake-cluster.js';
+import { refusal, text, type FakeNode } from './support/fake-node.js';
 
 const third = Math.ceil(slotCount / 3);
 /** Finds the shard of a slot: three shards, 1 to 3, in the order of their slots. */

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { codecOf } from '../../proto/definitions.js';
 import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messages.js';
 import { KvError, SessionToken } from '../../src/client/index.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import { slot } from '../../src/slots/slot.js';
 
 const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { QuorateClient } from '../../src/client/index.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import { KvError } from '../../src/errors.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
-import { FakeNode, FakeStore, refusal } from './fake-node.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
+import { FakeNode, FakeStore, refusal } from './support/fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 
 /** Node n of the list has id n + 1; one shard on all of them, led by the first unless told. */
 function describeCluster(

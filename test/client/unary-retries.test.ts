@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { OutcomeCode, type IncrementRequest } from '../../proto/messages.js';
-import { bytes, withNodes } from './fake-cluster.js';
-import { refusal } from './fake-node.js';
+import { bytes, withNodes } from './support/fake-cluster.js';
+import { refusal } from './support/fake-node.js';
 
 describe('a write as a single call', () => {
   it('R50: keeps its session number in all attempts, so that it is applied once', () =>

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { QuorateClient } from '../../src/client/index.js';
-import { bytes, errorOf, withNodes } from './fake-cluster.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
 
 /** Plain JavaScript can pass anything. */
 const untyped = (value: unknown): never => value as never;

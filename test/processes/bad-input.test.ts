@@ -20,7 +20,7 @@ import { expect } from 'chai';
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, type OperationMessage } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import type { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { bytes, followerOf, text, withCluster } from './fixture.js';
 

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Connections } from '../../src/client/connections.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import { bytes, text, withCluster } from './fixture.js';
 import { ended, expectWhole, fill, migrate } from './migrating.js';
 

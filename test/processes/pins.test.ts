@@ -3,7 +3,7 @@ import type { PinInfo } from '../../proto/messages.js';
 import type { KvError, QuorateClient } from '../../src/client/index.js';
 import { Connections } from '../../src/client/connections.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { asKvError, callUnary } from '../../src/client/wire.js';
+import { asKvError, callUnary } from '../../src/client/unary-call.js';
 import { slotCount, slotOf } from '../../src/slots/slot.js';
 import { bytes, text, withCluster, type Fixture } from './fixture.js';
 import { ended, migrate, ownerOf } from './migrating.js';

@@ -3,7 +3,7 @@ import { QuorateClient } from '../../src/client/index.js';
 import { addToken } from '../../src/cli/auth-steps.js';
 import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { Connections } from '../../src/client/connections.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { toKvError } from '../../src/wire/status.js';
 import { Certificates } from '../auth/certificates.js';

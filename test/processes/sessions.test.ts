@@ -11,7 +11,7 @@ import {
 import { Connections } from '../../src/client/connections.js';
 import { KvError, QuorateClient, SessionToken } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, followerOf, leaderOf, text, withCluster, type Fixture } from './fixture.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { Connections } from '../../src/client/connections.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { withCluster } from './fixture.js';
 

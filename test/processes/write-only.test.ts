@@ -9,7 +9,7 @@ import { LocalCluster } from '../../src/cli/local/local-cluster.js';
 import { enableRights, makeCertificates } from '../../src/cli/local/secure.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { errorOf } from '../client/fake-cluster.js';
+import { errorOf } from '../client/support/fake-cluster.js';
 import { bytes } from './fixture.js';
 
 describe('a user who may only write', function () {

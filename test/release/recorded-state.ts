@@ -3,7 +3,7 @@ import type { SessionMessage } from '../../proto/messages.js';
 import { Connections } from '../../src/client/connections.js';
 import type { QuorateClient } from '../../src/client/index.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { callUnary } from '../../src/client/wire.js';
+import { callUnary } from '../../src/client/unary-call.js';
 import type { RedisEntry } from './recorded-redis.js';
 
 /** Bytes stand as text with one character for each (latin1). */

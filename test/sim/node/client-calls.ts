@@ -8,7 +8,7 @@ import type {
   ReplyHeader,
 } from '../../../proto/messages.js';
 import { Attempts, attemptMsMax } from '../../../src/client/attempts.js';
-import { Routes } from '../../../src/client/routes.js';
+import { Routes } from '../../../src/client/routing/routes.js';
 import type { Call } from '../../../proto/definitions.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import type { OperationKind, ReplyOf, RequestOf } from '../../../src/wire/operations.js';

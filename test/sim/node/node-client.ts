@@ -6,7 +6,7 @@ import {
   type ReplyHeader,
   type ScanRequest,
 } from '../../../proto/messages.js';
-import { SessionBook } from '../../../src/client/session-book.js';
+import { SessionBook } from '../../../src/client/session-tracker.js';
 import { KvError } from '../../../src/errors.js';
 import { anySlot, slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { SimRandom } from '../random.js';

@@ -10,7 +10,7 @@ import {
   type sendUnaryData,
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
-import { codecOf, serviceDefinition } from '../../proto/definitions.js';
+import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -29,9 +29,9 @@ import type {
   TopologyReply,
   WatchEvent,
   WatchRequest,
-} from '../../proto/messages.js';
-import { OutcomeCode } from '../../proto/messages.js';
-import { slot, slotCount, slotOf, type Slot } from '../../src/slots/slot.js';
+} from '../../../proto/messages.js';
+import { OutcomeCode } from '../../../proto/messages.js';
+import { slot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 
 type Stream = ServerDuplexStream<BatchRequest, BatchReply>;
 /** One Topology.Watch. */

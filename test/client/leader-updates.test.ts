@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import type { NodeInfo, TopologyReply } from '../../proto/messages.js';
-import { Routes } from '../../src/client/routes.js';
+import { Routes } from '../../src/client/routing/routes.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
-import { bytes, errorOf, withNodes } from './fake-cluster.js';
-import { refusal } from './fake-node.js';
+import { bytes, errorOf, withNodes } from './support/fake-cluster.js';
+import { refusal } from './support/fake-node.js';
 
 const node = (nodeId: number, clientAddress: string): NodeInfo => ({
   nodeId,

@@ -9,11 +9,11 @@ import type {
   ShardLeader,
   TopologyChange,
   TopologyReply,
-} from '../../proto/messages.js';
-import type { ErrorCode, KvError } from '../errors.js';
-import { isPin, Pins } from '../slots/pins.js';
-import { anySlot, slotNamed, slotOf, type Slot } from '../slots/slot.js';
-import { namesAnother } from './attempts.js';
+} from '../../../proto/messages.js';
+import type { ErrorCode, KvError } from '../../errors.js';
+import { isPin, Pins } from '../../slots/pins.js';
+import { anySlot, slotNamed, slotOf, type Slot } from '../../slots/slot.js';
+import { namesAnother } from '../attempts.js';
 import { SlotRanges } from './slot-ranges.js';
 
 /**

@@ -2,8 +2,8 @@
 import { expect } from 'chai';
 import { OutcomeCode, type ErrorDetail, type PutRequest } from '../../proto/messages.js';
 import { slotCount, slotOf } from '../../src/slots/slot.js';
-import { bytes, errorOf, until, withNodes, type FakeCluster } from './fake-cluster.js';
-import { refusal, text, type FakeNode } from './fake-node.js';
+import { bytes, errorOf, until, withNodes, type FakeCluster } from './support/fake-cluster.js';
+import { refusal, text, type FakeNode } from './support/fake-node.js';
 
 const half = slotCount / 2;
 const hourMs = 3_600_000;

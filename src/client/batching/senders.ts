@@ -1,9 +1,9 @@
 /** How a batch of operations reaches a node: over the node's stream, or as a call of its own. */
-import type { BatchReply, BatchRequest } from '../../proto/messages.js';
-import type { Connections } from './connections.js';
+import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
+import type { Connections } from '../connections.js';
 import { Pipeline, type BatchDone } from './pipeline.js';
-import { asKvError, callUnary } from './wire.js';
-import { rpc } from '../wire/rpc.js';
+import { asKvError, callUnary } from '../unary-call.js';
+import { rpc } from '../../wire/rpc.js';
 
 export interface OutgoingBatch {
   readonly endpoint: string;

@@ -1,6 +1,6 @@
 /** Runs a test with fake nodes and a client, and stops them afterwards. */
-import { QuorateClient, type ClientOptions } from '../../src/client/index.js';
-import { KvError } from '../../src/errors.js';
+import { QuorateClient, type ClientOptions } from '../../../src/client/index.js';
+import { KvError } from '../../../src/errors.js';
 import { FakeNode, FakeStore } from './fake-node.js';
 
 export interface FakeCluster {

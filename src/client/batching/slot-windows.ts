@@ -6,7 +6,7 @@
  * was sent lie fewer than 500, also at the moment when any of them is applied; so fewer than 1,000
  * come after it in the slot's record, and it is still known when it is sent again.
  */
-import type { Slot } from '../slots/slot.js';
+import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
 
 const spanMax = 500;

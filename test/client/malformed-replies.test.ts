@@ -5,8 +5,8 @@ import { watchTopology } from '../../proto/topology-watch.js';
 import { SessionToken } from '../../src/client/index.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { errorOfStatus } from '../../src/wire/status.js';
-import { bytes, errorOf, until, withNodes } from './fake-cluster.js';
-import { refusal, type FakeNode } from './fake-node.js';
+import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
+import { refusal, type FakeNode } from './support/fake-node.js';
 
 const tokenCodec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
 const key = bytes('k');

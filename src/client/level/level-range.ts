@@ -2,8 +2,8 @@
  * A range of the keys of one space, read page by page through scans. The server scans forwards from
  * a key; bounds and the backward direction are made here, on the client's side.
  */
-import type { KeyValueMessage, ScanRequest } from '../../proto/messages.js';
-import type { QuorateClient } from './quorate-client.js';
+import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
+import type { QuorateClient } from '../quorate-client.js';
 
 /** Where the keys of a store lie: all begin with `prefix`, all are in `slot`. */
 export interface Place {

@@ -2,9 +2,9 @@
  * Keeps the client's topology up to date: one Topology.Watch from the first use on, at one node after
  * the other. It keeps no process alive: its connection and its timers hold nothing.
  */
-import type { WatchEvent } from '../../proto/messages.js';
-import { watchTopology } from '../../proto/topology-watch.js';
-import type { Connections } from './connections.js';
+import type { WatchEvent } from '../../../proto/messages.js';
+import { watchTopology } from '../../../proto/topology-watch.js';
+import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 
 /** Before the next node is tried; twice as long each time, until one has told something. */

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { QuorateClient } from '../../src/client/index.js';
 import { Line, type LineOptions } from '../support/line.js';
-import { bytes, withNodes } from './fake-cluster.js';
-import type { FakeNode } from './fake-node.js';
+import { bytes, withNodes } from './support/fake-cluster.js';
+import type { FakeNode } from './support/fake-node.js';
 
 const key = bytes('k');
 

@@ -6,9 +6,9 @@ import {
   type AbstractDatabaseOptions,
   type AbstractIteratorOptions,
 } from 'abstract-level';
-import type { OperationMessage } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
-import { slotOf } from '../slots/slot.js';
+import type { OperationMessage } from '../../../proto/messages.js';
+import { KvError } from '../../errors.js';
+import { slotOf } from '../../slots/slot.js';
 import {
   AscendingEntries,
   DescendingEntries,
@@ -22,8 +22,8 @@ import {
   type Place,
   type Range,
 } from './level-range.js';
-import type { QuorateClient } from './quorate-client.js';
-import { errorOfDetail } from '../wire/status.js';
+import type { QuorateClient } from '../quorate-client.js';
+import { errorOfDetail } from '../../wire/status.js';
 
 const spaceBytesMax = 256;
 /** At the default limit of 1 MiB a value this stays below the 64 MiB that a reply may have. */

@@ -5,14 +5,14 @@
  * A batch that was written to a stream which broke before its reply has an unknown outcome, unless
  * there never was a connection.
  */
-import type { BatchReply, BatchRequest } from '../../proto/messages.js';
-import { KvError, type ErrorCode } from '../errors.js';
-import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
-import type { NodeConnection } from '../wire/node-connection.js';
-import type { Connections } from './connections.js';
-import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from './wire.js';
-import { fillDefaults } from '../wire/own-fields.js';
-import { rpc } from '../wire/rpc.js';
+import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
+import { KvError, type ErrorCode } from '../../errors.js';
+import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
+import type { NodeConnection } from '../../wire/node-connection.js';
+import type { Connections } from '../connections.js';
+import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from '../unary-call.js';
+import { fillDefaults } from '../../wire/own-fields.js';
+import { rpc } from '../../wire/rpc.js';
 
 /** The server works on up to 256 of a stream at once. */
 const batchesMax = 64;

@@ -3,7 +3,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { QuorateClient } from '../../src/client/index.js';
-import { until } from './fake-cluster.js';
+import { until } from './support/fake-cluster.js';
 
 const key = Buffer.from('a');
 

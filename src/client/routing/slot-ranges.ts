@@ -1,6 +1,6 @@
 /** The client's slot map: ascending ranges that cover all slots. */
-import type { SlotRangeInfo } from '../../proto/messages.js';
-import { slotCount } from '../slots/slot.js';
+import type { SlotRangeInfo } from '../../../proto/messages.js';
+import { slotCount } from '../../slots/slot.js';
 
 export class SlotRanges {
   private readonly ranges: SlotRangeInfo[];

@@ -4,14 +4,14 @@ import type {
   OperationMessage,
   OperationResultMessage,
   ReplyHeader,
-} from '../../proto/messages.js';
-import { KvError } from '../errors.js';
-import { slotOf, type Slot } from '../slots/slot.js';
-import { stopWatching, watchAbort } from './abort-watch.js';
-import { Attempts } from './attempts.js';
-import { isForAnyReplica } from './requests.js';
-import { cancelledError } from './wire.js';
-import { bodyOf, isWrite, recordOf, resultOf } from '../wire/operations.js';
+} from '../../../proto/messages.js';
+import { KvError } from '../../errors.js';
+import { slotOf, type Slot } from '../../slots/slot.js';
+import { stopWatching, watchAbort } from '../abort-watch.js';
+import { Attempts } from '../attempts.js';
+import { isForAnyReplica } from '../requests.js';
+import { cancelledError } from '../unary-call.js';
+import { bodyOf, isWrite, recordOf, resultOf } from '../../wire/operations.js';
 
 /** Bytes of an operation beside its key and value: session, tags, lengths. */
 const overheadBytes = 96;

@@ -4,17 +4,17 @@
  *
  * Bounds: operations in work, their bytes, operations and bytes of one batch, batches of one stream.
  */
-import type { BatchReply, OperationResultMessage } from '../../proto/messages.js';
-import { KvError } from '../errors.js';
-import { attemptMsMax } from './attempts.js';
-import { closedError } from './connections.js';
+import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
+import { KvError } from '../../errors.js';
+import { attemptMsMax } from '../attempts.js';
+import { closedError } from '../connections.js';
 import { ownedResult, type Operation } from './operation.js';
-import type { Slot } from '../slots/slot.js';
-import type { Routes } from './routes.js';
+import type { Slot } from '../../slots/slot.js';
+import type { Routes } from '../routing/routes.js';
 import type { Sender } from './senders.js';
 import { SlotWindows } from './slot-windows.js';
-import { errorOfDetail } from '../wire/status.js';
-import { resultOf } from '../wire/operations.js';
+import { errorOfDetail } from '../../wire/status.js';
+import { resultOf } from '../../wire/operations.js';
 
 /** The server's default limit is 10,000; smaller ones overlap on the way. */
 const batchLengthMax = 1000;

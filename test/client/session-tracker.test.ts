@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { SessionBook } from '../../src/client/session-book.js';
+import { SessionBook } from '../../src/client/session-tracker.js';
 
 describe('the sessions of a client', () => {
   it('D21: give each write a new number under one random client id', () => {
