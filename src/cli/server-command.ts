@@ -1,4 +1,4 @@
-/** `quorate server`: one node, or the instances of a host; the same options as src/main.ts. */
+/** `quorate server` passes its arguments unparsed to src/main.ts, which defines the server options. */
 import { Command } from 'commander';
 
 export function serverCommand(): Command {
@@ -8,7 +8,7 @@ export function serverCommand(): Command {
     .allowExcessArguments()
     .helpOption(false)
     .action(async (_flags: unknown, command: Command) => {
-      // Loaded only here: the other commands need no server code.
+      // Imported lazily, because the other commands need no server code.
       const { runServer } = await import('../main.js');
       await runServer(command.args);
     });

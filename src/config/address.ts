@@ -1,15 +1,15 @@
-/** host:port, as flags, configuration and the members of a cluster give it. */
+/** Parses and formats network addresses of the form host:port. */
 
 export interface Address {
   readonly host: string;
-  /** 0 to 65535; 0 asks the system for a free port. */
+  /** The port, from 0 to 65535. Port 0 asks the operating system for a free port. */
   readonly port: number;
 }
 
-/** Distance from the client port down to the default Redis port: 7400 and 7379. */
+/** The default Redis port is the client port minus this offset, for example 7379 for 7400. */
 export const redisPortDistance = 21;
 
-/** Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400"; undefined when it is none of these. */
+/** Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400". Returns undefined for any other form. */
 export function parseAddress(text: string): Address | undefined {
   const match = /^(?:\[([0-9a-fA-F:.]+)\]|([^:[\]\s]+)):(\d{1,5})$/.exec(text);
   const host = match?.[1] ?? match?.[2];

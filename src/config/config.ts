@@ -1,6 +1,7 @@
 /**
- * The options of a node: flags over environment (QUORATE_*) over a TOML file over defaults, checked
- * as a whole. One frozen object comes out, or all problems at once.
+ * Loads and validates the server options. Flags override environment variables (QUORATE_*), which
+ * override the TOML file, which overrides the defaults. The result is a frozen object, or an error
+ * that lists every problem at once.
  */
 import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
@@ -8,7 +9,10 @@ import { z } from 'zod';
 import { MiB } from '../bytes.js';
 import { formatAddress, parseAddress, type Address } from './address.js';
 
-/** One of the first nodes of the cluster: the same list is given to each of them. */
+/**
+ * A bootstrap member of the cluster, from --initial-cluster. Every bootstrap member gets the same
+ * list.
+ */
 export interface ClusterMember {
   readonly node: number;
   readonly peer: Address;
@@ -43,7 +47,7 @@ const flag = z.unknown().transform((value, context) => {
   return z.NEVER;
 });
 
-/** As many as a cluster can have nodes. */
+/** The limit on --instances equals the maximum number of nodes in a cluster. */
 const instancesMax = 256;
 
 const instanceCount = z.unknown().transform((value, context): number | 'auto' => {
@@ -96,7 +100,10 @@ const text = (
     return z.NEVER;
   });
 
-/** "1=127.0.0.1:7401/127.0.0.1:7400,2=...": node id, peer address, client address. */
+/**
+ * Parses --initial-cluster, such as "1=127.0.0.1:7401/127.0.0.1:7400,2=...": node id, peer address,
+ * client address.
+ */
 const members = z.unknown().transform((value, context): readonly ClusterMember[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [];
   const parsed = parts.map(parseMember);
@@ -111,7 +118,7 @@ const members = z.unknown().transform((value, context): readonly ClusterMember[]
   return parsed.filter((member) => member !== undefined);
 });
 
-/** "10.0.0.1:7400,10.0.0.2:7400". */
+/** Parses a comma-separated list of addresses, such as "10.0.0.1:7400,10.0.0.2:7400". */
 const addresses = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
   const bad = parts.find((part) => parseAddress(part) === undefined);
@@ -123,7 +130,7 @@ const addresses = z.unknown().transform((value, context): readonly string[] => {
   return z.NEVER;
 });
 
-/** "host=a,zone=b". */
+/** Parses a comma-separated list of labels, such as "host=a,zone=b". */
 const labels = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
   const bad = parts.find((part) => !/^[a-z][a-z0-9-]{0,31}=[^=,]{1,64}$/.test(part));
@@ -169,13 +176,15 @@ const schema = z
       ),
     clientAddress: address
       .default({ host: '127.0.0.1', port: 7400 })
-      .describe('host:port at which gRPC clients reach this node'),
+      .describe('host:port that this node listens on and advertises for gRPC clients'),
     peerAddress: address
       .default({ host: '127.0.0.1', port: 7401 })
-      .describe('host:port at which other nodes reach this node'),
+      .describe('host:port that this node listens on and advertises for Raft traffic'),
     listenHost: text(/^\S*$/, 'must be the address of an interface')
       .default('')
-      .describe('interface to listen on, such as 0.0.0.0 (default: the host of each address)'),
+      .describe(
+        'interface for the client, peer and Redis ports, such as 0.0.0.0 (default: the host of each address)',
+      ),
     httpAddress: address
       .default({ host: '127.0.0.1', port: 7402 })
       .describe('host:port of /metrics, /healthz and /readyz'),
@@ -184,26 +193,30 @@ const schema = z
       .describe('host:port for Redis Cluster clients, or off (default: the client port minus 21)'),
     redisAnnounce: address
       .optional()
-      .describe('host:port that Redis Cluster clients are told to use (default: --redis-address)'),
+      .describe(
+        'host:port advertised to Redis Cluster clients, for example behind NAT (default: --redis-address)',
+      ),
     redisPlainAddress: address
       .optional()
       .describe('host:port for Redis clients without cluster mode (default: none)'),
     redisFlush: flag
       .default(false)
       .describe('whether Redis clients may delete all keys with FLUSHALL'),
-    tls: text(/./, 'must name a folder')
+    tls: text(/./, 'must name a directory')
       .optional()
-      .describe('directory with ca.crt, tls.crt and tls.key (default: no TLS)'),
+      .describe(
+        'directory with ca.crt, tls.crt and tls.key; enables TLS on all ports (default: no TLS)',
+      ),
     tlsMode: choice(['prefer', 'require'])
       .default('require')
-      .describe('require, or prefer to accept connections without TLS as well'),
+      .describe('with --tls: require, or prefer to accept plaintext connections too'),
     tlsName: text(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case')
       .default('node.quorate')
-      .describe('DNS name in the certificates of the nodes'),
+      .describe('DNS name that identifies a node in its certificate'),
     initialCluster: members
       .default([])
       .describe(
-        'first nodes of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --join)',
+        'bootstrap members of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --join)',
       ),
     join: addresses
       .default([])
@@ -213,73 +226,88 @@ const schema = z
     labels: labels
       .default([])
       .describe(
-        'NAME=VALUE,... of this node; the label host names its failure domain (default: none)',
+        'node labels as NAME=VALUE,...; a shard has at most one replica per host label (default: none)',
       ),
     weight: integer(1, 1000)
       .default(100)
       .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
     engine: choice(['rocksdb', 'memory'])
       .default('rocksdb')
-      .describe('rocksdb, or memory to rebuild the state from the Raft log at each start'),
+      .describe(
+        'storage engine: rocksdb, or memory to rebuild the state from the Raft log at each start',
+      ),
     tickMs: integer(5, 1000).default(25).describe('length of a Raft tick, in milliseconds'),
     electionTicks: integer(4, 1000)
       .default(16)
-      .describe('ticks without a leader after which a follower may start an election'),
-    heartbeatTicks: integer(1, 500).default(4).describe('ticks between the heartbeats of a leader'),
+      .describe(
+        'minimum election timeout, in ticks; each timeout is randomized up to twice this value',
+      ),
+    heartbeatTicks: integer(1, 500).default(4).describe('heartbeat interval, in ticks'),
     quietAfterMs: integer(0, 3_600_000)
       .default(5000)
       .describe(
-        'milliseconds without requests after which a group stops its heartbeats; 0 for never',
+        'idle time after which a Raft group stops its heartbeats, in milliseconds; 0 for never',
       ),
     migrationTimeGapMs: integer(0, 86_400_000)
       .default(2000)
       .describe(
-        'milliseconds by which a migration to this node may shorten TTLs when log times differ; 0 for no limit',
+        'how much a migration to this node may shorten TTLs when the log times of the two shards differ, in milliseconds; 0 for no limit',
       ),
     leases: flag
       .default(false)
-      .describe('whether leaders answer LEASE reads locally, which relies on clock rates'),
+      .describe(
+        'whether leaders serve LEASE reads without a quorum round; assumes bounded clock drift',
+      ),
     leasePercent: integer(10, 80)
       .default(60)
-      .describe('length of a lease, in percent of the election timeout'),
-    segmentMib: integer(1, 4096).default(64).describe('size of a file of the Raft log, in MiB'),
+      .describe('duration of a leader lease, in percent of the election timeout'),
+    segmentMib: integer(1, 4096)
+      .default(64)
+      .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
     engineMemoryMib: integer(8, 1024 * 1024)
       .default(128)
       .describe('memory for the memtables and block cache of RocksDB, in MiB'),
     diskReserveMib: integer(0, 1024 * 1024)
       .default(256)
-      .describe('free disk space below which writes are refused, in MiB'),
+      .describe(
+        'free disk space below which the node transfers its leaderships and rejects writes, in MiB',
+      ),
     logKeptMib: integer(1, 1024 * 1024)
       .default(32)
-      .describe('Raft log that each group keeps for slow followers, in MiB'),
+      .describe('Raft log that each group retains so that slow followers need no snapshot, in MiB'),
     keyBytesMax: integer(1, 64 * 1024)
       .default(4 * 1024)
-      .describe('largest key, in bytes'),
+      .describe('maximum key size, in bytes'),
     valueBytesMax: integer(1, 64 * MiB)
       .default(MiB)
-      .describe('largest value, in bytes'),
+      .describe('maximum value size, in bytes'),
     requestBytesMax: integer(1024, 256 * MiB)
       .default(4 * MiB)
-      .describe('largest request, in bytes'),
+      .describe('maximum request size, in bytes; use the same value on all nodes'),
     batchLengthMax: integer(1, 1_000_000)
       .default(10_000)
-      .describe('most operations in a batch or transaction'),
+      .describe('maximum number of operations in a batch or transaction'),
     uncommittedMib: integer(1, 4096)
       .default(64)
-      .describe('uncommitted log of a group above which its leader refuses writes, in MiB'),
-    // A supervisor kills an instance that takes 30 s to stop.
+      .describe(
+        'limit on the uncommitted log of a group, above which its leader rejects writes, in MiB',
+      ),
+    // The maximum stays below 30 s, after which a supervisor kills an instance that has not
+    // stopped.
     stopDelayMs: integer(0, 20_000)
       .default(0)
-      .describe('time in ms that the node still serves after SIGTERM while its health checks fail'),
+      .describe(
+        'time to keep serving after SIGTERM while health checks fail, so that load balancers can drain the node, in milliseconds',
+      ),
     http2: choice(['node', 'lean'])
       .default('lean')
       .describe('HTTP/2 implementation of the client port: lean, or node for node:http2'),
     unaryDoor: choice(['http2', 'grpc'])
       .default('http2')
-      .describe('what serves KV calls: http2, or grpc for the slower grpc-js'),
+      .describe('handler of unary KV requests: http2 (built in), or grpc for the slower grpc-js'),
     logLevel: choice(['debug', 'info', 'warn', 'error', 'silent'])
       .default('info')
-      .describe('least severe level to log: debug, info, warn, error or silent'),
+      .describe('minimum log level: debug, info, warn, error or silent'),
   })
   .superRefine((config, context) => {
     const problem = (path: string, message: string): void => {
@@ -294,7 +322,7 @@ const schema = z
     if (config.requestBytesMax < config.keyBytesMax + config.valueBytesMax + 1024) {
       problem(
         'requestBytesMax',
-        `must hold a largest key and value (${config.keyBytesMax + config.valueBytesMax + 1024}), got ${config.requestBytesMax}`,
+        `must be large enough for a key and value of maximum size (${config.keyBytesMax + config.valueBytesMax + 1024}), got ${config.requestBytesMax}`,
       );
     }
     const ids = config.initialCluster.map((member) => member.node);
@@ -310,10 +338,10 @@ const schema = z
     }
   });
 
-/** Everything a node can be told, checked. */
+/** The validated options of a node. */
 export type Config = Readonly<z.output<typeof schema>>;
 
-/** Names of all options, in the order of the documentation. */
+/** The names of all options, in the order in which `--help` lists them. */
 export const optionNames: readonly (keyof Config)[] = Object.freeze(
   Object.keys(schema.shape),
 ) as readonly (keyof Config)[];
@@ -326,13 +354,19 @@ export function describeOption(name: keyof Config): string {
   return `${option.description ?? ''}${fallback} [${environmentName(name)}]`;
 }
 
-/** Returns an empty text for an option that is absent or an empty list by default. */
+/**
+ * Formats a default value for `--help`. Returns an empty string if the option has no default or is
+ * a list.
+ */
 function formatDefault(value: Config[keyof Config]): string {
   if (typeof value !== 'object') return String(value ?? '');
   return 'port' in value ? formatAddress(value) : '';
 }
 
-/** `problems` has one line for each mistake, all of them: what, the rule, what was given. */
+/**
+ * Reports an invalid configuration. `problems` has one line per mistake, with the option, the rule
+ * and the given value.
+ */
 export class ConfigInvalid extends Error {
   override readonly name = 'ConfigInvalid';
   readonly problems: readonly string[];
@@ -346,19 +380,25 @@ export class ConfigInvalid extends Error {
 }
 
 export interface ConfigSources {
-  /** By option name; undefined values do not count. */
+  /** Command-line flags by option name. Undefined values are ignored. */
   readonly flags: Readonly<Record<string, unknown>>;
   readonly environment: Readonly<Record<string, string | undefined>>;
-  /** Path of a TOML file, if any. */
+  /** The path of the TOML configuration file, if there is one. */
   readonly file: string | undefined;
 }
 
-/** "dataDirectory" -> "QUORATE_DATA_DIRECTORY". */
+/**
+ * Returns the environment variable of an option, for example QUORATE_DATA_DIRECTORY for
+ * "dataDirectory".
+ */
 export function environmentName(option: string): string {
   return `QUORATE_${option.replace(/[A-Z]/g, (letter) => `_${letter}`).toUpperCase()}`;
 }
 
-/** A variable's value; undefined also when it is blank, as `${JOIN}` is in a compose file. */
+/**
+ * Reads an environment variable. A blank value counts as unset, because Compose files expand an
+ * unset `${JOIN}` to "".
+ */
 export function variable(
   environment: ConfigSources['environment'],
   name: string,
@@ -370,15 +410,19 @@ export function variable(
 const otherVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKEN'];
 
 /**
- * Variables that look like options and are none. Wrong spelling is likely, but no reason to refuse:
- * Kubernetes sets QUORATE_PORT and others for a service of this name.
+ * Lists QUORATE_* variables that match no option. They are probably misspelled, but they only cause
+ * a warning, because Kubernetes sets QUORATE_PORT and similar variables for a service named
+ * "quorate".
  */
 export function strangeVariables(environment: ConfigSources['environment']): readonly string[] {
   const known = new Set([...optionNames.map(environmentName), ...otherVariables]);
   return Object.keys(environment).filter((name) => name.startsWith('QUORATE_') && !known.has(name));
 }
 
-/** Reads, merges and checks all sources. Throws ConfigInvalid with every problem. */
+/**
+ * Reads, merges and validates all configuration sources. Throws ConfigInvalid with every problem
+ * found.
+ */
 export function loadConfig(sources: ConfigSources): Config {
   const problems: string[] = [];
   const origins = new Map<string, string>();
@@ -398,7 +442,7 @@ export function loadConfig(sources: ConfigSources): Config {
   for (const [name, value] of Object.entries(sources.flags)) take(name, value, `flag ${name}`);
   const checked = schema.safeParse(merged);
   if (checked.success && problems.length === 0) return Object.freeze(checked.data);
-  // What is missing may stand in the file that could not be read.
+  // If the file could not be read, do not report missing options, because the file may define them.
   const isKnown = problems.length === 0;
   for (const issue of checked.error?.issues ?? []) {
     if (isKnown || origins.has(String(issue.path[0]))) problems.push(...describe(issue, origins));
@@ -409,7 +453,7 @@ export function loadConfig(sources: ConfigSources): Config {
 function readFile(path: string | undefined, problems: string[]): Record<string, unknown> {
   if (path === undefined) return {};
   try {
-    // Editors on Windows begin a file with a byte order mark.
+    // Strip the byte order mark that some Windows editors write.
     return parseToml(readFileSync(path, 'utf8').replace(/^\uFEFF/, ''));
   } catch (error) {
     const line = error instanceof TomlError ? `:${error.line}:${error.column}` : '';

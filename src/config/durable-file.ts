@@ -1,21 +1,24 @@
-/** Small files and directories that are there after a power cut. */
+/** Creates small files and directories durably, so that they survive a power failure. */
 import fs from 'node:fs';
 import { dirname, resolve } from 'node:path';
 
-/** Replaces a file: after a crash it has either the old content or the new one. Durable on return. */
+/**
+ * Replaces a file atomically: after a crash it has either the old or the new content. The new
+ * content is durable when the function returns.
+ */
 export function writeFileDurably(path: string, text: string, mode = 0o666): void {
   const beside = `${path}.new`;
   fs.writeFileSync(beside, text, { flush: true, mode });
   renameDurably(beside, path);
 }
 
-/** Within one directory. Durable on return. */
+/** Renames a file within one directory, and syncs that directory to make the rename durable. */
 export function renameDurably(from: string, to: string): void {
   fs.renameSync(from, to);
   syncDirectory(dirname(to));
 }
 
-/** Creates a directory and its parents, as far as they are missing. Durable on return. */
+/** Creates a directory and any missing parents, and syncs the parent of each new directory. */
 export function makeDirectoryDurably(path: string): void {
   const first = fs.mkdirSync(path, { recursive: true });
   if (first === undefined) return;

@@ -1,7 +1,10 @@
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
-/** The nearest file of this name at or above this folder. Throws when there is none. */
+/**
+ * Finds the nearest file with this name in this module's directory or an ancestor. Throws if there
+ * is none.
+ */
 export function findUp(name: string): string {
   for (let folder = import.meta.dirname; ; folder = dirname(folder)) {
     const candidate = join(folder, name);

@@ -1,8 +1,10 @@
 /**
- * Who a data directory belongs to: cluster, node and a random id of the directory itself, written
- * once and synced before this node says a word to anybody (rule D40). It also remembers the
- * directory ids of its peers, so that a node whose disk was wiped cannot come back under its old
- * identity and vote a second time (R24).
+ * Manages identity.json, which binds a data directory to one cluster and one node.
+ *
+ * The file holds the cluster id, the node id and a random directory id, and is synced before the
+ * node sends its first message (rule D40). It also records the directory id of each peer. If node 2
+ * returns with a wiped disk, its directory id has changed and its peers reject it, so it cannot
+ * vote twice in one term (R24).
  */
 import { randomBytes } from 'node:crypto';
 import { existsSync, readdirSync, readFileSync, rmSync } from 'node:fs';
@@ -12,7 +14,7 @@ import { makeDirectoryDurably, renameDurably, writeFileDurably } from './durable
 import { messageOf } from '../errors.js';
 
 export const identityFile = 'identity.json';
-/** Ends the name of an identity that must not be used any more. */
+/** This suffix is appended to the name of an identity file that must never be used again. */
 const givenUp = '.given-up';
 const directoryIdBytes = 16;
 
@@ -22,13 +24,16 @@ const schema = z.strictObject({
   clusterId: z.string(),
   nodeId: z.number().int(),
   directoryId: hexId,
-  /** Directory ids of peers by node id, as first seen. */
+  /** Maps each peer's node id to the directory id that it presented on its first connection. */
   peers: z.record(z.string(), hexId),
 });
 
 type Fields = z.output<typeof schema>;
 
-/** The data directory belongs to another node or cluster, cannot be made, or its identity is damaged. */
+/**
+ * Thrown if the data directory belongs to another node or cluster, cannot be created, or has a
+ * corrupt identity file.
+ */
 export class IdentityMismatch extends Error {
   override readonly name = 'IdentityMismatch';
 }
@@ -36,12 +41,15 @@ export class IdentityMismatch extends Error {
 export interface IdentityOptions {
   readonly directory: string;
   readonly clusterId: string;
-  /** The directory has data that a node writes only when it has an identity. */
+  /**
+   * True if the directory contains data, which a node writes only after it has created its
+   * identity.
+   */
   readonly hasData?: boolean;
 }
 
 export class Identity {
-  /** True when the directory was new and this run has created its identity. */
+  /** True if this process created the identity file. */
   readonly isNew: boolean;
   private readonly path: string;
   private fields: Fields;
@@ -53,8 +61,8 @@ export class Identity {
   }
 
   /**
-   * Opens or creates the identity of a data directory. Throws IdentityMismatch when it belongs to
-   * somebody else, or has lost its identity; then nothing has been changed.
+   * Opens or creates the identity of a data directory. Throws IdentityMismatch, without changing
+   * anything, if the directory belongs to another node or has lost its identity file.
    */
   static open(options: IdentityOptions & { readonly nodeId: number }): Identity {
     const { directory, clusterId, nodeId, hasData = false } = options;
@@ -70,9 +78,10 @@ export class Identity {
   }
 
   /**
-   * Opens or creates the identity of a directory whose node gets its id from the cluster: 0 until
-   * then. The directory id is durable before anybody is asked, so that a lost answer can be asked for
-   * again (rule D40). Throws IdentityMismatch for a directory of another cluster.
+   * Opens or creates the identity of a joining node, whose id is 0 until the cluster assigns one.
+   * The directory id is durable before the join request is sent, so the request can be retried
+   * after a lost reply (rule D40). Throws IdentityMismatch if the directory belongs to another
+   * cluster.
    */
   static openToJoin(options: IdentityOptions): Identity {
     const path = join(options.directory, identityFile);
@@ -81,8 +90,8 @@ export class Identity {
   }
 
   /**
-   * Throws IdentityMismatch for a directory that belongs to somebody else, which may be running; a new one
-   * belongs to no node. `nodeId`: 0 for a node that gets its id from the cluster.
+   * Throws IdentityMismatch if the directory belongs to another node, which may be running. A new
+   * directory passes the check. `nodeId` is 0 for a joining node.
    */
   static checkOwner(options: IdentityOptions & { readonly nodeId: number }): void {
     const path = join(options.directory, identityFile);
@@ -90,7 +99,10 @@ export class Identity {
     ownFields(path, { ...options, nodeId: options.nodeId || parse(path).nodeId });
   }
 
-  /** Reads whose directory this is; creates nothing. Throws IdentityMismatch if it belongs to no node. */
+  /**
+   * Reads the cluster id and node id of a data directory. Throws IdentityMismatch if it has no
+   * identity file.
+   */
   static read(directory: string): { readonly clusterId: string; readonly nodeId: number } {
     const path = join(directory, identityFile);
     if (!existsSync(path)) {
@@ -102,64 +114,77 @@ export class Identity {
     return { clusterId, nodeId };
   }
 
-  /** Reads the id of a directory, in hexadecimal; undefined: it has none. Throws IdentityMismatch for damage. */
+  /**
+   * Reads the directory id in hexadecimal, or returns undefined if there is no identity file.
+   * Throws IdentityMismatch if the file is corrupt.
+   */
   static directoryIdOf(directory: string): string | undefined {
     const path = join(directory, identityFile);
     return existsSync(path) ? parse(path).directoryId : undefined;
   }
 
-  /** 0: the cluster has not been asked yet. */
+  /** The node id, or 0 while a joining node has not been assigned one. */
   get nodeId(): number {
     return this.fields.nodeId;
   }
 
-  /** The cluster has given this directory its node id. Durable on return. */
+  /** Durably stores the node id that the cluster assigned when the node joined. */
   settle(nodeId: number): void {
     const fields = { ...this.fields, nodeId };
     writeDurably(this.path, fields);
     this.fields = fields;
   }
 
-  /** Frees a new directory that the cluster has refused: it belongs to no node again. */
+  /**
+   * Deletes a newly created identity file after the cluster has rejected the node, so that the
+   * directory can be reused.
+   */
   forget(): void {
     if (this.isNew) rmSync(this.path);
   }
 
-  /** True from the first connection to another node on. */
+  /** True once this node has connected to at least one peer. */
   get hasMetPeers(): boolean {
     return Object.keys(this.fields.peers).length > 0;
   }
 
-  /** This node has forgotten what it promised: nothing may start here under its name again (R24). */
+  /**
+   * Renames the identity file, so that no node can start from this directory again. Called when the
+   * node has lost data that it had acknowledged (R24).
+   */
   giveUp(): void {
     renameDurably(this.path, `${this.path}${givenUp}`);
   }
 
-  /** 16 bytes. */
+  /** The random 16-byte id of this data directory. */
   get directoryId(): Uint8Array {
     return Buffer.from(this.fields.directoryId, 'hex');
   }
 
-  /** The directory id a peer had when it was first met; undefined for one never met. */
+  /**
+   * Returns the directory id that a peer presented on its first connection, or undefined for an
+   * unknown peer.
+   */
   known(node: number): Uint8Array | undefined {
     const hex = this.fields.peers[String(node)];
     return hex === undefined ? undefined : Buffer.from(hex, 'hex');
   }
 
-  /** Durable on return. */
+  /** Durably records the directory id of a peer. */
   remember(node: number, directoryId: Uint8Array): void {
     const peers = {
       ...this.fields.peers,
       [String(node)]: Buffer.from(directoryId).toString('hex'),
     };
     const fields = { ...this.fields, peers };
-    // In this order: what could not be written must be asked for, and written, again.
+    // Update memory only after the write has succeeded, so that a failed write is retried on the
+    // next connection.
     writeDurably(this.path, fields);
     this.fields = fields;
   }
 }
 
-/** What the file says. Throws IdentityMismatch when that is not this node. */
+/** Reads the identity file. Throws IdentityMismatch if it belongs to another node or cluster. */
 function ownFields(
   path: string,
   { directory, clusterId, nodeId }: IdentityOptions & { readonly nodeId: number },
@@ -187,14 +212,17 @@ function parse(path: string): Fields {
   } catch (error) {
     const reason = messageOf(error);
     throw new IdentityMismatch(
-      `${path} is damaged: ${reason}\nThis node cannot prove who it is; remove the directory and add it ` +
+      `${path} is damaged: ${reason}\nThe identity of this node is lost; remove the directory and add the node ` +
         'to the cluster as a new node',
       { cause: error },
     );
   }
 }
 
-/** An empty directory is none: a disk of its own may be mounted there before the first start. */
+/**
+ * Checks for Raft log segments. An empty raft-log directory does not count, because it may be the
+ * mount point of a dedicated disk.
+ */
 function hasRaftLog(directory: string): boolean {
   const path = join(directory, 'raft-log');
   return existsSync(path) && readdirSync(path).some((name) => name.endsWith('.segment'));
@@ -213,7 +241,7 @@ function lostIdentity(path: string): IdentityMismatch {
   );
 }
 
-/** Creates a data directory and its parents. Throws IdentityMismatch when that is impossible. */
+/** Creates a data directory and its parents. Throws IdentityMismatch on failure. */
 export function makeDataDirectory(directory: string): void {
   try {
     makeDirectoryDurably(directory);

@@ -1,7 +1,10 @@
-/** Label with the number of a node among the instances of its host (`quorate server --instances`). */
+/** This node label holds the number of an instance on its host (`quorate server --instances`). */
 export const instanceLabel = 'host-instance';
 
-/** Tells whether a node takes its options from instance 1 of its host. `labels`: as name=value. */
+/**
+ * Returns true for instances 2 and up, which inherit their options from instance 1. `labels` has
+ * name=value strings.
+ */
 export function isFurtherInstance(labels: readonly string[]): boolean {
   return labels.some(
     (label) => label.startsWith(`${instanceLabel}=`) && label !== `${instanceLabel}=1`,

@@ -1,25 +1,31 @@
 /**
- * The cluster level: which log codes and stored formats a cluster may use. A program stops at a code that
- * it does not know, so a new one is proposed only from its level on, and `quorate cluster upgrade` raises
- * the level once every node runs a program that knows it. `apply` never looks at the level: for one entry
- * it does the same on every node (R41, D16).
+ * The cluster level is a feature gate for rolling upgrades: it determines which log entry codes and
+ * stored formats a cluster may use.
+ *
+ * A node stops at a code that it does not know, so a new code is proposed only once the cluster has
+ * reached its level. `quorate cluster upgrade` raises the level when every node runs a version that
+ * supports it. `apply` never reads the level, so an entry has the same effect on every node (R41,
+ * D16).
  */
 import { KvError } from '../errors.js';
 
-/** Level of the programs that do not name one, and of a cluster that was never upgraded. */
+/** The level of a cluster that was never upgraded, and of versions that do not report a level. */
 export const firstLevel = 3;
 
-/** The highest level whose codes and formats this program knows. */
+/** The highest cluster level that this version supports. */
 export const programLevel = 5;
 
-/** Level from a message: 0 stands for a field that was not sent. */
+/**
+ * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.
+ */
 export function levelSaid(level = 0): number {
   return level === 0 ? firstLevel : level;
 }
 
 /**
- * Error for a request that needs codes of a higher level than the cluster has; undefined: it may go on.
- * `what` begins the sentence: 'a lease'. Asked before anything is proposed.
+ * Returns a KV_UNIMPLEMENTED error if a feature needs a higher level than the cluster has, and
+ * otherwise undefined. Call it before proposing anything. `what` is the subject of the error
+ * message, such as 'a restore'.
  */
 export function belowLevel(
   what: string,
@@ -27,7 +33,7 @@ export function belowLevel(
 ): KvError | undefined {
   if (has >= needs) return undefined;
   return new KvError(
-    `${what} needs cluster level ${needs}, and this cluster has level ${has}: install this program on all ` +
+    `${what} needs cluster level ${needs}, and this cluster has level ${has}: install this version on all ` +
       'nodes, then run `quorate cluster upgrade`',
     { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
   );

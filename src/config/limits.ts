@@ -1,46 +1,61 @@
 import { MiB } from '../bytes.js';
 
 /**
- * The sizes a request may have. One documented limit each; an error names the limit and the size.
+ * Limits on client requests and connections. The error for an oversized request names the limit and
+ * the actual size.
  */
 export interface ApiLimits {
   readonly keyBytesMax: number;
   readonly valueBytesMax: number;
-  /** A whole request message, also each message of a stream. */
+  /** The maximum size of a request message. On a stream, the limit applies to each message. */
   readonly requestBytesMax: number;
   readonly batchLengthMax: number;
-  /** A call that brings steps of a migration, and what they are in the target's log. */
+  /**
+   * The maximum size of an RPC that carries migration steps, and of the resulting entry in the
+   * target's log.
+   */
   readonly stepBytesMax: number;
-  /** Requests that have not arrived whole, over all connections of the client port. */
+  /**
+   * The memory budget for partially received requests, shared by all connections of the client
+   * port.
+   */
   readonly unfinishedBytesMax: number;
-  /** While a connection has as many bytes of replies to read, further reads on it wait. */
+  /**
+   * When a connection has this many bytes of unread replies, further reads on it wait
+   * (backpressure).
+   */
   readonly unreadBytesMax: number;
-  /** A client that takes nothing for so long while it has as much to read loses its connection, ms. */
+  /** A client that is over `unreadBytesMax` and reads nothing for this long is disconnected. */
   readonly unreadMsMax: number;
-  /** The reply to a Batch or a Txn: what clients of gRPC take unless they are told otherwise. */
+  /**
+   * The maximum size of a Batch or Txn reply. It equals the default receive limit of gRPC clients.
+   */
   readonly replyBytesMax: number;
-  /** The same of a Pipeline, and for clients that go by the slot map. */
+  /** The larger reply limit for Pipeline streams and for clients that route by the slot map. */
   readonly largeReplyBytesMax: number;
-  /** Calls in flight on one connection. */
+  /** The maximum number of RPCs in flight on one connection. */
   readonly streamsMax: number;
-  /** Watchers of Topology.Watch on this node. */
+  /** The maximum number of Topology.Watch streams on this node. */
   readonly watchersMax: number;
-  /** Used when a call brings no deadline, milliseconds. */
+  /** The timeout of a request that has no deadline. */
   readonly timeoutMsDefault: number;
-  /** A longer timeout is cut to this, milliseconds. */
+  /** Longer request timeouts are capped at this value. */
   readonly timeoutMsMax: number;
 }
 
-/** What a record on its way has beside its key and value. */
+/** The overhead of a migration record in addition to its key and value. */
 const recordHeadBytes = 64;
-/** The largest record of a session (1024 results of 4 KiB), and a piece that was full before the change came. */
+/**
+ * Extra capacity for the largest session record (1024 results of 4 KiB) and for a chunk that was
+ * already full when a change was added to it.
+ */
 const beyondBytes = 8 * MiB;
-/** A frame between nodes has room for one entry of this size (src/transport/frame.ts). */
+/** The largest log entry that fits in one frame between nodes (src/transport/frame.ts). */
 const entryBytesLimit = 288 * MiB;
 
 /**
- * A piece of a migration has one whole change at least: a request as large as it may be, with a record for
- * each of its operations.
+ * Computes the size limit of a migration step. A step must hold at least one complete change, which
+ * can be a request of maximum size with one record per operation.
  */
 export function stepBytesMax(requestBytesMax: number, batchLengthMax: number): number {
   const changeBytes = requestBytesMax + batchLengthMax * recordHeadBytes;
@@ -57,7 +72,8 @@ export const defaultLimits: ApiLimits = {
   unreadBytesMax: 8 * MiB,
   unreadMsMax: 30_000,
   replyBytesMax: 4 * MiB,
-  // 32 values of the largest size, which QuorateClient asks for at once, with all that comes with them.
+  // QuorateClient requests up to 32 values at once, so the limit covers 32 values of maximum size
+  // plus overhead.
   largeReplyBytesMax: 40 * MiB,
   streamsMax: 1024,
   watchersMax: 1000,
@@ -65,7 +81,9 @@ export const defaultLimits: ApiLimits = {
   timeoutMsMax: 120_000,
 };
 
-/** Computes the size of the record cache, which a node takes besides the memory of its engine. */
+/**
+ * Computes the size of the record cache, which a node allocates in addition to the engine's memory.
+ */
 export function recordCacheMib(engineMemoryMib: number): number {
   return Math.min(engineMemoryMib / 2, 256);
 }

@@ -1,4 +1,6 @@
-/** The version of this software, from package.json, wherever this file was compiled to. */
+/**
+ * Reads the version of Quorate from the nearest package.json, wherever this file was compiled to.
+ */
 import { readFileSync } from 'node:fs';
 import { findUp } from './find-up.js';
 

@@ -145,43 +145,19 @@ export class ClientPort {
         ];
       },
       shardTimes: () => status.shardTimes,
-      gauges: [
-        [
-          'clock_offset_seconds',
-          "This node's clock minus the time of a majority of the nodes",
-          () => status.clockOffsetMs / 1000,
-        ],
-        ['client_connections', 'Open client connections', () => this.listener?.connections ?? 0],
-        ['redis_connections', 'Open connections of Redis clients', () => this.redis.connections],
-        ['client_requests_waiting', 'Calls without an answer yet', () => services.deadlines.size],
-        [
-          'migrations_driven',
-          'Migrations whose source is led by this node',
-          () => status.migrationsDriven,
-        ],
-        [
-          'slots_in_migration',
-          'Slots that migrate to or from replicas on this node',
-          () => status.slotsInMigration,
-        ],
-        [
-          'plain_connections',
-          'Open connections without TLS to a node that takes both',
-          () => tls.plainConnections,
-        ],
-        [
-          'exposed_without_tls',
-          '1: other machines reach this node without TLS',
-          () => Number(tls.isExposed),
-        ],
-        ['certificate_days_left', 'Days until the certificate ends', () => tls.daysLeft],
-        ['disk_free_bytes', 'Free space of the data directory', () => disk.freeBytes],
-        [
-          'disk_reserve_bytes',
-          'Free space below which the node gives its leadership away',
-          () => disk.reserveBytes,
-        ],
-      ],
+      gauges: {
+        clock_offset_seconds: () => status.clockOffsetMs / 1000,
+        client_connections: () => this.listener?.connections ?? 0,
+        redis_connections: () => this.redis.connections,
+        client_requests_waiting: () => services.deadlines.size,
+        migrations_driven: () => status.migrationsDriven,
+        slots_in_migration: () => status.slotsInMigration,
+        plain_connections: () => tls.plainConnections,
+        exposed_without_tls: () => Number(tls.isExposed),
+        certificate_days_left: () => tls.daysLeft,
+        disk_free_bytes: () => disk.freeBytes,
+        disk_reserve_bytes: () => disk.reserveBytes,
+      },
     });
     return new Metrics(source, infrastructure.meters);
   }

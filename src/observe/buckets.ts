@@ -1,21 +1,22 @@
 /**
- * A histogram for hot paths. That of prom-client checks and hashes its labels with each observation, which takes 1 us. This
- * one only counts, and gives prom-client its figures when they are scraped.
+ * A Prometheus histogram for hot paths. The Histogram of prom-client validates and hashes its
+ * labels on every observation, which takes 1 us. This subclass only increments counters, and builds
+ * the samples at scrape time.
  */
 import { Histogram, type MetricObjectWithValues, type MetricValueWithName } from 'prom-client';
 
 export interface BucketsOptions {
   readonly name: string;
   readonly help: string;
-  /** Name of its one label, if it has one. */
+  /** The name of the histogram's only label, if it has one. */
   readonly label?: string;
-  /** Upper bounds, ascending. */
+  /** The upper bounds of the buckets, in ascending order. */
   readonly bounds: readonly number[];
 }
 
 interface Series {
   sum: number;
-  /** One for each bound, and one for what is above all. */
+  /** One count per bucket, plus a last one for values above the highest bound. */
   readonly counts: Float64Array;
 }
 
@@ -24,7 +25,8 @@ export class Buckets extends Histogram {
   private readonly series = new Map<string, Series>();
 
   constructor(options: BucketsOptions) {
-    super({ name: options.name, help: options.help, registers: [] });
+    const labelNames = options.label === undefined ? [] : [options.label];
+    super({ name: options.name, help: options.help, labelNames, registers: [] });
     this.options = options;
     if (options.label === undefined) this.seriesOf('');
   }

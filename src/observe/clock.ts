@@ -1,28 +1,39 @@
 /**
- * The only place of the server that reads time or sets timers. Everything else is given a `Clock`,
- * so that a simulator can hand out its own.
+ * This is the only server module that reads the time or sets timers. All other code receives a
+ * `Clock`, so that the simulator and tests can substitute their own.
  */
 
 import { uptime } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { SteadyTime } from './steady-time.js';
 
-/** Stops a timer; calling it twice, or after it fired, does nothing. */
+/** Cancels a timer. Calling it twice, or after the timer has fired, has no effect. */
 export type Cancel = () => void;
 
 export interface Clock {
-  /** Milliseconds on a clock that never goes back, and continues in a suspend; only differences count. */
+  /**
+   * Returns monotonic time in milliseconds, including time during which the machine was suspended.
+   * Only differences are meaningful.
+   */
   monotonicMs(): number;
-  /** Milliseconds since 1970; may jump. */
+  /**
+   * Returns wall-clock time in milliseconds since the Unix epoch. It may jump in either direction.
+   */
   wallMs(): number;
-  /** Calls `tick` about every `intervalMs`; a late call is not made up for. */
+  /** Calls `tick` about every `intervalMs`. Missed calls are skipped. */
   every(intervalMs: number, tick: () => void): Cancel;
   after(delayMs: number, fire: () => void): Cancel;
-  /** Calls `run` at the end of this event-loop turn, after the input at hand has been read. */
+  /**
+   * Calls `run` at the end of the current event-loop tick, after pending I/O has been read, like
+   * `setImmediate`.
+   */
   endOfTurn(run: () => void): void;
 }
 
-/** Elsewhere than on Linux the uptime follows the wall clock, which may be set. */
+/**
+ * Suspend detection works only on Linux. On other systems the uptime follows the wall clock, which
+ * can be changed.
+ */
 const steadyTime =
   process.platform === 'linux'
     ? new SteadyTime({
@@ -52,14 +63,19 @@ export const systemClock: Clock = {
   },
 };
 
-/** Returns a clock for the durations in metrics. It does not look for a suspend, which saves a read of the wall clock. */
+/**
+ * Returns a cheaper clock for measuring durations in metrics. It skips suspend detection, which
+ * saves one read of the wall clock.
+ */
 export function stopwatchOf(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
 const settled = Promise.resolve();
 
-/** Calls `run` when the running code is done, as `queueMicrotask` does, but without its resource for async hooks. */
+/**
+ * Runs `run` as a microtask. Unlike `queueMicrotask`, it does not allocate an async-hooks resource.
+ */
 export function soon(run: () => void): void {
   void settled.then(run);
 }

@@ -1,31 +1,34 @@
-/** Counts the commands of Redis clients: for /metrics since the node has started, for INFO since CONFIG RESETSTAT. */
+/**
+ * Counts Redis commands. /metrics reports totals since the node started, and INFO reports them
+ * since the last CONFIG RESETSTAT.
+ */
 
-/** What became of the commands of one name. */
+/** The stats of one Redis command, as INFO commandstats reports them. */
 export interface CommandFigures {
-  /** Carried out, also if they failed. */
+  /** The number of executions, including those that failed. */
   readonly calls: number;
   readonly seconds: number;
-  /** Refused before they were carried out. */
+  /** The number of commands that were rejected before execution. */
   readonly rejected: number;
   readonly failed: number;
 }
 
 interface Count {
   seconds: number;
-  /** With a wrong number of words. */
+  /** The number of commands with a wrong number of arguments. */
   malformed: number;
-  /** By the first word of the reply if that is an error, or ''. */
+  /** Reply counts by Redis error code, such as MOVED. Successful replies have the key ''. */
   readonly replies: Map<string, number>;
 }
 
-/** Errors that say that nothing was carried out. */
+/** These Redis error codes mean that the command was not executed. */
 const rejections: ReadonlySet<string> = new Set(
   'MOVED,ASK,CROSSSLOT,CLUSTERDOWN,TRYAGAIN,OOM'.split(','),
 );
 
 export class CommandCounts {
   private readonly counts = new Map<string, Count>();
-  /** At the last reset. */
+  /** The totals at the last reset, which `stats()` subtracts. */
   private before: ReadonlyMap<string, CommandFigures> = new Map();
 
   add(command: string, error: string, seconds: number): void {
@@ -39,7 +42,7 @@ export class CommandCounts {
     this.add(command, 'ERR', 0);
   }
 
-  /** Since the start. */
+  /** Yields the reply counts since the node started. */
   *replies(): Iterable<readonly [command: string, error: string, count: number]> {
     for (const [command, { replies }] of this.counts)
       for (const [error, count] of replies) yield [command, error, count];
@@ -49,7 +52,7 @@ export class CommandCounts {
     this.before = new Map([...this.counts].map(([command, count]) => [command, figuresOf(count)]));
   }
 
-  /** Since the last reset; commands without calls are left out. */
+  /** Yields the stats since the last reset, omitting commands that were not used. */
   *figures(): Iterable<readonly [command: string, figures: CommandFigures]> {
     for (const [command, count] of this.counts) {
       const now = figuresOf(count);

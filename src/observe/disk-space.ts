@@ -1,34 +1,45 @@
 /**
- * Watches the space left for the data directory. Below the reserve, writes that grow the data are
- * refused while reads and deletes go on: a disk that is really full would stop the node.
+ * Monitors the free space of the data directory. Below the reserve, the node rejects writes that
+ * add data, while reads and deletes continue. This keeps the disk from filling up completely, which
+ * would stop the node.
  */
 import type { Cancel, Clock } from './clock.js';
 
-/** A fast disk takes some 50 MB in this time: the reserve must be larger than that. */
+/**
+ * The polling interval. A fast disk writes about 50 MB in this time, so the reserve must be larger
+ * than that.
+ */
 const everyMs = 100;
 
-/** While this node writes nothing, only others can fill the disk: a look each second is enough. */
+/**
+ * While the node writes nothing, only other processes can fill the disk, so only every tenth poll
+ * measures it.
+ */
 const idleLooks = 10;
 
 /**
- * Times the reserve: so much must be free before a disk counts as having room again. Compactions take and
- * give back many MiB, and leaders would come and go with them.
+ * A nearly full disk counts as healthy again once its free space reaches this multiple of the
+ * reserve. Without this hysteresis, compactions, which allocate and free many MiB, would make
+ * leadership flap.
  */
 const roomAgain = 1.25;
-/** Between two attempts to get room back, while the disk stays nearly full. */
+/** The interval between attempts to reclaim space while the disk stays nearly full. */
 const reclaimEveryMs = 10_000;
-/** Between two steps of one: the loop is for others most of the time. */
+/**
+ * The pause between two steps of reclaiming space, which leaves the event loop mostly free for
+ * requests.
+ */
 const stepEveryMs = 20;
 
 export interface DiskSpaceOptions {
-  /** Free space for the data directory. */
+  /** Returns the free bytes on the file system of the data directory. */
   readonly measure: () => Promise<number>;
   readonly reserveBytes: number;
   readonly clock: Clock;
-  /** Grows with what this node writes there. */
+  /** Returns a counter that grows whenever this node writes to the disk. */
   readonly writtenBytes: () => number;
   readonly onChange: (full: boolean, freeBytes: number) => void;
-  /** Gives back the room of what was deleted, in steps with `pause` between them. Never rejects. */
+  /** Frees the disk space of deleted data, calling `pause` between steps. Never rejects. */
   readonly reclaim: (freeBytes: number, pause: () => Promise<void>) => Promise<void>;
   readonly onError: (error: unknown) => void;
 }
@@ -47,7 +58,10 @@ export class DiskSpace {
     this.options = options;
   }
 
-  /** Measures once before it returns, then ten times a second, or once while nothing is written. */
+  /**
+   * Measures the free space once before returning, and then ten times a second (once a second while
+   * the node writes nothing).
+   */
   static async open(options: DiskSpaceOptions): Promise<DiskSpace> {
     const space = new DiskSpace(options);
     await space.measure();
@@ -73,7 +87,10 @@ export class DiskSpace {
     return true;
   }
 
-  /** Without it deletes would end no full disk: their room comes back with later writes, which are refused. */
+  /**
+   * Reclaims the space of deleted data. Normally later writes trigger this, but a nearly full disk
+   * rejects writes, so deletes alone would never free any space.
+   */
   private async reclaim(): Promise<void> {
     const { clock, reclaim } = this.options;
     if (this.isReclaiming || clock.monotonicMs() < this.reclaimAtMs) return;

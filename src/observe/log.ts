@@ -1,21 +1,22 @@
-/**
- * Log lines: JSON on standard error, one a line, with the node and what it is about as fields.
- */
+/** Structured logging: one JSON object per line on standard error, with the node id as a field. */
 import { destination, pino } from 'pino';
 
 export type LogLevel = 'debug' | 'info' | 'warn' | 'error' | 'silent';
 
-/** `fields` first, then the sentence for a person. */
+/** Writes one log line with structured `fields` and a human-readable `message`. */
 export type Log = (
   level: Exclude<LogLevel, 'silent'>,
   fields: Readonly<Record<string, unknown>>,
   message: string,
 ) => void;
 
-/** A log on standard error. Written synchronously, so that the last line before a stop is there. */
+/**
+ * Opens a logger on standard error. It writes synchronously, so that the last line before an exit
+ * is not lost.
+ */
 export function openLog(options: {
   readonly level: LogLevel;
-  /** This node's id; 0 as long as the cluster has not given it one. Asked for with each line. */
+  /** Returns this node's id, or 0 until the cluster has assigned one. Called for every log line. */
   readonly node: () => number;
 }): Log {
   const logger = pino(
@@ -27,5 +28,5 @@ export function openLog(options: {
   };
 }
 
-/** For tests and tools that want quiet. */
+/** A logger that discards everything, for tests and tools. */
 export const silentLog: Log = () => undefined;

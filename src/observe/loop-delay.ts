@@ -1,4 +1,4 @@
-/** How late the event loop runs: the one figure that tells whether something blocks it. */
+/** Measures event loop delay, which shows whether something blocks the event loop. */
 import { monitorEventLoopDelay } from 'node:perf_hooks';
 import type { Cancel, Clock } from './clock.js';
 
@@ -9,10 +9,13 @@ export interface LoopDelay {
   readonly maxMs: number;
 }
 
-/** Each look wakes the process, also an idle one: a delay that is shorter is seen now and then only. */
+/**
+ * The sampling interval. Every sample wakes the process, even an idle one. Shorter delays are
+ * detected only occasionally.
+ */
 const resolutionMs = 20;
 
-/** Measures from its construction, or from the last `reset`. */
+/** Measures event loop delay since construction or the last `reset`. */
 export class LoopDelayMeter {
   private readonly histogram = monitorEventLoopDelay({ resolution: resolutionMs });
 
@@ -20,7 +23,10 @@ export class LoopDelayMeter {
     this.histogram.enable();
   }
 
-  /** The histogram counts the timer's own interval as well: it is taken off. */
+  /**
+   * Returns the delay quantiles. The histogram includes the sampling interval itself, so that is
+   * subtracted.
+   */
   read(): LoopDelay {
     const { histogram } = this;
     const ms = (nanoseconds: number): number => Math.max(0, nanoseconds / 1e6 - resolutionMs);
@@ -44,11 +50,14 @@ export class LoopDelayMeter {
 const sliceMs = 10_000;
 const slicesOfAMinute = 6;
 
-/** The worst of the last minute, for any number of readers. */
+/**
+ * Reports the worst 10-second interval of the last minute. Reading does not reset it, so several
+ * scrapers can share it.
+ */
 export class LoopDelayWindow {
   private readonly meter = new LoopDelayMeter();
   private readonly stop: Cancel;
-  /** Oldest first. */
+  /** The completed intervals of the last minute, oldest first. */
   private slices: LoopDelay[] = [];
 
   constructor(clock: Pick<Clock, 'every'>) {

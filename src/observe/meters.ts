@@ -1,4 +1,6 @@
-/** What is counted where it happens: durations and sizes, of which only buckets are kept. */
+/**
+ * Counters and histograms that are updated on the hot path: request counts, latencies and sizes.
+ */
 import { Counter } from 'prom-client';
 import { KiB } from '../bytes.js';
 import type { Clock } from './clock.js';
@@ -11,7 +13,7 @@ export class Meters {
   readonly commandCounts = new CommandCounts();
   readonly calls = new Counter({
     name: 'quorate_client_requests_total',
-    help: 'Calls of the client port answered, by method and gRPC status code',
+    help: 'Completed gRPC requests, by method and status code',
     labelNames: ['method', 'code'] as const,
     registers: [],
     collect: () => {
@@ -21,13 +23,13 @@ export class Meters {
   });
   readonly callSeconds = new Buckets({
     name: 'quorate_client_request_duration_seconds',
-    help: 'From the headers of a call to the end of its reply',
+    help: 'Latency of gRPC requests, from the request headers to the end of the reply',
     label: 'method',
     bounds: callBuckets,
   });
   readonly commands = new Counter({
     name: 'quorate_redis_commands_total',
-    help: 'Commands of Redis clients answered, by name and by the first word of the reply if that is an error',
+    help: 'Completed Redis commands, by command and error code; the error label is empty on success',
     labelNames: ['command', 'error'] as const,
     registers: [],
     collect: () => {
@@ -38,26 +40,29 @@ export class Meters {
   });
   readonly commandSeconds = new Buckets({
     name: 'quorate_redis_command_duration_seconds',
-    help: 'From the arrival of a Redis command to its reply',
+    help: 'Latency of Redis commands, from arrival to reply',
     label: 'command',
     bounds: callBuckets,
   });
   readonly syncSeconds = new Buckets({
     name: 'quorate_raft_log_sync_duration_seconds',
-    help: 'One write of the Raft log with its fdatasync',
+    help: 'Duration of a Raft log write, including its sync',
     bounds: [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1],
   });
   readonly syncBytes = new Buckets({
     name: 'quorate_raft_log_sync_size_bytes',
-    help: 'Size of one write of the Raft log',
+    help: 'Size of a Raft log write',
     bounds: [256, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 4096 * KiB],
   });
   readonly frameBytes = new Buckets({
     name: 'quorate_peer_frame_size_bytes',
-    help: 'Frames sent to other nodes',
+    help: 'Size of the frames sent to other nodes',
     bounds: [128, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 8192 * KiB],
   });
-  /** Calls that have succeeded since the last scrape, by method. */
+  /**
+   * Counts successful RPCs by method since the last scrape. This is cheaper than incrementing the
+   * prom-client counter each time.
+   */
   private readonly newCalls = new Map<string, number>();
   private readonly clock: Pick<Clock, 'monotonicMs'>;
 
@@ -71,7 +76,7 @@ export class Meters {
     return [calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes];
   }
 
-  /** A write of the Raft log begins; the function is to be called when it is durable. */
+  /** Starts timing a Raft log write. Call the returned function when the write is durable. */
   writing(bytes: number): () => void {
     const begunMs = this.clock.monotonicMs();
     this.syncBytes.add(bytes);
@@ -80,7 +85,10 @@ export class Meters {
     };
   }
 
-  /** A Redis command begins; the function is to be called with the code of its error, or with none. */
+  /**
+   * Starts timing a Redis command. Call the returned function with the error code of the reply, or
+   * '' on success.
+   */
   commanding(command: string): (error: string) => void {
     const begunMs = this.clock.monotonicMs();
     return (error) => {
@@ -90,7 +98,9 @@ export class Meters {
     };
   }
 
-  /** A call begins; the function is to be called with its status when it has ended. */
+  /**
+   * Starts timing an RPC. Call the returned function with the gRPC status code when the RPC ends.
+   */
   calling(method: string): (code: string) => void {
     const begunMs = this.clock.monotonicMs();
     return (code) => {

@@ -1,13 +1,13 @@
 /**
- * Every metric of a node, in one place. Components keep plain counters of their own; they are read
- * when somebody scrapes, so that counting costs the hot path nothing. Series of shards are made anew
- * for each scrape: those of a shard that has left the node are gone.
+ * Defines the Prometheus metrics of a node. Components keep plain counters, which are read only at
+ * scrape time, so counting adds almost nothing to the hot path. Per-shard series are rebuilt on
+ * every scrape, so they disappear when a shard leaves the node.
  */
 import { Counter, Gauge, Registry, collectDefaultMetrics } from 'prom-client';
 import type { LoopDelay } from './loop-delay.js';
 import type { Meters } from './meters.js';
 
-/** What one shard looks like at the moment of a scrape; the metadata group is shard 0. */
+/** The state of one replica at scrape time. The metadata group is shard 0. */
 export interface ShardSample {
   readonly shard: number;
   readonly role: string;
@@ -15,13 +15,13 @@ export interface ShardSample {
   readonly commitIndex: number;
   readonly appliedIndex: number;
   readonly lastIndex: number;
-  /** On the leader: entries that the slowest member does not have yet. */
+  /** The number of entries by which the slowest replica lags. Only the leader knows it. */
   readonly logLag: number | undefined;
-  /** Counters and queue lengths of the driver, by name. */
+  /** The counters and queue lengths of the Raft driver, by name. */
   readonly figures: Readonly<Record<string, number>>;
 }
 
-/** What only the leader of a shard knows. */
+/** Log time measurements, which only the leader of a shard can report. */
 export interface ShardTimeSample {
   readonly shard: number;
   /** Log time minus the time that the voters' clocks agree on. */
@@ -41,18 +41,17 @@ export interface QueueSample {
   readonly limit: number;
 }
 
-/** Where the figures come from; every function is called once on each scrape. */
+/** Supplies the values of the metrics. Each function is called at scrape time. */
 export interface MetricsSource {
   readonly shards: () => readonly ShardSample[];
   readonly shardTimes: () => readonly ShardTimeSample[];
   readonly peers: () => readonly PeerSample[];
   readonly queues: () => readonly QueueSample[];
-  /** By the name that the transport, the Raft log and the engine give them. */
+  /** `transport`, `raftLog` and `engine` return stats under the names that those components use. */
   readonly transport: () => Readonly<Record<string, number>>;
   readonly raftLog: () => Readonly<Record<string, number>>;
   readonly engine: () => Readonly<Record<string, number>>;
-  /** By metric name without `quorate_`, with its help. */
-  readonly gauges: readonly (readonly [name: string, help: string, read: () => number])[];
+  readonly gauges: Readonly<Record<NodeGauge, () => number>>;
   readonly forwarded: () => number;
   readonly loopDelay: { read(): LoopDelay };
 }
@@ -67,58 +66,85 @@ interface Family {
   readonly read: (add: Add) => void;
 }
 
+/** Help texts of the gauges that describe the node as a whole, by metric name without `quorate_`. */
+export const nodeGaugeHelp = {
+  clock_offset_seconds: "This node's wall clock minus the time that a majority of nodes agrees on",
+  client_connections: 'Open connections on the gRPC client port',
+  redis_connections: 'Open connections on the Redis ports',
+  client_requests_waiting: 'Client requests in flight',
+  migrations_driven: 'Running migrations whose source shard this node leads',
+  slots_in_migration: 'Slots that are migrating to or from replicas on this node',
+  plain_connections: 'Open plaintext connections to a node that runs with --tls-mode prefer',
+  exposed_without_tls: '1 if other machines can reach this node without TLS, otherwise 0',
+  certificate_days_left:
+    "Days until the node's certificate or a CA in its chain expires; +Inf without TLS",
+  disk_free_bytes: 'Free space on the file system of the data directory',
+  disk_reserve_bytes:
+    'Free space below which the node transfers its leaderships (--disk-reserve-mib)',
+} as const;
+
+type NodeGauge = keyof typeof nodeGaugeHelp;
+
 const engineGauges: readonly (readonly [property: string, name: string, help: string])[] = [
-  ['total-sst-files-size', 'files_bytes', 'Table files on disk'],
-  ['cur-size-all-mem-tables', 'memtables_bytes', 'Memtables'],
-  ['num-immutable-mem-table', 'immutable_memtables', 'Memtables that wait to be flushed'],
-  ['block-cache-usage', 'block_cache_bytes', 'Block cache in use'],
-  ['block-cache-capacity', 'block_cache_capacity_bytes', 'Block cache, limit'],
+  ['total-sst-files-size', 'files_bytes', 'total size of the SST files'],
+  ['cur-size-all-mem-tables', 'memtables_bytes', 'total size of the memtables'],
+  ['num-immutable-mem-table', 'immutable_memtables', 'memtables that wait to be flushed'],
+  ['block-cache-usage', 'block_cache_bytes', 'memory in use by the block cache'],
+  ['block-cache-capacity', 'block_cache_capacity_bytes', 'capacity of the block cache'],
   [
     'estimate-table-readers-mem',
     'table_readers_bytes',
-    'Memory of indexes and filters outside of the block cache',
+    'memory of indexes and filters outside the block cache',
   ],
-  ['estimate-num-keys', 'keys', 'Keys, estimated'],
-  ['compaction-pending', 'compaction_pending', '1 while a compaction is due'],
+  ['estimate-num-keys', 'keys', 'estimated number of keys, including internal records'],
+  ['compaction-pending', 'compaction_pending', '1 while a compaction is pending, otherwise 0'],
   [
     'estimate-pending-compaction-bytes',
     'compaction_pending_bytes',
-    'Bytes that wait for compaction',
+    'estimated size of the compaction backlog',
   ],
-  ['num-running-compactions', 'compactions_running', 'Compactions under way'],
-  ['num-running-flushes', 'flushes_running', 'Flushes under way'],
-  ['is-write-stopped', 'write_stopped', '1 while RocksDB takes no writes'],
+  ['num-running-compactions', 'compactions_running', 'compactions in progress'],
+  ['num-running-flushes', 'flushes_running', 'memtable flushes in progress'],
+  ['is-write-stopped', 'write_stopped', '1 while writes are stopped, otherwise 0'],
   [
     'actual-delayed-write-rate',
     'delayed_write_rate_bytes',
-    'Limit of writes in bytes per second; 0: no limit',
+    'write rate limit during a write stall, in bytes per second; 0 without a stall',
   ],
-  ['background-errors', 'background_errors', 'Errors of background work'],
+  [
+    'background-errors',
+    'background_errors',
+    'number of errors in background flushes and compactions',
+  ],
 ];
 
-const transportCounters: readonly (readonly [property: string, name: string])[] = [
-  ['framesOut', 'frames_sent_total'],
-  ['framesIn', 'frames_received_total'],
-  ['messagesOut', 'messages_sent_total'],
-  ['messagesIn', 'messages_received_total'],
-  ['messagesDropped', 'messages_dropped_total'],
-  ['bytesOut', 'sent_bytes_total'],
-  ['bytesIn', 'received_bytes_total'],
-  ['malformed', 'malformed_frames_total'],
+const transportCounters: readonly (readonly [property: string, name: string, help: string])[] = [
+  ['framesOut', 'frames_sent_total', 'Frames sent to other nodes'],
+  ['framesIn', 'frames_received_total', 'Frames received from other nodes'],
+  ['messagesOut', 'messages_sent_total', 'Raft messages sent to other nodes'],
+  ['messagesIn', 'messages_received_total', 'Raft messages received from other nodes'],
+  [
+    'messagesDropped',
+    'messages_dropped_total',
+    'Raft messages that the transport dropped instead of sending',
+  ],
+  ['bytesOut', 'sent_bytes_total', 'Bytes sent to other nodes'],
+  ['bytesIn', 'received_bytes_total', 'Bytes received from other nodes'],
+  ['malformed', 'malformed_frames_total', 'Malformed frames received from other nodes'],
 ];
 
-const shardCounters: readonly (readonly [figure: string, name: string, help: string])[] = [
-  ['proposals', 'proposals_started_total', 'Proposals appended to the log here'],
-  ['reads', 'reads_total', 'Reads that asked for a read index here'],
+const shardCounters: readonly (readonly [stat: string, name: string, help: string])[] = [
+  ['proposals', 'proposals_started_total', 'Proposals that this replica appended to its Raft log'],
+  ['reads', 'reads_total', 'Reads on this replica that requested a read index'],
   [
     'readRounds',
     'read_rounds_total',
-    'Rounds that confirmed read indexes; reads divided by rounds is the batch size',
+    'Read index confirmation rounds; reads divided by rounds is the mean batch size',
   ],
-  ['snapshotsSent', 'snapshots_sent_total', 'Snapshots offered to followers'],
-  ['snapshotsInstalled', 'snapshots_received_total', 'Snapshots installed here'],
-  ['appliedEntries', 'applied_entries_total', 'Entries applied here'],
-  ['persistBatches', 'persist_batches_total', 'Batches given to the Raft log'],
+  ['snapshotsSent', 'snapshots_sent_total', 'Snapshots that this replica offered to followers'],
+  ['snapshotsInstalled', 'snapshots_received_total', 'Snapshots that this replica installed'],
+  ['appliedEntries', 'applied_entries_total', 'Log entries that this replica applied'],
+  ['persistBatches', 'persist_batches_total', 'Batches that this replica wrote to the Raft log'],
 ];
 
 const proposalOutcomes: readonly (readonly [figure: string, outcome: string])[] = [
@@ -144,14 +170,15 @@ function take({ shards, peers, queues, transport, raftLog, engine }: MetricsSour
 export class Metrics {
   private readonly registry = new Registry();
   private readonly source: MetricsSource;
-  /** Figures of the current scrape. */
+  /** The values collected for the current scrape. */
   private sample: Sample;
 
   constructor(source: MetricsSource, meters: Meters) {
     const { registry } = this;
     this.source = source;
     this.sample = take(source);
-    // Its event-loop figures would wake an idle node a hundred times a second; ours are below.
+    // The default event loop metrics of prom-client would wake an idle node 100 times a second, so
+    // `addLoopDelay` replaces them.
     collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 60_000 });
     for (const { name } of registry.getMetricsAsArray())
       if (name.startsWith('nodejs_eventloop_lag')) registry.removeSingleMetric(name);
@@ -162,21 +189,30 @@ export class Metrics {
     this.addDisk();
     this.addQueues();
     this.addLoopDelay();
-    for (const [name, help, read] of source.gauges) this.addGauge(name, help, read);
-    this.addCounter('forwarded_requests_total', 'Calls passed on to other nodes', source.forwarded);
+    for (const name of Object.keys(nodeGaugeHelp) as NodeGauge[])
+      this.addGauge(name, nodeGaugeHelp[name], source.gauges[name]);
+    this.addCounter(
+      'forwarded_requests_total',
+      'Requests that this node forwarded to other nodes',
+      source.forwarded,
+    );
   }
 
-  /** The text format of Prometheus. */
+  /** Returns all metrics in the Prometheus text format. */
   text(): Promise<string> {
     this.sample = take(this.source);
     return this.registry.metrics();
+  }
+
+  /** Returns the registered prom-client metrics, from which the reference page is generated. */
+  listMetrics(): readonly unknown[] {
+    return this.registry.getMetricsAsArray();
   }
 
   get contentType(): string {
     return this.registry.contentType;
   }
 
-  // ---- kinds of families
 
   private gauges({ name, help, labels = [], read }: Family): void {
     new Gauge({
@@ -228,7 +264,6 @@ export class Metrics {
     });
   }
 
-  // ---- what there is
 
   private addShards(): void {
     const each = (
@@ -253,26 +288,30 @@ export class Metrics {
         }),
       });
     };
-    gauge('term', 'Term', ({ term }) => term);
-    gauge('commit_index', 'Commit index', ({ commitIndex }) => commitIndex);
+    gauge('term', 'Current Raft term of this replica', ({ term }) => term);
+    gauge(
+      'commit_index',
+      'Highest log index that this replica knows to be committed',
+      ({ commitIndex }) => commitIndex,
+    );
     gauge('apply_lag_entries', 'Entries committed but not yet applied on this node', (shard) => {
       return shard.commitIndex - shard.appliedIndex;
     });
     gauge(
       'uncommitted_entries',
-      'Entries in the log of this node that are not known to be committed',
+      'Entries in the log of this replica that are not yet known to be committed',
       (shard) => {
         return shard.lastIndex - shard.commitIndex;
       },
     );
     gauge(
       'log_lag_entries',
-      'Entries that the slowest member lacks; only the leader reports it',
+      'Entries by which the slowest replica lags behind the leader; only the leader reports it',
       (s) => s.logLag,
     );
     this.gauges({
       name: 'shard_role',
-      help: '1 for the role that this replica has',
+      help: 'Always 1; the role label holds the Raft role of this replica',
       labels: ['shard', 'role'],
       read: each(({ role }, labels, add) => {
         add({ ...labels, role }, 1);
@@ -289,7 +328,7 @@ export class Metrics {
       });
     this.counters({
       name: 'shard_proposals_total',
-      help: 'Outcomes of proposals on this node; refused ones were never appended',
+      help: 'Finished proposals by outcome: applied, refused (never appended), overwritten or unknown',
       labels: ['shard', 'outcome'],
       read: each(({ figures }, labels, add) => {
         for (const [figure, outcome] of proposalOutcomes)
@@ -325,14 +364,16 @@ export class Metrics {
         },
       });
     };
-    gauge('connected', '1 while there is a connection', ({ connected }) => Number(connected));
+    gauge('connected', '1 while this node is connected to the peer, otherwise 0', ({ connected }) =>
+      Number(connected),
+    );
     gauge(
       'round_trip_seconds',
-      'Round-trip time of the last probe',
+      'Round-trip time of the last probe to the peer',
       ({ roundTripUs }) => roundTripUs / 1e6,
     );
-    for (const [property, name] of transportCounters)
-      this.addCounter(`peer_${name}`, `All peers together: ${name.replaceAll('_', ' ')}`, () => {
+    for (const [property, name, help] of transportCounters)
+      this.addCounter(`peer_${name}`, help, () => {
         return this.sample.transport[property] ?? 0;
       });
   }
@@ -340,7 +381,7 @@ export class Metrics {
   private addDisk(): void {
     this.addGauge(
       'raft_log_bytes',
-      'Segments of the Raft log on disk',
+      'Total size of the Raft log segment files',
       () => this.sample.raftLog['bytes'] ?? 0,
     );
     this.addGauge('raft_log_live_bytes', 'Bytes of the Raft log that are still needed', () => {
@@ -348,27 +389,27 @@ export class Metrics {
     });
     this.addGauge(
       'raft_log_segments',
-      'Segment files of the Raft log',
+      'Number of Raft log segment files',
       () => this.sample.raftLog['segments'] ?? 0,
     );
     this.addCounter(
       'raft_log_written_bytes_total',
-      'Bytes written to the Raft log since the start',
+      'Bytes written to the Raft log since the node started',
       () => {
         return this.sample.raftLog['writtenBytes'] ?? 0;
       },
     );
     this.addCounter(
       'record_cache_hits_total',
-      'Records read from the record cache',
+      'Record reads served by the record cache',
       () => this.sample.engine['record-cache-hits'] ?? 0,
     );
     this.addCounter(
       'record_cache_misses_total',
-      'Records read from RocksDB',
+      'Record reads that missed the record cache and went to RocksDB',
       () => this.sample.engine['record-cache-misses'] ?? 0,
     );
-    // An engine in memory has none of them.
+    // The in-memory engine reports none of these RocksDB properties.
     for (const [property, name, help] of engineGauges)
       this.gauges({
         name: `engine_${name}`,
@@ -380,7 +421,7 @@ export class Metrics {
       });
     this.gauges({
       name: 'engine_level_files',
-      help: 'RocksDB: table files of a level',
+      help: 'RocksDB: number of SST files in each level',
       labels: ['level'],
       read: (add) => {
         for (const [property, value] of Object.entries(this.sample.engine)) {
@@ -391,7 +432,10 @@ export class Metrics {
     });
   }
 
-  /** Adds the queues. If each shard or peer has one, the longest counts. */
+  /**
+   * Registers the queue gauges. If each shard or peer has its own queue, the gauge reports the
+   * longest one.
+   */
   private addQueues(): void {
     const gauge = (name: string, help: string, read: (queue: QueueSample) => number): void => {
       this.gauges({
@@ -405,16 +449,16 @@ export class Metrics {
     };
     gauge(
       'queue_length',
-      'Current length of the queue, in the unit of its limit',
+      'Current length of a bounded queue, in items or bytes; the longest one if each shard or peer has its own',
       ({ length }) => length,
     );
-    gauge('queue_limit', 'Length at which the queue refuses or drops work', ({ limit }) => limit);
+    gauge('queue_limit', 'Length at which the queue rejects or drops work', ({ limit }) => limit);
   }
 
   private addLoopDelay(): void {
     this.gauges({
       name: 'event_loop_delay_seconds',
-      help: 'Delay of the event loop in the worst ten seconds of the last minute',
+      help: 'Event loop delay, as quantiles of the worst 10-second interval in the last minute',
       labels: ['quantile'],
       read: (add) => {
         const { p50Ms, p99Ms, p999Ms, maxMs } = this.source.loopDelay.read();

@@ -1,20 +1,32 @@
 /**
- * Time that continues while the machine is suspended. CLOCK_MONOTONIC, which `performance.now()` reads,
- * stops then (clock_gettime(2)), and a lease or the age of a state would outlast the suspend.
+ * A monotonic clock that includes time during which the machine was suspended, like CLOCK_BOOTTIME.
+ *
+ * `performance.now()` reads CLOCK_MONOTONIC, which stops during a suspend (clock_gettime(2)). With
+ * that clock alone, a leader that wakes after an hour would still trust its lease, and a stale
+ * replica would seem fresh.
  */
 
 export interface TimeSources {
-  /** Milliseconds; never goes back, and stops in a suspend. */
+  /** Returns monotonic milliseconds, excluding suspends. */
   readonly runningMs: () => number;
-  /** Milliseconds since 1970: cheap to read, and tells at once that there may have been a suspend. */
+  /**
+   * Returns wall-clock milliseconds. It is cheap to read, and a jump immediately signals a possible
+   * suspend.
+   */
   readonly wallMs: () => number;
-  /** Milliseconds since the machine was started, suspends included, in steps of 10; expensive. */
+  /**
+   * Returns milliseconds since boot, including suspends. It has a resolution of 10 ms and is
+   * expensive to read.
+   */
   readonly uptimeMs: () => number;
 }
 
-/** Between two looks at the uptime, if the wall clock runs evenly. */
+/** The interval between uptime checks while the wall clock does not jump. */
 const lookEveryMs = 100;
-/** Above the steps of the uptime, and far below an election timeout. */
+/**
+ * Smaller clock differences are ignored. The value is above the resolution of the uptime and far
+ * below an election timeout.
+ */
 const toleranceMs = 30;
 
 export class SteadyTime {
@@ -31,7 +43,7 @@ export class SteadyTime {
     this.wallAheadMs = sources.wallMs() - this.lookedAtMs;
   }
 
-  /** Milliseconds; never goes back. */
+  /** Returns monotonic milliseconds, including suspends. */
   nowMs(): number {
     const { runningMs, wallMs } = this.sources;
     const now = runningMs();
@@ -46,7 +58,10 @@ export class SteadyTime {
     return now + this.suspendedMs;
   }
 
-  /** In this order a pause in between makes it smaller: the next look finds what this one missed. */
+  /**
+   * Returns the uptime minus the monotonic time. The uptime is read first, so a pause between the
+   * two reads can only underestimate a suspend, which the next check corrects.
+   */
   private uptimeAheadMs(): number {
     const uptimeMs = this.sources.uptimeMs();
     return uptimeMs - this.sources.runningMs();

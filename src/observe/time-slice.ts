@@ -1,6 +1,6 @@
 /**
- * Cooperative time slicing for loops over stored data. The engine reads and writes synchronously, so an `await` of it
- * gives no timer, heartbeat or request a turn. Every such loop therefore calls its `Pause` between two steps:
+ * Cooperative time slicing for loops over stored data. The engine reads and writes synchronously, so awaiting it
+ * lets no timer, heartbeat or request run. Every such loop therefore calls its `Pause` between steps:
  *
  *     const pause = timeSlice(clock);
  *     for (const slot of slots) {
@@ -12,18 +12,27 @@
  */
 import type { Clock } from './clock.js';
 
-/** How long loops may work before the event loop gets a turn. An election needs a silence of 400 ms. */
+/**
+ * The time for which loops may run before they yield to the event loop. It is far below the
+ * election timeout of 400 ms.
+ */
 export const timeSliceMs = 5;
 
-/** Resolves at once while the time slice lasts, and in the next turn of the event loop when it is used up. */
+/**
+ * Resolves immediately while the time slice lasts, and in the next event-loop tick once it is used
+ * up.
+ */
 export type Pause = () => Promise<void>;
 
 type SliceClock = Pick<Clock, 'monotonicMs' | 'endOfTurn'>;
 
-/** The start time of the next slice, for each clock on which a loop waits. */
+/** Holds, for each clock with waiting loops, a promise of the next slice's start time. */
 const nextSlices = new WeakMap<SliceClock, Promise<number>>();
 
-/** Begins a time slice for one loop. After a pause, the caller must check again what may have changed. */
+/**
+ * Starts a time slice for one loop. After each pause, the caller must revalidate any state that may
+ * have changed.
+ */
 export function timeSlice(clock: SliceClock): Pause {
   let startMs = clock.monotonicMs();
   return async () => {
@@ -31,7 +40,10 @@ export function timeSlice(clock: SliceClock): Pause {
   };
 }
 
-/** All waiting loops resume together and share one slice. With a slice each, 100 shards would hold a turn for 500 ms. */
+/**
+ * Waits for the next time slice. All waiting loops resume together and share one slice. With a
+ * slice each, 100 shards would block the event loop for 500 ms.
+ */
 function waitForNextSlice(clock: SliceClock): Promise<number> {
   const waiting = nextSlices.get(clock);
   if (waiting !== undefined) return waiting;

@@ -35,7 +35,7 @@ function problemsOf(given: ConfigSources): readonly string[] {
   throw new Error('the configuration was accepted');
 }
 
-describe('the configuration', () => {
+describe('the server configuration', () => {
   let folder: string;
   beforeEach(() => {
     folder = mkdtempSync(join(tmpdir(), 'quorate-config-'));
@@ -49,7 +49,7 @@ describe('the configuration', () => {
     return path;
   };
 
-  it('prefers flags to the environment, that to the file, and that to defaults', () => {
+  it('gives flags precedence over environment variables, the TOML file and defaults, in that order', () => {
     const path = file('tickMs = 11\nheartbeatTicks = 3\nelectionTicks = 20\nlogLevel = "warn"\n');
     const config = loadConfig({
       file: path,
@@ -64,7 +64,7 @@ describe('the configuration', () => {
     expect(Object.isFrozen(config)).to.equal(true);
   });
 
-  it('reports all mistakes of a file at once, each with its rule and the given value', () => {
+  it('reports all errors in a file at once, each with its rule and the given value', () => {
     const path = file(
       'tickMs = "soon"\nclientAddress = "nowhere"\nengine = "paper"\nleases = 3\nnoSuchOption = 1\n',
     );
@@ -81,28 +81,28 @@ describe('the configuration', () => {
     expect(all).to.contain(`noSuchOption (from ${path}): unknown option`);
   });
 
-  it('compares limits with one another', () => {
+  it('rejects limits that contradict each other', () => {
     const flags = { ...required, electionTicks: '6', heartbeatTicks: '5' };
     expect(problemsOf(sources({ flags })).join()).to.contain('at most half of electionTicks (6)');
   });
 
-  it('requires this node among the first nodes', () => {
+  it('requires --initial-cluster to include this node', () => {
     const flags = { ...required, nodeId: '2' };
     expect(problemsOf(sources({ flags })).join()).to.contain('does not name this node');
   });
 
-  it('names the invalid element of the list of first nodes', () => {
+  it('names the invalid element of --initial-cluster', () => {
     const flags = { ...required, initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=oops' };
     expect(problemsOf(sources({ flags })).join()).to.contain('"2=oops"');
   });
 
-  it('treats an empty variable as not set', () => {
+  it('treats an empty environment variable as unset', () => {
     const environment = { QUORATE_JOIN: '', QUORATE_LABELS: ' ', QUORATE_TICK_MS: '' };
     const config = loadConfig(sources({ environment }));
     expect(config).to.deep.equal(loadConfig(sources()));
   });
 
-  it('names unknown variables, but accepts them', () => {
+  it('lists unknown QUORATE_* variables without rejecting them', () => {
     const environment = {
       QUORATE_DATADIR: '/tmp/y',
       QUORATE_PORT: 'tcp://10.0.0.1:7400',
@@ -114,7 +114,7 @@ describe('the configuration', () => {
     expect(loadConfig(sources({ environment })).tickMs).to.equal(12);
   });
 
-  it('reports where a file is invalid TOML, without complaints about missing options', () => {
+  it('reports the position of a TOML syntax error, and does not report missing options as well', () => {
     const flags = { tickMs: '1' };
     const problems = problemsOf({
       flags,
@@ -126,7 +126,7 @@ describe('the configuration', () => {
     expect(problems[1]).to.match(/^tickMs/);
   });
 
-  it('reports an invalid list once, and not as missing', () => {
+  it('reports an invalid list option once, and not also as missing', () => {
     const { initialCluster: _, nodeId: __, ...flags } = required;
     const problems = problemsOf(sources({ flags: { ...flags, join: 'nowhere' } }));
     expect(problems).to.have.length(1);
@@ -137,12 +137,12 @@ describe('the configuration', () => {
     expect(loadConfig(sources({ file: file('\uFEFFtickMs = 11\n') })).tickMs).to.equal(11);
   });
 
-  it('reports a file that is missing or invalid', () => {
+  it('reports a configuration file that is missing or invalid', () => {
     expect(problemsOf(sources({ file: join(folder, 'absent.toml') })).join()).to.contain('ENOENT');
     expect(problemsOf(sources({ file: file('a = = b') })).join()).to.contain('quorate.toml');
   });
 
-  it('names a missing option', () => {
+  it('names a required option that is missing', () => {
     const nothing = problemsOf(sources({ flags: {} })).join();
     for (const name of ['clusterId', 'dataDirectory']) expect(nothing).to.contain(name);
     const { clusterId, dataDirectory } = required;
@@ -150,7 +150,7 @@ describe('the configuration', () => {
     expect(alone).to.match(/initialCluster.*: is missing.*join/);
   });
 
-  it('accepts either first nodes or nodes to join, and no node id with the latter', () => {
+  it('accepts either --initial-cluster or --join, and rejects --node-id with --join', () => {
     const { clusterId, dataDirectory } = required;
     const joining = { clusterId, dataDirectory, join: '10.0.0.1:7400, 10.0.0.2:7400' };
     const config = loadConfig(sources({ flags: { ...joining, labels: 'host=a,zone=b' } }));
@@ -172,15 +172,15 @@ describe('the configuration', () => {
   });
 });
 
-describe('an address', () => {
+describe('address parsing', () => {
   for (const text of ['127.0.0.1:7400', 'node-1:1', '[::1]:65535']) {
-    it(`can be ${text}`, () => {
+    it(`accepts ${text}`, () => {
       const address = parseAddress(text);
       expect(address && formatAddress(address)).to.equal(text);
     });
   }
   for (const text of ['', 'host', ':1', 'host:', 'host:65536', 'a b:1', '::1:80']) {
-    it(`cannot be '${text}'`, () => {
+    it(`rejects '${text}'`, () => {
       expect(parseAddress(text)).to.equal(undefined);
     });
   }

@@ -26,7 +26,7 @@ describe('the identity of a data directory', () => {
     ['another node', { clusterId: 'c', nodeId: 2 }],
     ['another cluster', { clusterId: 'd', nodeId: 1 }],
   ] as const) {
-    it(`excludes ${what}, names both in the error, and stays unchanged`, () => {
+    it(`rejects ${what} with an error that names both identities, and leaves the file unchanged`, () => {
       Identity.open({ directory, clusterId: 'c', nodeId: 1 });
       const before = readFileSync(join(directory, 'identity.json'), 'utf8');
       expect(() => Identity.open({ directory, ...other }))
@@ -39,7 +39,7 @@ describe('the identity of a data directory', () => {
     });
   }
 
-  it('is refused if its file is damaged', () => {
+  it('rejects a corrupt identity file', () => {
     writeFileSync(join(directory, 'identity.json'), '{"version":1');
     expect(() => Identity.open({ directory, clusterId: 'c', nodeId: 1 })).to.throw(
       IdentityMismatch,
@@ -47,7 +47,7 @@ describe('the identity of a data directory', () => {
     );
   });
 
-  it('R24: includes the directory of each peer, also after restarts', () => {
+  it('R24: remembers the directory id of each peer across restarts', () => {
     const id = Buffer.alloc(16, 7);
     Identity.open({ directory, clusterId: 'c', nodeId: 1 }).remember(2, id);
     const again = Identity.open({ directory, clusterId: 'c', nodeId: 1 });

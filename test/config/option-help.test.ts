@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { describeOption, optionNames } from '../../src/config/config.js';
 
 describe('the help of a server option', () => {
-  it('has its meaning, its default and its environment variable', () => {
+  it('shows the description, the default and the environment variable of every option', () => {
     for (const name of optionNames)
       expect(describeOption(name), name).to.match(
         /^\S+ .{10,}(\(default: .+\)|\(required.*\)) \[QUORATE_\w+\]$/,
@@ -14,7 +14,7 @@ describe('the help of a server option', () => {
     expect(describeOption('leases')).to.include('(default: false)');
   });
 
-  it('names the unit of a size or a duration', () => {
+  it('names the unit of every size and duration option', () => {
     const units = { Ms: /milliseconds|\bms\b/, Mib: /MiB/, Bytes: /bytes/, Percent: /percent/ };
     for (const [suffix, unit] of Object.entries(units))
       for (const name of optionNames.filter((each) => each.includes(suffix)))

@@ -8,9 +8,9 @@ function textOf(metric: Histogram): Promise<string> {
   return registry.metrics();
 }
 
-describe('buckets', () => {
+describe('the fast histogram', () => {
   for (const label of [undefined, 'method'])
-    it(`are scraped as a histogram of prom-client is, with ${label ? 'a' : 'no'} label`, async () => {
+    it(`produces the same scrape output as a prom-client histogram with ${label ? 'a' : 'no'} label`, async () => {
       const [head, bounds] = [{ name: 'x', help: 'y' }, [0.5, 2]];
       const ours = new Buckets({ ...head, bounds, ...(label && { label }) });
       const theirs = new Histogram({

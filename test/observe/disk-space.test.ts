@@ -3,8 +3,8 @@ import { MiB } from '../../src/bytes.js';
 import { DiskSpace } from '../../src/observe/disk-space.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-describe('the free disk space', () => {
-  it('R46: makes the engine free deleted data from time to time while it is below the reserve', async () => {
+describe('the disk space monitor', () => {
+  it('R46: periodically reclaims the space of deleted data while free space is below the reserve', async () => {
     const clock = new ManualClock();
     let freeBytes = 400 * MiB;
     const asked: number[] = [];

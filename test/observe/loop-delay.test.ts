@@ -4,11 +4,11 @@ import { ManualClock } from '../support/manual-clock.js';
 
 const turns = (ms: number): Promise<void> => new Promise((resolve) => setTimeout(resolve, ms));
 
-describe('the delay of the event loop', () => {
-  it('is the highest of the last minute, for every reader', async () => {
+describe('the event loop delay metric', () => {
+  it('reports the highest delay of the last minute, and is not reset by reading', async () => {
     const clock = new ManualClock();
     const window = new LoopDelayWindow(clock);
-    // The meter has to have looked once before.
+    // The meter needs one sample before it can detect a delay.
     await turns(50);
     const until = performance.now() + 300;
     while (performance.now() < until);

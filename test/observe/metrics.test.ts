@@ -1,4 +1,5 @@
 import { expect } from 'chai';
+import { emptyMetricsSource } from '../../scripts/reference/metrics-page.js';
 import { LoopDelayMeter } from '../../src/observe/loop-delay.js';
 import { Meters } from '../../src/observe/meters.js';
 import { Metrics, type MetricsSource, type ShardSample } from '../../src/observe/metrics.js';
@@ -35,7 +36,7 @@ async function withMetrics(run: (stage: Stage) => Promise<void>): Promise<void> 
     transport: () => ({ framesOut: 9 }),
     raftLog: () => ({ bytes: 4096 }),
     engine: () => ({ 'block-cache-usage': 77, 'num-files-at-level0': 4 }),
-    gauges: [['disk_free_bytes', 'Free', () => 5e9]],
+    gauges: { ...emptyMetricsSource.gauges, disk_free_bytes: () => 5e9 },
     forwarded: () => 8,
     loopDelay,
   };
@@ -62,14 +63,14 @@ describe('metrics', () => {
       const families = ours(await scrape());
       expect(families.length).to.be.above(40);
       for (const { name, type, help } of families) {
-        expect(help, name).to.match(/^\S.{2,}/);
+        expect(help, name).to.match(/^\S+( \S+){3,}/);
         expect(name.endsWith('_total'), name).to.equal(type === 'counter');
         expect(name, 'base units').not.to.match(/_(ms|us|mib|kb|millis\w*)(_|$)/);
         if (type === 'histogram') expect(name).to.match(/_(seconds|bytes)$/);
       }
     }));
 
-  it('have the values of the components, by shard, peer and queue', () =>
+  it('report the values of the components, labelled by shard, peer and queue', () =>
     withMetrics(async ({ scrape }) => {
       const families = await scrape();
       const shard = { shard: '1' };
@@ -94,7 +95,7 @@ describe('metrics', () => {
       ).to.be.at.least(0);
     }));
 
-  it('count the commands of Redis clients anew for each scrape, whatever INFO has reset', () =>
+  it('keep counting Redis commands across scrapes and after CONFIG RESETSTAT', () =>
     withMetrics(async ({ scrape, meters }) => {
       meters.commanding('get')('');
       meters.commanding('get')('MOVED');
@@ -108,7 +109,7 @@ describe('metrics', () => {
       expect(gets).to.deep.equal([2, 1]);
     }));
 
-  it('have durations in seconds, in buckets', () =>
+  it('record durations in seconds, in histogram buckets', () =>
     withMetrics(async ({ scrape, meters, clock }) => {
       const ended = meters.calling('Put');
       const durable = meters.writing(5000);
@@ -129,7 +130,7 @@ describe('metrics', () => {
       expect(sync.find((sample) => sample.name.endsWith('_sum'))?.value).to.equal(0.015);
     }));
 
-  it('disappear with a shard that leaves the node, and count nothing twice', () =>
+  it('drop the series of a shard that leaves the node, and count nothing twice', () =>
     withMetrics(async (stage) => {
       const before = await stage.scrape();
       expect(valueOf(before, 'quorate_shard_reads_total', { shard: '1' })).to.equal(12);
@@ -143,7 +144,7 @@ describe('metrics', () => {
         ).to.deep.equal([]);
     }));
 
-  it('have a limited number of lines for each of 1,000 shards', () =>
+  it('stay within 20 series per shard with 1,000 shards', () =>
     withMetrics(async (stage) => {
       const count = (families: ReadonlyMap<string, Family>, withShard: boolean): number =>
         ours(families)

@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { existsSync } from 'node:fs';
 import { checkOpenTableFiles } from '../../src/node/open-files.js';
 
-describe("RocksDB's tables and the limit of open files", () => {
+describe('the open file limit check', () => {
   const tables = { 'num-files-at-level0': 2, 'num-files-at-level6': 499, 'block-cache-usage': 1e9 };
 
-  it('cause a warning from half of the limit on, with both numbers and the remedy', () => {
+  it('warns when RocksDB tables reach half of the limit, and names both numbers and the remedy', () => {
     expect(checkOpenTableFiles(tables, 1002)).to.equal(undefined);
     expect(checkOpenTableFiles(tables, 1000))
       .to.include('501 table files')
@@ -13,9 +13,9 @@ describe("RocksDB's tables and the limit of open files", () => {
       .and.to.include('LimitNOFILE');
   });
 
-  it('use the limit of this process', () => {
+  it('reads the open file limit of this process', () => {
     expect(checkOpenTableFiles({ 'num-files-at-level6': 1 })).to.equal(undefined);
-    // Elsewhere than on Linux it is not known.
+    // The limit can be read only on Linux.
     const isKnown = existsSync('/proc/self/limits');
     const warning = checkOpenTableFiles({ 'num-files-at-level6': 2 ** 40 });
     expect(warning !== undefined).to.equal(isKnown);

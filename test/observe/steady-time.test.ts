@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { SteadyTime } from '../../src/observe/steady-time.js';
 
-/** A machine whose clocks are set by hand. */
+/** Simulates a machine whose clocks the test advances manually. */
 class Machine {
   running = 5000;
   wall = 1_000_000;
@@ -27,7 +27,7 @@ class Machine {
   }
 }
 
-describe('steady time', () => {
+describe('the suspend-aware monotonic clock', () => {
   it('R33: includes the time while the machine was suspended', () => {
     const machine = new Machine();
     const { time } = machine;

@@ -13,7 +13,7 @@ describe('a time slice', () => {
     }
   }
 
-  it('takes no turn of the event loop while it lasts', async () => {
+  it('does not yield to the event loop before the slice is used up', async () => {
     const clock = new ManualClock();
     let hadTurn = false;
     clock.endOfTurn(() => (hadTurn = true));
@@ -21,13 +21,13 @@ describe('a time slice', () => {
     expect(hadTurn).to.equal(false);
   });
 
-  it('gives the event loop a turn after 5 ms of work', async () => {
+  it('yields to the event loop after 5 ms of work', async () => {
     const clock = new ManualClock();
     const stallMs = await longestStall(clock, () => work(clock, 100, () => undefined));
     expect(stallMs).to.equal(timeSliceMs);
   });
 
-  it('is shared by all loops that wait, and each of them advances', async () => {
+  it('is shared by all waiting loops, and each loop makes progress', async () => {
     const clock = new ManualClock();
     const order: number[] = [];
     const loops = (): Promise<void[]> =>
