@@ -8,8 +8,8 @@ import {
   describeOption,
   loadConfig,
   optionNames,
-  strangeVariables,
-  variable,
+  findUnknownVariables,
+  readVariable,
   type Config,
 } from './config/config.js';
 import { CertificateError } from './auth/credentials.js';
@@ -37,7 +37,7 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
     .option(
       '--config <file>',
       'TOML file with options (QUORATE_CONFIG)',
-      variable(process.env, 'QUORATE_CONFIG'),
+      readVariable(process.env, 'QUORATE_CONFIG'),
     )
     .option('--print-config', 'print the options in force as JSON, and exit')
     .showHelpAfterError('(--help lists the options)')
@@ -79,7 +79,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   let nodeId = plan === undefined ? config.nodeId : 0;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
   exitOnUncaughtErrors(log);
-  const variables = strangeVariables(process.env);
+  const variables = findUnknownVariables(process.env);
   if (variables.length > 0)
     log(
       'warn',

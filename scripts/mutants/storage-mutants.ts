@@ -63,8 +63,8 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'topology-copy-not-synced',
     breaks: 'The new topology file replaces the old one before it is durable (R45)',
     file: 'src/config/durable-file.ts',
-    find: 'fs.writeFileSync(beside, text, { flush: true, mode });',
-    replace: 'fs.writeFileSync(beside, text, { mode });',
+    find: 'fs.writeFileSync(temporaryPath, text, { flush: true, mode });',
+    replace: 'fs.writeFileSync(temporaryPath, text, { mode });',
     checks: [tests('cluster/topology-copy')],
   },
   {

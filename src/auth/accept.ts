@@ -88,7 +88,7 @@ export class TlsPorts {
   private beginSome(): void {
     if (this.isScheduled || this.waiting.size === 0) return;
     this.isScheduled = true;
-    this.options.clock.endOfTurn(() => {
+    this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
       let left = handshakesPerTurn;
       for (const [socket, begin] of this.waiting) {

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { hashOf } from '../auth/access.js';
 import { identityIn } from '../auth/identity.js';
 import type { QuorateClient } from '../client/index.js';
-import { isFurtherInstance } from '../config/instance-label.js';
+import { isSecondaryInstance } from '../config/instance-label.js';
 
 const dayMs = 86_400_000;
 const firstTokenDays = 365;
@@ -40,7 +40,7 @@ export async function nodesWithoutTls(
   const { nodes } = await client.topology();
   // Instance 1 answers for its host. Right after `cluster init` the others have joined, but may not listen yet.
   const present = nodes.filter(
-    ({ state, labels }) => state !== 'removed' && !isFurtherInstance(labels),
+    ({ state, labels }) => state !== 'removed' && !isSecondaryInstance(labels),
   );
   const modes = await Promise.all(
     present.map(async ({ nodeId, clientAddress }) => {

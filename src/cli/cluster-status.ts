@@ -1,6 +1,6 @@
 /** `quorate cluster status|version`: the whole cluster on one screen. */
 import type { QuorateClient } from '../client/index.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { slotsOf, readOverview, type GroupOverview, type Overview } from './cluster-overview.js';
 import { isOpen, movedText, progressOf } from './migration-progress.js';
 import type { ClientFlags } from './options.js';
@@ -20,12 +20,12 @@ export async function clusterStatus(client: QuorateClient, flags: ClientFlags): 
 export async function clusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
   const { clusterId, version } = topology;
-  const level = levelSaid(topology.level);
+  const level = decodeClusterLevel(topology.level);
   if (nodes.some(({ reply }) => reply === undefined)) process.exitCode = ExitCode.unhealthy;
   const programs = nodes.map(({ node, reply }) => ({
     node: node.nodeId,
     version: reply?.version ?? null,
-    level: reply === undefined ? null : levelSaid(reply.level),
+    level: reply === undefined ? null : decodeClusterLevel(reply.level),
     uptimeMs: reply?.uptimeMs ?? null,
   }));
   if (flags.output === 'json') {
@@ -38,7 +38,7 @@ export async function clusterVersion(client: QuorateClient, flags: ClientFlags):
     nodes.map(({ node, reply, error }) => [
       String(node.nodeId),
       reply?.version ?? paint.red(error),
-      reply === undefined ? '' : String(levelSaid(reply.level)),
+      reply === undefined ? '' : String(decodeClusterLevel(reply.level)),
       reply === undefined ? '' : formatAge(reply.uptimeMs),
       node.clientAddress,
     ]),

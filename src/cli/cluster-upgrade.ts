@@ -1,6 +1,6 @@
 /** `quorate cluster upgrade`: raises the cluster's level once every node runs a program that knows it. */
 import type { QuorateClient } from '../client/index.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { readOverview, type NodeStatus } from './cluster-overview.js';
 import { change } from './metadata-change.js';
 import type { ClientFlags } from './options.js';
@@ -21,8 +21,8 @@ interface Candidate {
 /** Rejects with Unhealthy when nodes are in the way. The metadata leader checks them again itself. */
 export async function upgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
-  const has = levelSaid(topology.level);
-  const wanted = Math.max(has, ...nodes.map(({ reply }) => levelSaid(reply?.level)));
+  const has = decodeClusterLevel(topology.level);
+  const wanted = Math.max(has, ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)));
   const candidates = nodes.map((node) => candidateOf(node, wanted));
   const inTheWay = candidates.filter(({ problem }) => problem !== '');
   if (inTheWay.length > 0 || flags.dryRun === true) {
@@ -46,7 +46,7 @@ function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candid
       level: null,
       problem: `${error}: start it, or remove it (quorate node remove ${node.nodeId})`,
     };
-  const level = levelSaid(reply.level);
+  const level = decodeClusterLevel(reply.level);
   const problem =
     level < wanted
       ? `runs ${reply.version}, which supports level ${level}: install the new program`

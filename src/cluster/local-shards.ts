@@ -16,7 +16,7 @@ import {
 import type { Engine, RecoveredGroup } from '../../storage/index.js';
 import type { Group } from '../group/group.js';
 import type { Host } from '../group/host.js';
-import { firstLevel } from '../config/level.js';
+import { baseClusterLevel } from '../config/level.js';
 import {
   metadataGroup,
   findRunningReplacement,
@@ -327,7 +327,7 @@ export class LocalShards {
     if (machine === undefined) throw new Error(`shard ${id} was opened without its state machine`);
     const initialSlots = (): ShardRecord['birthSlots'] | undefined =>
       this.topology === undefined ? undefined : findShard(this.topology, id)?.birthSlots;
-    const level = (): number => this.topology?.level ?? firstLevel;
+    const level = (): number => this.topology?.level ?? baseClusterLevel;
     const shard = new Shard({ group, machine, clock, log, onFatal, initialSlots, level });
     this.shards.set(id, { id, group, shard });
     return group;

@@ -2,7 +2,7 @@
  * A node that was started with other addresses than before tells the cluster, which follows it there.
  * It repeats this until the topology has them.
  */
-import { belowLevel } from '../config/level.js';
+import { checkClusterLevel } from '../config/level.js';
 import type { CommandOf } from '../meta/commands.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -40,7 +40,10 @@ export class AddressAnnouncer {
     const { own, topology, proposeMetaCommand, log } = this.options;
     this.isAnnouncing = true;
     try {
-      const levelError = belowLevel('a new address of a node', { has: topology().level, needs: 4 });
+      const levelError = checkClusterLevel('a new address of a node', {
+        has: topology().level,
+        needs: 4,
+      });
       if (levelError !== undefined) throw levelError;
       await proposeMetaCommand({ kind: 'moveNode', ...own });
       log('info', { ...own }, 'told the cluster the new addresses of this node');

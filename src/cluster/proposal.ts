@@ -3,7 +3,7 @@
  * entry it does the same in programs of every version (R41, D16).
  */
 import { invalid, KvError } from '../errors.js';
-import { belowLevel, firstLevel, programLevel } from '../config/level.js';
+import { checkClusterLevel, baseClusterLevel, supportedClusterLevel } from '../config/level.js';
 import { requiredCommandVersion, type CommandOf, type MetaCommand } from '../meta/commands.js';
 import { openMigrations } from '../meta/migrations.js';
 import { describePin, findPinByKey } from '../meta/pins.js';
@@ -38,8 +38,8 @@ export function prepareProposal(
     // A node that joins meanwhile was not asked.
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
   }
-  const needs = Math.max(firstLevel, requiredCommandVersion(command));
-  const error = belowLevel(`'${command.kind}'`, { has: topology.level, needs });
+  const needs = Math.max(baseClusterLevel, requiredCommandVersion(command));
+  const error = checkClusterLevel(`'${command.kind}'`, { has: topology.level, needs });
   if (error !== undefined) throw error;
   if (command.kind === 'enableRights') checkTlsForPermissions(command, leaderState);
   if (command.kind === 'unpinKeys') {
@@ -102,10 +102,10 @@ function withInitialLevel(
     if (level !== undefined) return level;
     throw unavailable(`node ${id} has not connected yet: start it, then try again`);
   });
-  const level = Math.min(programLevel, ...levels);
-  const error = belowLevel('a restore', { has: level, needs: requiredCommandVersion(plain) });
+  const level = Math.min(supportedClusterLevel, ...levels);
+  const error = checkClusterLevel('a restore', { has: level, needs: requiredCommandVersion(plain) });
   if (error !== undefined && plain.restoring !== undefined) throw error;
-  return level > firstLevel ? { ...plain, level } : plain;
+  return level > baseClusterLevel ? { ...plain, level } : plain;
 }
 
 /** Throws with the nodes that are in the way. */

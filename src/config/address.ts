@@ -7,7 +7,7 @@ export interface Address {
 }
 
 /** The default Redis port is the client port minus this offset, for example 7379 for 7400. */
-export const redisPortDistance = 21;
+export const redisPortOffset = 21;
 
 /** Parses "127.0.0.1:7400", "node-1:7400" or "[::1]:7400". Returns undefined for any other form. */
 export function parseAddress(text: string): Address | undefined {

@@ -19,7 +19,7 @@ export interface ClusterMember {
   readonly client: Address;
 }
 
-const integer = (
+const integerOption = (
   min: number,
   max: number,
 ): z.ZodPipe<z.ZodUnknown, z.ZodTransform<number, unknown>> =>
@@ -35,49 +35,52 @@ const integer = (
     }
     context.addIssue({
       code: 'custom',
-      message: `must be an integer from ${min} to ${max}, got ${show(value)}`,
+      message: `must be an integer from ${min} to ${max}, got ${formatValue(value)}`,
     });
     return z.NEVER;
   });
 
-const flag = z.unknown().transform((value, context) => {
+const booleanOption = z.unknown().transform((value, context) => {
   if (typeof value === 'boolean') return value;
   if (value === 'true' || value === 'false') return value === 'true';
-  context.addIssue({ code: 'custom', message: `must be true or false, got ${show(value)}` });
+  context.addIssue({ code: 'custom', message: `must be true or false, got ${formatValue(value)}` });
   return z.NEVER;
 });
 
 /** The limit on --instances equals the maximum number of nodes in a cluster. */
 const instancesMax = 256;
 
-const instanceCount = z.unknown().transform((value, context): number | 'auto' => {
-  const count = value === 'auto' ? value : integer(1, instancesMax).safeParse(value).data;
+const instanceCountOption = z.unknown().transform((value, context): number | 'auto' => {
+  const count = value === 'auto' ? value : integerOption(1, instancesMax).safeParse(value).data;
   if (count !== undefined) return count;
   context.addIssue({
     code: 'custom',
-    message: `must be auto or an integer from 1 to ${instancesMax}, got ${show(value)}`,
+    message: `must be auto or an integer from 1 to ${instancesMax}, got ${formatValue(value)}`,
   });
   return z.NEVER;
 });
 
-const address = z.unknown().transform((value, context) => {
+const addressOption = z.unknown().transform((value, context) => {
   const parsed = typeof value === 'string' ? parseAddress(value) : undefined;
   if (parsed !== undefined) return parsed;
   context.addIssue({
     code: 'custom',
-    message: `must be host:port (e.g. 127.0.0.1:7400), got ${show(value)}`,
+    message: `must be host:port (e.g. 127.0.0.1:7400), got ${formatValue(value)}`,
   });
   return z.NEVER;
 });
 
-const addressOrOff = z.unknown().transform((value, context) => {
+const addressOrOffOption = z.unknown().transform((value, context) => {
   const parsed = typeof value === 'string' ? parseAddress(value) : undefined;
   if (value === 'off' || parsed !== undefined) return parsed ?? 'off';
-  context.addIssue({ code: 'custom', message: `must be host:port or off, got ${show(value)}` });
+  context.addIssue({
+    code: 'custom',
+    message: `must be host:port or off, got ${formatValue(value)}`,
+  });
   return z.NEVER;
 });
 
-const choice = <const T extends readonly string[]>(
+const enumOption = <const T extends readonly string[]>(
   names: T,
 ): z.ZodPipe<z.ZodUnknown, z.ZodTransform<T[number], unknown>> =>
   z.unknown().transform((value, context) => {
@@ -85,18 +88,18 @@ const choice = <const T extends readonly string[]>(
     if (found !== undefined) return found;
     context.addIssue({
       code: 'custom',
-      message: `must be one of ${names.join(', ')}, got ${show(value)}`,
+      message: `must be one of ${names.join(', ')}, got ${formatValue(value)}`,
     });
     return z.NEVER;
   });
 
-const text = (
+const patternOption = (
   pattern: RegExp,
   rule: string,
 ): z.ZodPipe<z.ZodUnknown, z.ZodTransform<string, unknown>> =>
   z.unknown().transform((value, context) => {
     if (typeof value === 'string' && pattern.test(value)) return value;
-    context.addIssue({ code: 'custom', message: `${rule}, got ${show(value)}` });
+    context.addIssue({ code: 'custom', message: `${rule}, got ${formatValue(value)}` });
     return z.NEVER;
   });
 
@@ -104,14 +107,14 @@ const text = (
  * Parses --initial-cluster, such as "1=127.0.0.1:7401/127.0.0.1:7400,2=...": node id, peer address,
  * client address.
  */
-const members = z.unknown().transform((value, context): readonly ClusterMember[] => {
+const membersOption = z.unknown().transform((value, context): readonly ClusterMember[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [];
   const parsed = parts.map(parseMember);
   const bad = parts.find((_part, at) => parsed[at] === undefined);
   if (parts.length === 0 || bad !== undefined) {
     context.addIssue({
       code: 'custom',
-      message: `must list node=peer-address/client-address, separated by commas, got ${show(bad ?? value)}`,
+      message: `must list node=peer-address/client-address, separated by commas, got ${formatValue(bad ?? value)}`,
     });
     return z.NEVER;
   }
@@ -119,13 +122,13 @@ const members = z.unknown().transform((value, context): readonly ClusterMember[]
 });
 
 /** Parses a comma-separated list of addresses, such as "10.0.0.1:7400,10.0.0.2:7400". */
-const addresses = z.unknown().transform((value, context): readonly string[] => {
+const addressListOption = z.unknown().transform((value, context): readonly string[] => {
   const parts = typeof value === 'string' ? value.split(',').map((part) => part.trim()) : [''];
   const bad = parts.find((part) => parseAddress(part) === undefined);
   if (bad === undefined) return parts;
   context.addIssue({
     code: 'custom',
-    message: `must list host:port, separated by commas, got ${show(bad)}`,
+    message: `must list host:port, separated by commas, got ${formatValue(bad)}`,
   });
   return z.NEVER;
 });
@@ -137,7 +140,7 @@ const labels = z.unknown().transform((value, context): readonly string[] => {
   if (bad === undefined) return parts;
   context.addIssue({
     code: 'custom',
-    message: `must list name=value, separated by commas, got ${show(bad)}`,
+    message: `must list name=value, separated by commas, got ${formatValue(bad)}`,
   });
   return z.NEVER;
 });
@@ -151,74 +154,74 @@ function parseMember(part: string): ClusterMember | undefined {
   return { node, peer, client };
 }
 
-function show(value: unknown): string {
+function formatValue(value: unknown): string {
   return value === undefined ? 'nothing' : JSON.stringify(value);
 }
 
 const schema = z
   .strictObject({
-    clusterId: text(
+    clusterId: patternOption(
       /^[A-Za-z0-9._-]{1,64}$/,
       'must be 1 to 64 letters, digits, dots, dashes',
     ).describe('name of the cluster, the same on all its nodes (required)'),
-    nodeId: integer(0, 0xffff_ffff)
+    nodeId: integerOption(0, 0xffff_ffff)
       .default(0)
       .describe(
         'id of this node in --initial-cluster; 0 with --join, where the cluster assigns it',
       ),
-    dataDirectory: text(/./, 'must name a directory').describe(
+    dataDirectory: patternOption(/./, 'must name a directory').describe(
       'directory for the data of this node (required)',
     ),
-    instances: instanceCount
+    instances: instanceCountOption
       .optional()
       .describe(
         'number of nodes to run as one service, or auto for one per core (default: one node)',
       ),
-    clientAddress: address
+    clientAddress: addressOption
       .default({ host: '127.0.0.1', port: 7400 })
       .describe('host:port that this node listens on and advertises for gRPC clients'),
-    peerAddress: address
+    peerAddress: addressOption
       .default({ host: '127.0.0.1', port: 7401 })
       .describe('host:port that this node listens on and advertises for Raft traffic'),
-    listenHost: text(/^\S*$/, 'must be the address of an interface')
+    listenHost: patternOption(/^\S*$/, 'must be the address of an interface')
       .default('')
       .describe(
         'interface for the client, peer and Redis ports, such as 0.0.0.0 (default: the host of each address)',
       ),
-    httpAddress: address
+    httpAddress: addressOption
       .default({ host: '127.0.0.1', port: 7402 })
       .describe('host:port of /metrics, /healthz and /readyz'),
-    redisAddress: addressOrOff
+    redisAddress: addressOrOffOption
       .optional()
       .describe('host:port for Redis Cluster clients, or off (default: the client port minus 21)'),
-    redisAnnounce: address
+    redisAnnounce: addressOption
       .optional()
       .describe(
         'host:port advertised to Redis Cluster clients, for example behind NAT (default: --redis-address)',
       ),
-    redisPlainAddress: address
+    redisPlainAddress: addressOption
       .optional()
       .describe('host:port for Redis clients without cluster mode (default: none)'),
-    redisFlush: flag
+    redisFlush: booleanOption
       .default(false)
       .describe('whether Redis clients may delete all keys with FLUSHALL'),
-    tls: text(/./, 'must name a directory')
+    tls: patternOption(/./, 'must name a directory')
       .optional()
       .describe(
         'directory with ca.crt, tls.crt and tls.key; enables TLS on all ports (default: no TLS)',
       ),
-    tlsMode: choice(['prefer', 'require'])
+    tlsMode: enumOption(['prefer', 'require'])
       .default('require')
       .describe('with --tls: require, or prefer to accept plaintext connections too'),
-    tlsName: text(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case')
+    tlsName: patternOption(/^[a-z0-9-]+(\.[a-z0-9-]+)+$/, 'must be a DNS name in lower case')
       .default('node.quorate')
       .describe('DNS name that identifies a node in its certificate'),
-    initialCluster: members
+    initialCluster: membersOption
       .default([])
       .describe(
         'bootstrap members of a new cluster, as ID=PEER-ADDRESS/CLIENT-ADDRESS,... (required without --join)',
       ),
-    join: addresses
+    join: addressListOption
       .default([])
       .describe(
         'client addresses of a running cluster to join, separated by commas (default: none)',
@@ -228,84 +231,84 @@ const schema = z
       .describe(
         'node labels as NAME=VALUE,...; a shard has at most one replica per host label (default: none)',
       ),
-    weight: integer(1, 1000)
+    weight: integerOption(1, 1000)
       .default(100)
       .describe('share of replicas and leaders that this node gets, relative to the other nodes'),
-    engine: choice(['rocksdb', 'memory'])
+    engine: enumOption(['rocksdb', 'memory'])
       .default('rocksdb')
       .describe(
         'storage engine: rocksdb, or memory to rebuild the state from the Raft log at each start',
       ),
-    tickMs: integer(5, 1000).default(25).describe('length of a Raft tick, in milliseconds'),
-    electionTicks: integer(4, 1000)
+    tickMs: integerOption(5, 1000).default(25).describe('length of a Raft tick, in milliseconds'),
+    electionTicks: integerOption(4, 1000)
       .default(16)
       .describe(
         'minimum election timeout, in ticks; each timeout is randomized up to twice this value',
       ),
-    heartbeatTicks: integer(1, 500).default(4).describe('heartbeat interval, in ticks'),
-    quietAfterMs: integer(0, 3_600_000)
+    heartbeatTicks: integerOption(1, 500).default(4).describe('heartbeat interval, in ticks'),
+    quietAfterMs: integerOption(0, 3_600_000)
       .default(5000)
       .describe(
         'idle time after which a Raft group stops its heartbeats, in milliseconds; 0 for never',
       ),
-    migrationTimeGapMs: integer(0, 86_400_000)
+    migrationTimeGapMs: integerOption(0, 86_400_000)
       .default(2000)
       .describe(
         'how much a migration to this node may shorten TTLs when the log times of the two shards differ, in milliseconds; 0 for no limit',
       ),
-    leases: flag
+    leases: booleanOption
       .default(false)
       .describe(
         'whether leaders serve LEASE reads without a quorum round; assumes bounded clock drift',
       ),
-    leasePercent: integer(10, 80)
+    leasePercent: integerOption(10, 80)
       .default(60)
       .describe('duration of a leader lease, in percent of the election timeout'),
-    segmentMib: integer(1, 4096)
+    segmentMib: integerOption(1, 4096)
       .default(64)
       .describe('size of a Raft log segment file, in MiB; values above 2048 act as 2048'),
-    engineMemoryMib: integer(8, 1024 * 1024)
+    engineMemoryMib: integerOption(8, 1024 * 1024)
       .default(128)
       .describe('memory for the memtables and block cache of RocksDB, in MiB'),
-    diskReserveMib: integer(0, 1024 * 1024)
+    diskReserveMib: integerOption(0, 1024 * 1024)
       .default(256)
       .describe(
         'free disk space below which the node transfers its leaderships and rejects writes, in MiB',
       ),
-    logKeptMib: integer(1, 1024 * 1024)
+    logKeptMib: integerOption(1, 1024 * 1024)
       .default(32)
       .describe('Raft log that each group retains so that slow followers need no snapshot, in MiB'),
-    keyBytesMax: integer(1, 64 * 1024)
+    keyBytesMax: integerOption(1, 64 * 1024)
       .default(4 * 1024)
       .describe('maximum key size, in bytes'),
-    valueBytesMax: integer(1, 64 * MiB)
+    valueBytesMax: integerOption(1, 64 * MiB)
       .default(MiB)
       .describe('maximum value size, in bytes'),
-    requestBytesMax: integer(1024, 256 * MiB)
+    requestBytesMax: integerOption(1024, 256 * MiB)
       .default(4 * MiB)
       .describe('maximum request size, in bytes; use the same value on all nodes'),
-    batchLengthMax: integer(1, 1_000_000)
+    batchLengthMax: integerOption(1, 1_000_000)
       .default(10_000)
       .describe('maximum number of operations in a batch or transaction'),
-    uncommittedMib: integer(1, 4096)
+    uncommittedMib: integerOption(1, 4096)
       .default(64)
       .describe(
         'limit on the uncommitted log of a group, above which its leader rejects writes, in MiB',
       ),
     // The maximum stays below 30 s, after which a supervisor kills an instance that has not
     // stopped.
-    stopDelayMs: integer(0, 20_000)
+    stopDelayMs: integerOption(0, 20_000)
       .default(0)
       .describe(
         'time to keep serving after SIGTERM while health checks fail, so that load balancers can drain the node, in milliseconds',
       ),
-    http2: choice(['node', 'lean'])
+    http2: enumOption(['node', 'lean'])
       .default('lean')
       .describe('HTTP/2 implementation of the client port: lean, or node for node:http2'),
-    unaryDoor: choice(['http2', 'grpc'])
+    unaryDoor: enumOption(['http2', 'grpc'])
       .default('http2')
       .describe('handler of unary KV requests: http2 (built in), or grpc for the slower grpc-js'),
-    logLevel: choice(['debug', 'info', 'warn', 'error', 'silent'])
+    logLevel: enumOption(['debug', 'info', 'warn', 'error', 'silent'])
       .default('info')
       .describe('minimum log level: debug, info, warn, error or silent'),
   })
@@ -399,7 +402,7 @@ export function environmentName(option: string): string {
  * Reads an environment variable. A blank value counts as unset, because Compose files expand an
  * unset `${JOIN}` to "".
  */
-export function variable(
+export function readVariable(
   environment: ConfigSources['environment'],
   name: string,
 ): string | undefined {
@@ -407,15 +410,15 @@ export function variable(
   return value?.trim() === '' ? undefined : value;
 }
 
-const otherVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKEN'];
+const nonOptionVariables = ['QUORATE_CONFIG', 'QUORATE_ENDPOINTS', 'QUORATE_TOKEN'];
 
 /**
  * Lists QUORATE_* variables that match no option. They are probably misspelled, but they only cause
  * a warning, because Kubernetes sets QUORATE_PORT and similar variables for a service named
  * "quorate".
  */
-export function strangeVariables(environment: ConfigSources['environment']): readonly string[] {
-  const known = new Set([...optionNames.map(environmentName), ...otherVariables]);
+export function findUnknownVariables(environment: ConfigSources['environment']): readonly string[] {
+  const known = new Set([...optionNames.map(environmentName), ...nonOptionVariables]);
   return Object.keys(environment).filter((name) => name.startsWith('QUORATE_') && !known.has(name));
 }
 
@@ -427,30 +430,31 @@ export function loadConfig(sources: ConfigSources): Config {
   const problems: string[] = [];
   const origins = new Map<string, string>();
   const merged: Record<string, unknown> = {};
-  const take = (name: string, value: unknown, origin: string): void => {
+  const setOption = (name: string, value: unknown, origin: string): void => {
     if (value === undefined) return;
     merged[name] = value;
     origins.set(name, origin);
   };
-  for (const [name, value] of Object.entries(readFile(sources.file, problems))) {
-    take(name, value, sources.file ?? '');
+  for (const [name, value] of Object.entries(readConfigFile(sources.file, problems))) {
+    setOption(name, value, sources.file ?? '');
   }
   for (const name of optionNames) {
     const from = environmentName(name);
-    take(name, variable(sources.environment, from), from);
+    setOption(name, readVariable(sources.environment, from), from);
   }
-  for (const [name, value] of Object.entries(sources.flags)) take(name, value, `flag ${name}`);
+  for (const [name, value] of Object.entries(sources.flags)) setOption(name, value, `flag ${name}`);
   const checked = schema.safeParse(merged);
   if (checked.success && problems.length === 0) return Object.freeze(checked.data);
   // If the file could not be read, do not report missing options, because the file may define them.
-  const isKnown = problems.length === 0;
+  const wasFileRead = problems.length === 0;
   for (const issue of checked.error?.issues ?? []) {
-    if (isKnown || origins.has(String(issue.path[0]))) problems.push(...describe(issue, origins));
+    if (wasFileRead || origins.has(String(issue.path[0])))
+      problems.push(...formatIssue(issue, origins));
   }
   throw new ConfigInvalid(problems);
 }
 
-function readFile(path: string | undefined, problems: string[]): Record<string, unknown> {
+function readConfigFile(path: string | undefined, problems: string[]): Record<string, unknown> {
   if (path === undefined) return {};
   try {
     // Strip the byte order mark that some Windows editors write.
@@ -463,7 +467,7 @@ function readFile(path: string | undefined, problems: string[]): Record<string, 
   }
 }
 
-function describe(issue: z.core.$ZodIssue, origins: ReadonlyMap<string, string>): string[] {
+function formatIssue(issue: z.core.$ZodIssue, origins: ReadonlyMap<string, string>): string[] {
   const from = (name: string): string => {
     const origin = origins.get(name);
     return origin === undefined ? '' : ` (from ${origin})`;

@@ -7,9 +7,9 @@ import { dirname, resolve } from 'node:path';
  * content is durable when the function returns.
  */
 export function writeFileDurably(path: string, text: string, mode = 0o666): void {
-  const beside = `${path}.new`;
-  fs.writeFileSync(beside, text, { flush: true, mode });
-  renameDurably(beside, path);
+  const temporaryPath = `${path}.new`;
+  fs.writeFileSync(temporaryPath, text, { flush: true, mode });
+  renameDurably(temporaryPath, path);
 }
 
 /** Renames a file within one directory, and syncs that directory to make the rename durable. */

@@ -6,10 +6,10 @@ import { dirname, join } from 'node:path';
  * is none.
  */
 export function findUp(name: string): string {
-  for (let folder = import.meta.dirname; ; folder = dirname(folder)) {
-    const candidate = join(folder, name);
+  for (let directory = import.meta.dirname; ; directory = dirname(directory)) {
+    const candidate = join(directory, name);
     if (existsSync(candidate)) return candidate;
-    if (dirname(folder) === folder)
+    if (dirname(directory) === directory)
       throw new Error(`${name} not found above ${import.meta.dirname}`);
   }
 }

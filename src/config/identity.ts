@@ -15,7 +15,7 @@ import { messageOf } from '../errors.js';
 
 export const identityFile = 'identity.json';
 /** This suffix is appended to the name of an identity file that must never be used again. */
-const givenUp = '.given-up';
+const retiredSuffix = '.given-up';
 const directoryIdBytes = 16;
 
 const hexId = z.string().regex(new RegExp(`^[0-9a-f]{${2 * directoryIdBytes}}$`));
@@ -28,7 +28,7 @@ const schema = z.strictObject({
   peers: z.record(z.string(), hexId),
 });
 
-type Fields = z.output<typeof schema>;
+type IdentityFields = z.output<typeof schema>;
 
 /**
  * Thrown if the data directory belongs to another node or cluster, cannot be created, or has a
@@ -52,9 +52,9 @@ export class Identity {
   /** True if this process created the identity file. */
   readonly isNew: boolean;
   private readonly path: string;
-  private fields: Fields;
+  private fields: IdentityFields;
 
-  private constructor(path: string, fields: Fields, isNew: boolean) {
+  private constructor(path: string, fields: IdentityFields, isNew: boolean) {
     this.path = path;
     this.fields = fields;
     this.isNew = isNew;
@@ -68,13 +68,13 @@ export class Identity {
     const { directory, clusterId, nodeId, hasData = false } = options;
     const path = join(directory, identityFile);
     if (!existsSync(path)) {
-      if (hasData || hasRaftLog(directory)) throw lostIdentity(path);
+      if (hasData || hasRaftLog(directory)) throw createMissingIdentityError(path);
       const directoryId = randomBytes(directoryIdBytes).toString('hex');
-      const fields: Fields = { version: 1, clusterId, nodeId, directoryId, peers: {} };
-      writeDurably(path, fields);
+      const fields: IdentityFields = { version: 1, clusterId, nodeId, directoryId, peers: {} };
+      writeIdentityFile(path, fields);
       return new Identity(path, fields, true);
     }
-    return new Identity(path, ownFields(path, options), false);
+    return new Identity(path, readOwnIdentity(path, options), false);
   }
 
   /**
@@ -85,7 +85,7 @@ export class Identity {
    */
   static openToJoin(options: IdentityOptions): Identity {
     const path = join(options.directory, identityFile);
-    const nodeId = existsSync(path) ? parse(path).nodeId : 0;
+    const nodeId = existsSync(path) ? readIdentityFile(path).nodeId : 0;
     return Identity.open({ ...options, nodeId });
   }
 
@@ -96,7 +96,7 @@ export class Identity {
   static checkOwner(options: IdentityOptions & { readonly nodeId: number }): void {
     const path = join(options.directory, identityFile);
     if (!existsSync(path)) return;
-    ownFields(path, { ...options, nodeId: options.nodeId || parse(path).nodeId });
+    readOwnIdentity(path, { ...options, nodeId: options.nodeId || readIdentityFile(path).nodeId });
   }
 
   /**
@@ -110,7 +110,7 @@ export class Identity {
         `${directory} is not the data directory of a node: no ${identityFile}`,
       );
     }
-    const { clusterId, nodeId } = parse(path);
+    const { clusterId, nodeId } = readIdentityFile(path);
     return { clusterId, nodeId };
   }
 
@@ -118,9 +118,9 @@ export class Identity {
    * Reads the directory id in hexadecimal, or returns undefined if there is no identity file.
    * Throws IdentityMismatch if the file is corrupt.
    */
-  static directoryIdOf(directory: string): string | undefined {
+  static readDirectoryId(directory: string): string | undefined {
     const path = join(directory, identityFile);
-    return existsSync(path) ? parse(path).directoryId : undefined;
+    return existsSync(path) ? readIdentityFile(path).directoryId : undefined;
   }
 
   /** The node id, or 0 while a joining node has not been assigned one. */
@@ -129,9 +129,9 @@ export class Identity {
   }
 
   /** Durably stores the node id that the cluster assigned when the node joined. */
-  settle(nodeId: number): void {
+  assignNodeId(nodeId: number): void {
     const fields = { ...this.fields, nodeId };
-    writeDurably(this.path, fields);
+    writeIdentityFile(this.path, fields);
     this.fields = fields;
   }
 
@@ -139,12 +139,12 @@ export class Identity {
    * Deletes a newly created identity file after the cluster has rejected the node, so that the
    * directory can be reused.
    */
-  forget(): void {
+  deleteIfNew(): void {
     if (this.isNew) rmSync(this.path);
   }
 
   /** True once this node has connected to at least one peer. */
-  get hasMetPeers(): boolean {
+  get hasKnownPeers(): boolean {
     return Object.keys(this.fields.peers).length > 0;
   }
 
@@ -152,8 +152,8 @@ export class Identity {
    * Renames the identity file, so that no node can start from this directory again. Called when the
    * node has lost data that it had acknowledged (R24).
    */
-  giveUp(): void {
-    renameDurably(this.path, `${this.path}${givenUp}`);
+  retire(): void {
+    renameDurably(this.path, `${this.path}${retiredSuffix}`);
   }
 
   /** The random 16-byte id of this data directory. */
@@ -179,17 +179,17 @@ export class Identity {
     const fields = { ...this.fields, peers };
     // Update memory only after the write has succeeded, so that a failed write is retried on the
     // next connection.
-    writeDurably(this.path, fields);
+    writeIdentityFile(this.path, fields);
     this.fields = fields;
   }
 }
 
 /** Reads the identity file. Throws IdentityMismatch if it belongs to another node or cluster. */
-function ownFields(
+function readOwnIdentity(
   path: string,
   { directory, clusterId, nodeId }: IdentityOptions & { readonly nodeId: number },
-): Fields {
-  const fields = parse(path);
+): IdentityFields {
+  const fields = readIdentityFile(path);
   if (fields.nodeId === 0 && fields.clusterId !== clusterId) {
     throw new IdentityMismatch(
       `data directory ${directory} is joining cluster '${fields.clusterId}', ` +
@@ -206,7 +206,7 @@ function ownFields(
   return fields;
 }
 
-function parse(path: string): Fields {
+function readIdentityFile(path: string): IdentityFields {
   try {
     return schema.parse(JSON.parse(readFileSync(path, 'utf8')));
   } catch (error) {
@@ -228,8 +228,8 @@ function hasRaftLog(directory: string): boolean {
   return existsSync(path) && readdirSync(path).some((name) => name.endsWith('.segment'));
 }
 
-function lostIdentity(path: string): IdentityMismatch {
-  if (existsSync(`${path}${givenUp}`)) {
+function createMissingIdentityError(path: string): IdentityMismatch {
+  if (existsSync(`${path}${retiredSuffix}`)) {
     return new IdentityMismatch(
       `${path} was given up: the disk lacks data that this node has acknowledged. Move the directory away ` +
         'and add the node to the cluster as a new one',
@@ -254,6 +254,6 @@ export function makeDataDirectory(directory: string): void {
   }
 }
 
-function writeDurably(path: string, fields: Fields): void {
+function writeIdentityFile(path: string, fields: IdentityFields): void {
   writeFileDurably(path, `${JSON.stringify(fields, undefined, 2)}\n`);
 }

@@ -10,16 +10,16 @@
 import { KvError } from '../errors.js';
 
 /** The level of a cluster that was never upgraded, and of versions that do not report a level. */
-export const firstLevel = 3;
+export const baseClusterLevel = 3;
 
 /** The highest cluster level that this version supports. */
-export const programLevel = 5;
+export const supportedClusterLevel = 5;
 
 /**
  * Decodes the level field of a message. Old versions omit the field, which protobuf decodes as 0.
  */
-export function levelSaid(level = 0): number {
-  return level === 0 ? firstLevel : level;
+export function decodeClusterLevel(level = 0): number {
+  return level === 0 ? baseClusterLevel : level;
 }
 
 /**
@@ -27,7 +27,7 @@ export function levelSaid(level = 0): number {
  * otherwise undefined. Call it before proposing anything. `what` is the subject of the error
  * message, such as 'a restore'.
  */
-export function belowLevel(
+export function checkClusterLevel(
   what: string,
   { has, needs }: { readonly has: number; readonly needs: number },
 ): KvError | undefined {

@@ -44,12 +44,12 @@ export interface ApiLimits {
 }
 
 /** The overhead of a migration record in addition to its key and value. */
-const recordHeadBytes = 64;
+const recordOverheadBytes = 64;
 /**
  * Extra capacity for the largest session record (1024 results of 4 KiB) and for a chunk that was
  * already full when a change was added to it.
  */
-const beyondBytes = 8 * MiB;
+const stepHeadroomBytes = 8 * MiB;
 /** The largest log entry that fits in one frame between nodes (src/transport/frame.ts). */
 const entryBytesLimit = 288 * MiB;
 
@@ -58,8 +58,8 @@ const entryBytesLimit = 288 * MiB;
  * can be a request of maximum size with one record per operation.
  */
 export function stepBytesMax(requestBytesMax: number, batchLengthMax: number): number {
-  const changeBytes = requestBytesMax + batchLengthMax * recordHeadBytes;
-  return Math.min(changeBytes + beyondBytes, entryBytesLimit);
+  const changeBytes = requestBytesMax + batchLengthMax * recordOverheadBytes;
+  return Math.min(changeBytes + stepHeadroomBytes, entryBytesLimit);
 }
 
 export const defaultLimits: ApiLimits = {

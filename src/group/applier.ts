@@ -138,7 +138,7 @@ export class Applier<R> {
   private readonly nextTurn = async (): Promise<void> => {
     const { clock } = this.driver.dependencies;
     await new Promise<void>((resolve) => {
-      clock.endOfTurn(resolve);
+      clock.atEndOfTick(resolve);
     });
     this.resume();
   };

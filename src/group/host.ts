@@ -364,7 +364,7 @@ export class Host {
   private passSoon(): void {
     if (this.passScheduled) return;
     this.passScheduled = true;
-    this.options.clock.endOfTurn(() => {
+    this.options.clock.atEndOfTick(() => {
       this.pass();
     });
   }

@@ -38,7 +38,7 @@ export function findNodeInDirectory(
   topology: Topology | undefined,
 ): NodeRecord | undefined {
   if (!hasJoined(directory)) return undefined;
-  const directoryId = Identity.directoryIdOf(directory);
+  const directoryId = Identity.readDirectoryId(directory);
   return topology?.nodes.find((node) => node.directoryId === directoryId);
 }
 

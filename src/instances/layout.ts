@@ -3,7 +3,7 @@
  * `--instances`, so a single node grows without moving a file. The others join its cluster. Pure.
  */
 import { join } from 'node:path';
-import { formatAddress, redisPortDistance, type Address } from '../config/address.js';
+import { formatAddress, redisPortOffset, type Address } from '../config/address.js';
 import type { Config } from '../config/config.js';
 
 /**
@@ -50,7 +50,7 @@ export function instanceConfig(host: Config, instance: number): Config {
 export function listInstancePorts(host: Config, instance: number): readonly InstancePort[] {
   const config = instanceConfig(host, instance);
   const { clientAddress: client, listenHost } = config;
-  const redis = { ...client, port: client.port - redisPortDistance };
+  const redis = { ...client, port: client.port - redisPortOffset };
   return (
     ['clientAddress', 'peerAddress', 'httpAddress', 'redisAddress', 'redisPlainAddress'] as const
   ).flatMap((option) => {

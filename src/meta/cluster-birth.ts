@@ -1,7 +1,7 @@
 /** Creates the first topology of a cluster (`init`). The same command again changes nothing. */
 import { createHash } from 'node:crypto';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
-import { firstLevel } from '../config/level.js';
+import { baseClusterLevel } from '../config/level.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import { slotCount } from '../slots/slot.js';
 import type { CommandOf, Rejection } from './commands.js';
@@ -102,7 +102,7 @@ function withInitialNodes(topology: Topology, command: InitCommand): Topology | 
   return {
     ...next,
     clusterId: command.clusterId,
-    level: command.level ?? firstLevel,
+    level: command.level ?? baseClusterLevel,
     nodes,
     metadata,
     settings: initialSettings(),

@@ -14,7 +14,7 @@
  */
 import { z } from 'zod';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
-import { firstLevel } from '../config/level.js';
+import { baseClusterLevel } from '../config/level.js';
 import { anySlot, slotCount } from '../slots/slot.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import {
@@ -49,7 +49,7 @@ const headerSchema = z.strictObject({
   clusterId: z.string(),
   birth: z.string(),
   version: int,
-  level: int.default(firstLevel),
+  level: int.default(baseClusterLevel),
   metadata: z.array(replica),
   generation: int.exactOptional(),
   settings: z.record(z.string(), int),
@@ -247,7 +247,7 @@ function encodeHeader(topology: Topology): string {
     clusterId,
     birth,
     version,
-    ...(level === firstLevel ? {} : { level }),
+    ...(level === baseClusterLevel ? {} : { level }),
     metadata: metadata.map(canonicalReplica),
     ...(generation === undefined ? {} : { generation }),
     settings: sorted,
@@ -266,7 +266,7 @@ function encodeHeader(topology: Topology): string {
 
 /** Chooses the lowest format that fits, so that older programs can read it until something new is used. */
 function chooseFormatVersion({ level, next, removedShards }: Topology): number {
-  if (level > firstLevel) return 4;
+  if (level > baseClusterLevel) return 4;
   if (next.pin > slotCount) return 3;
   return next.migration > 1 || removedShards.length > 0 ? 2 : 1;
 }

@@ -9,7 +9,7 @@ import {
   type NodeId,
   type ReplicaId,
 } from '../../raft/index.js';
-import { firstLevel } from '../config/level.js';
+import { baseClusterLevel } from '../config/level.js';
 import type { SlotMap, SlotRange } from '../slots/slot-map.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
@@ -207,7 +207,7 @@ export const emptyTopology: Topology = {
   clusterId: '',
   birth: '',
   version: 0,
-  level: firstLevel,
+  level: baseClusterLevel,
   nodes: [],
   metadata: [],
   shards: [],

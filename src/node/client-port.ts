@@ -89,7 +89,7 @@ export class ClientPort {
       grpcEndpoint,
       tls: infrastructure.tls.ports,
       budget: infrastructure.budget,
-      onCall: (path) => infrastructure.meters.calling(methodName(path)),
+      onCall: (path) => infrastructure.meters.startRpc(methodName(path)),
     });
     this.httpEndpoint = await HttpEndpoint.open({
       address: config.httpAddress,

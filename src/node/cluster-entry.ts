@@ -5,7 +5,7 @@ import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import type { Identity } from '../config/identity.js';
 import { invalid, KvError } from '../errors.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 import type { Topology } from '../meta/topology.js';
 import type { MetadataCalls } from '../router/metadata-calls.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
@@ -60,8 +60,8 @@ export class ClusterAdmission {
         `this is cluster '${config.clusterId}', not '${clusterId}': correct --join or --cluster-id`,
       );
     }
-    if (levelSaid(level) < view.topology.level)
-      throw binaryTooOldError(levelSaid(level), view.topology.level);
+    if (decodeClusterLevel(level) < view.topology.level)
+      throw binaryTooOldError(decodeClusterLevel(level), view.topology.level);
     const command = {
       kind: 'addNode',
       directoryId: Buffer.from(directoryId).toString('hex'),

@@ -18,11 +18,11 @@ import { KvError } from '../errors.js';
 import { Host, type RaftSettings } from '../group/host.js';
 import { DiskOutdated } from '../group/recover.js';
 import { hasKeys } from '../group/removed-replicas.js';
-import { programLevel } from '../config/level.js';
+import { supportedClusterLevel } from '../config/level.js';
 import { realPlatform, type Platform, type NodeIdentity, type PeerTransport } from './machine.js';
 import { NodeTls } from './node-tls.js';
 import type { Topology } from '../meta/topology.js';
-import { stopwatchOf, type Clock } from '../observe/clock.js';
+import { createStopwatch, type Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { Meters } from '../observe/meters.js';
 import type { MetricsSource } from '../observe/metrics.js';
@@ -88,12 +88,12 @@ async function openStorage(
     const raftLog = await RaftLog.open(
       {
         directory: join(config.dataDirectory, 'raft-log'),
-        mustExist: hasData || identity.hasMetPeers,
+        mustExist: hasData || identity.hasKnownPeers,
         ...segmentSizes(config),
         aheadBytesMax: 256 * KiB,
         tailBytesMax: 4 * MiB,
         onFailure: options.onFatal,
-        onWrite: (bytes) => meters.writing(bytes),
+        onWrite: (bytes) => meters.startLogWrite(bytes),
       },
       platform.raftLog,
     );
@@ -144,14 +144,14 @@ async function loadInitialTopology(
       clientAddress: formatAddress(config.clientAddress),
       labels: [...config.labels],
       weight: config.weight,
-      level: programLevel,
+      level: supportedClusterLevel,
     },
     joining,
   ).catch((error: unknown) => {
-    if (error instanceof KvError && error.code === 'KV_INVALID') identity.forget();
+    if (error instanceof KvError && error.code === 'KV_INVALID') identity.deleteIfNew();
     throw error;
   });
-  identity.settle(joined.nodeId);
+  identity.assignNodeId(joined.nodeId);
   log('info', { joined: joined.nodeId }, 'joined the cluster');
   return joined.topology;
 }
@@ -189,7 +189,7 @@ export async function openInfrastructure(
   options: InfrastructureOptions,
 ): Promise<NodeInfrastructure> {
   const { config, log, clock, onFatal, platform = realPlatform } = options;
-  const meters = new Meters(stopwatchOf(clock));
+  const meters = new Meters(createStopwatch(clock));
   const tls = new NodeTls(options);
   await tls.verify();
   const budget = createConnectionBudget(options);
@@ -200,7 +200,7 @@ export async function openInfrastructure(
     clusterId: config.clusterId,
     nodeId: nodeId(identity.nodeId),
     directoryId: identity.directoryId,
-    level: programLevel,
+    level: supportedClusterLevel,
   };
   const transport = platform.createTransport({
     own,
@@ -235,7 +235,7 @@ export async function openInfrastructure(
     seed: platform.randomSeed(),
     readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,
     onFatal: (error) => {
-      if (error instanceof DiskOutdated) identity.giveUp();
+      if (error instanceof DiskOutdated) identity.retire();
       onFatal(error);
     },
   });

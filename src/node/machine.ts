@@ -31,7 +31,7 @@ export type PeerTransport = Transport &
 
 export type NodeIdentity = Pick<
   Identity,
-  'nodeId' | 'directoryId' | 'hasMetPeers' | 'settle' | 'forget' | 'giveUp' | 'known' | 'remember'
+  'nodeId' | 'directoryId' | 'hasKnownPeers' | 'assignNodeId' | 'deleteIfNew' | 'retire' | 'known' | 'remember'
 >;
 
 export interface Platform {

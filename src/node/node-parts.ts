@@ -24,7 +24,7 @@ import {
   type InfrastructureOptions,
   type NodeInfrastructure,
 } from './foundations.js';
-import { programLevel } from '../config/level.js';
+import { supportedClusterLevel } from '../config/level.js';
 import { getGroupGeneration, type Topology } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import { DiskSpace } from '../observe/disk-space.js';
@@ -94,7 +94,9 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
     engine,
     getClientAddress: (node) => addressOf(node) ?? '',
     getNodeLevel: (node) =>
-      node === own ? programLevel : transport.peers().find((peer) => peer.node === node)?.level,
+      node === own
+        ? supportedClusterLevel
+        : transport.peers().find((peer) => peer.node === node)?.level,
     hasTls: config.tls !== undefined,
     onTopology,
   });

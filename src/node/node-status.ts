@@ -12,7 +12,7 @@ import { listCatchUpWarnings } from './bulk-warnings.js';
 import { collectPeerAddresses } from './foundations.js';
 import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
-import { programLevel } from '../config/level.js';
+import { supportedClusterLevel } from '../config/level.js';
 import { metadataGroup, findShard } from '../meta/topology.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { reportedMs } from '../shard/log-time.js';
@@ -151,7 +151,7 @@ export class NodeStatus {
       raftLogBytes: raftLog.statistics().bytes,
       diskFreeBytes: disk.freeBytes,
       diskFull: disk.full,
-      level: programLevel,
+      level: supportedClusterLevel,
       redisAddress: transport.redisAddress,
       ...tls,
       warnings: [

@@ -3,7 +3,7 @@
  * plain one, which forwards everything, only where the operator wants it.
  */
 import { KiB, MiB } from '../bytes.js';
-import { formatAddress, parseAddress, redisPortDistance, type Address } from '../config/address.js';
+import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { packageVersion } from '../config/package-version.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology.js';
@@ -70,7 +70,7 @@ export class RedisPorts {
         limits,
         clock,
         deadlines,
-        endOfTurn: host.beforePass.bind(host),
+        atEndOfTick: host.beforePass.bind(host),
       }),
       messages: services.messages,
       cursors: new ScanCursors(),
@@ -79,7 +79,7 @@ export class RedisPorts {
       mayFlush: config.redisFlush,
       countKeys: () => services.countKeys(),
       wallMs: () => clock.wallMs(),
-      onCommand: (name) => meters.commanding(name),
+      onCommand: (name) => meters.startRedisCommand(name),
       onMalformed: (name) => {
         meters.commandCounts.addMalformed(name);
       },
@@ -129,7 +129,7 @@ export class RedisPorts {
   private buildInfoSections(): Readonly<Record<string, Section>> {
     const { user, system } = process.cpuUsage();
     const { clock, infrastructure } = this.options.components;
-    const figures = [...infrastructure.meters.commandCounts.figures()];
+    const figures = [...infrastructure.meters.commandCounts.stats()];
     const uptimeSeconds = Math.floor((clock.monotonicMs() - this.startedMs) / 1000);
     const rss = process.memoryUsage.rss();
     return {
@@ -182,7 +182,7 @@ export class RedisPorts {
   private defaultAddress(): Address {
     const { config, view } = this.options.components;
     const { host, port } = config.clientAddress;
-    const address = { host, port: port - redisPortDistance };
+    const address = { host, port: port - redisPortOffset };
     const text = formatAddress(address);
     const owner = view.topology.nodes.find(({ clientAddress, peerAddress }) => {
       const other = parseAddress(clientAddress);

@@ -5,7 +5,7 @@
  */
 import { Histogram, type MetricObjectWithValues, type MetricValueWithName } from 'prom-client';
 
-export interface BucketsOptions {
+export interface FastHistogramOptions {
   readonly name: string;
   readonly help: string;
   /** The name of the histogram's only label, if it has one. */
@@ -20,19 +20,19 @@ interface Series {
   readonly counts: Float64Array;
 }
 
-export class Buckets extends Histogram {
-  private readonly options: BucketsOptions;
+export class FastHistogram extends Histogram {
+  private readonly options: FastHistogramOptions;
   private readonly series = new Map<string, Series>();
 
-  constructor(options: BucketsOptions) {
+  constructor(options: FastHistogramOptions) {
     const labelNames = options.label === undefined ? [] : [options.label];
     super({ name: options.name, help: options.help, labelNames, registers: [] });
     this.options = options;
-    if (options.label === undefined) this.seriesOf('');
+    if (options.label === undefined) this.getSeries('');
   }
 
   add(value: number, label = ''): void {
-    const series = this.seriesOf(label);
+    const series = this.getSeries(label);
     const { bounds } = this.options;
     let at = 0;
     while (at < bounds.length && value > (bounds[at] ?? 0)) at++;
@@ -66,7 +66,7 @@ export class Buckets extends Histogram {
     return { name, help, type: 'histogram', values };
   }
 
-  private seriesOf(label: string): Series {
+  private getSeries(label: string): Series {
     let series = this.series.get(label);
     if (series === undefined) {
       series = { sum: 0, counts: new Float64Array(this.options.bounds.length + 1) };

@@ -27,7 +27,7 @@ export interface Clock {
    * Calls `run` at the end of the current event-loop tick, after pending I/O has been read, like
    * `setImmediate`.
    */
-  endOfTurn(run: () => void): void;
+  atEndOfTick(run: () => void): void;
 }
 
 /**
@@ -58,7 +58,7 @@ export const systemClock: Clock = {
       clearTimeout(timer);
     };
   },
-  endOfTurn(run) {
+  atEndOfTick(run) {
     setImmediate(run);
   },
 };
@@ -67,7 +67,7 @@ export const systemClock: Clock = {
  * Returns a cheaper clock for measuring durations in metrics. It skips suspend detection, which
  * saves one read of the wall clock.
  */
-export function stopwatchOf(clock: Clock): Pick<Clock, 'monotonicMs'> {
+export function createStopwatch(clock: Clock): Pick<Clock, 'monotonicMs'> {
   return clock === systemClock ? { monotonicMs: () => performance.now() } : clock;
 }
 
@@ -76,6 +76,6 @@ const settled = Promise.resolve();
 /**
  * Runs `run` as a microtask. Unlike `queueMicrotask`, it does not allocate an async-hooks resource.
  */
-export function soon(run: () => void): void {
+export function runAsMicrotask(run: () => void): void {
   void settled.then(run);
 }

@@ -4,7 +4,7 @@
  */
 
 /** The stats of one Redis command, as INFO commandstats reports them. */
-export interface CommandFigures {
+export interface CommandStats {
   /** The number of executions, including those that failed. */
   readonly calls: number;
   readonly seconds: number;
@@ -13,7 +13,7 @@ export interface CommandFigures {
   readonly failed: number;
 }
 
-interface Count {
+interface CommandCounter {
   seconds: number;
   /** The number of commands with a wrong number of arguments. */
   malformed: number;
@@ -22,23 +22,23 @@ interface Count {
 }
 
 /** These Redis error codes mean that the command was not executed. */
-const rejections: ReadonlySet<string> = new Set(
+const rejectionCodes: ReadonlySet<string> = new Set(
   'MOVED,ASK,CROSSSLOT,CLUSTERDOWN,TRYAGAIN,OOM'.split(','),
 );
 
 export class CommandCounts {
-  private readonly counts = new Map<string, Count>();
+  private readonly counts = new Map<string, CommandCounter>();
   /** The totals at the last reset, which `stats()` subtracts. */
-  private before: ReadonlyMap<string, CommandFigures> = new Map();
+  private before: ReadonlyMap<string, CommandStats> = new Map();
 
   add(command: string, error: string, seconds: number): void {
-    const count = this.countOf(command);
+    const count = this.getCounter(command);
     count.seconds += seconds;
     count.replies.set(error, (count.replies.get(error) ?? 0) + 1);
   }
 
   addMalformed(command: string): void {
-    this.countOf(command).malformed++;
+    this.getCounter(command).malformed++;
     this.add(command, 'ERR', 0);
   }
 
@@ -49,13 +49,15 @@ export class CommandCounts {
   }
 
   reset(): void {
-    this.before = new Map([...this.counts].map(([command, count]) => [command, figuresOf(count)]));
+    this.before = new Map(
+      [...this.counts].map(([command, count]) => [command, computeStats(count)]),
+    );
   }
 
   /** Yields the stats since the last reset, omitting commands that were not used. */
-  *figures(): Iterable<readonly [command: string, figures: CommandFigures]> {
+  *stats(): Iterable<readonly [command: string, figures: CommandStats]> {
     for (const [command, count] of this.counts) {
-      const now = figuresOf(count);
+      const now = computeStats(count);
       const before = this.before.get(command) ?? { calls: 0, seconds: 0, rejected: 0, failed: 0 };
       const since = {
         calls: now.calls - before.calls,
@@ -67,7 +69,7 @@ export class CommandCounts {
     }
   }
 
-  private countOf(command: string): Count {
+  private getCounter(command: string): CommandCounter {
     const known = this.counts.get(command);
     if (known !== undefined) return known;
     const count = { seconds: 0, malformed: 0, replies: new Map<string, number>() };
@@ -76,12 +78,12 @@ export class CommandCounts {
   }
 }
 
-function figuresOf({ seconds, malformed, replies }: Count): CommandFigures {
+function computeStats({ seconds, malformed, replies }: CommandCounter): CommandStats {
   let [all, rejected, done] = [0, malformed, 0];
   for (const [error, count] of replies) {
     all += count;
     if (error === '') done += count;
-    if (rejections.has(error)) rejected += count;
+    if (rejectionCodes.has(error)) rejected += count;
   }
   return { calls: all - rejected, seconds, rejected, failed: all - rejected - done };
 }

@@ -9,27 +9,27 @@ import type { Cancel, Clock } from './clock.js';
  * The polling interval. A fast disk writes about 50 MB in this time, so the reserve must be larger
  * than that.
  */
-const everyMs = 100;
+const pollIntervalMs = 100;
 
 /**
  * While the node writes nothing, only other processes can fill the disk, so only every tenth poll
  * measures it.
  */
-const idleLooks = 10;
+const idlePollsPerMeasurement = 10;
 
 /**
  * A nearly full disk counts as healthy again once its free space reaches this multiple of the
  * reserve. Without this hysteresis, compactions, which allocate and free many MiB, would make
  * leadership flap.
  */
-const roomAgain = 1.25;
+const recoveryFactor = 1.25;
 /** The interval between attempts to reclaim space while the disk stays nearly full. */
-const reclaimEveryMs = 10_000;
+const reclaimIntervalMs = 10_000;
 /**
  * The pause between two steps of reclaiming space, which leaves the event loop mostly free for
  * requests.
  */
-const stepEveryMs = 20;
+const reclaimPauseMs = 20;
 
 export interface DiskSpaceOptions {
   /** Returns the free bytes on the file system of the data directory. */
@@ -52,7 +52,7 @@ export class DiskSpace {
   private written = 0;
   private isReclaiming = false;
   private reclaimAtMs = Number.NEGATIVE_INFINITY;
-  private looksSkipped = 0;
+  private pollsSkipped = 0;
 
   private constructor(options: DiskSpaceOptions) {
     this.options = options;
@@ -65,8 +65,8 @@ export class DiskSpace {
   static async open(options: DiskSpaceOptions): Promise<DiskSpace> {
     const space = new DiskSpace(options);
     await space.measure();
-    space.stop = options.clock.every(everyMs, () => {
-      if (space.isDue()) space.measure().catch(options.onError);
+    space.stop = options.clock.every(pollIntervalMs, () => {
+      if (space.isMeasurementDue()) space.measure().catch(options.onError);
     });
     return space;
   }
@@ -79,11 +79,11 @@ export class DiskSpace {
     this.stop();
   }
 
-  private isDue(): boolean {
+  private isMeasurementDue(): boolean {
     const written = this.options.writtenBytes();
-    if (written === this.written && ++this.looksSkipped < idleLooks) return false;
+    if (written === this.written && ++this.pollsSkipped < idlePollsPerMeasurement) return false;
     this.written = written;
-    this.looksSkipped = 0;
+    this.pollsSkipped = 0;
     return true;
   }
 
@@ -99,17 +99,17 @@ export class DiskSpace {
       this.freeBytes,
       () =>
         new Promise((resolve) => {
-          clock.after(stepEveryMs, resolve);
+          clock.after(reclaimPauseMs, resolve);
         }),
     );
     this.isReclaiming = false;
-    this.reclaimAtMs = clock.monotonicMs() + reclaimEveryMs;
+    this.reclaimAtMs = clock.monotonicMs() + reclaimIntervalMs;
   }
 
   private async measure(): Promise<void> {
     this.freeBytes = await this.options.measure();
     const { reserveBytes } = this.options;
-    const full = this.freeBytes < (this.full ? roomAgain * reserveBytes : reserveBytes);
+    const full = this.freeBytes < (this.full ? recoveryFactor * reserveBytes : reserveBytes);
     if (full) void this.reclaim();
     if (full === this.full) return;
     this.full = full;

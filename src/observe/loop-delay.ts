@@ -47,8 +47,8 @@ export class LoopDelayMeter {
   }
 }
 
-const sliceMs = 10_000;
-const slicesOfAMinute = 6;
+const intervalMs = 10_000;
+const intervalsPerMinute = 6;
 
 /**
  * Reports the worst 10-second interval of the last minute. Reading does not reset it, so several
@@ -58,17 +58,17 @@ export class LoopDelayWindow {
   private readonly meter = new LoopDelayMeter();
   private readonly stop: Cancel;
   /** The completed intervals of the last minute, oldest first. */
-  private slices: LoopDelay[] = [];
+  private intervals: LoopDelay[] = [];
 
   constructor(clock: Pick<Clock, 'every'>) {
-    this.stop = clock.every(sliceMs, () => {
-      this.slices = [...this.slices, this.meter.read()].slice(1 - slicesOfAMinute);
+    this.stop = clock.every(intervalMs, () => {
+      this.intervals = [...this.intervals, this.meter.read()].slice(1 - intervalsPerMinute);
       this.meter.reset();
     });
   }
 
   read(): LoopDelay {
-    const all = [...this.slices, this.meter.read()];
+    const all = [...this.intervals, this.meter.read()];
     const worst = (of: (delay: LoopDelay) => number): number => Math.max(...all.map(of));
     return {
       p50Ms: worst(({ p50Ms }) => p50Ms),

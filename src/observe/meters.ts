@@ -5,9 +5,9 @@ import { Counter } from 'prom-client';
 import { KiB } from '../bytes.js';
 import type { Clock } from './clock.js';
 import { CommandCounts } from './command-counts.js';
-import { Buckets } from './buckets.js';
+import { FastHistogram } from './buckets.js';
 
-const callBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
+const latencyBuckets = [0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 10];
 
 export class Meters {
   readonly commandCounts = new CommandCounts();
@@ -17,15 +17,16 @@ export class Meters {
     labelNames: ['method', 'code'] as const,
     registers: [],
     collect: () => {
-      for (const [method, count] of this.newCalls) this.calls.inc({ method, code: 'OK' }, count);
-      this.newCalls.clear();
+      for (const [method, count] of this.successesSinceScrape)
+        this.calls.inc({ method, code: 'OK' }, count);
+      this.successesSinceScrape.clear();
     },
   });
-  readonly callSeconds = new Buckets({
+  readonly callSeconds = new FastHistogram({
     name: 'quorate_client_request_duration_seconds',
     help: 'Latency of gRPC requests, from the request headers to the end of the reply',
     label: 'method',
-    bounds: callBuckets,
+    bounds: latencyBuckets,
   });
   readonly commands = new Counter({
     name: 'quorate_redis_commands_total',
@@ -38,23 +39,23 @@ export class Meters {
         this.commands.inc({ command, error }, count);
     },
   });
-  readonly commandSeconds = new Buckets({
+  readonly commandSeconds = new FastHistogram({
     name: 'quorate_redis_command_duration_seconds',
     help: 'Latency of Redis commands, from arrival to reply',
     label: 'command',
-    bounds: callBuckets,
+    bounds: latencyBuckets,
   });
-  readonly syncSeconds = new Buckets({
+  readonly syncSeconds = new FastHistogram({
     name: 'quorate_raft_log_sync_duration_seconds',
     help: 'Duration of a Raft log write, including its sync',
     bounds: [0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 0.25, 1],
   });
-  readonly syncBytes = new Buckets({
+  readonly syncBytes = new FastHistogram({
     name: 'quorate_raft_log_sync_size_bytes',
     help: 'Size of a Raft log write',
     bounds: [256, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 4096 * KiB],
   });
-  readonly frameBytes = new Buckets({
+  readonly frameBytes = new FastHistogram({
     name: 'quorate_peer_frame_size_bytes',
     help: 'Size of the frames sent to other nodes',
     bounds: [128, KiB, 4 * KiB, 16 * KiB, 64 * KiB, 256 * KiB, 1024 * KiB, 8192 * KiB],
@@ -63,25 +64,25 @@ export class Meters {
    * Counts successful RPCs by method since the last scrape. This is cheaper than incrementing the
    * prom-client counter each time.
    */
-  private readonly newCalls = new Map<string, number>();
+  private readonly successesSinceScrape = new Map<string, number>();
   private readonly clock: Pick<Clock, 'monotonicMs'>;
 
   constructor(clock: Meters['clock']) {
     this.clock = clock;
   }
 
-  get all(): readonly (Counter<string> | Buckets)[] {
+  get all(): readonly (Counter<string> | FastHistogram)[] {
     const { calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes } =
       this;
     return [calls, callSeconds, commands, commandSeconds, syncSeconds, syncBytes, frameBytes];
   }
 
   /** Starts timing a Raft log write. Call the returned function when the write is durable. */
-  writing(bytes: number): () => void {
-    const begunMs = this.clock.monotonicMs();
+  startLogWrite(bytes: number): () => void {
+    const startMs = this.clock.monotonicMs();
     this.syncBytes.add(bytes);
     return () => {
-      this.syncSeconds.add((this.clock.monotonicMs() - begunMs) / 1000);
+      this.syncSeconds.add((this.clock.monotonicMs() - startMs) / 1000);
     };
   }
 
@@ -89,10 +90,10 @@ export class Meters {
    * Starts timing a Redis command. Call the returned function with the error code of the reply, or
    * '' on success.
    */
-  commanding(command: string): (error: string) => void {
-    const begunMs = this.clock.monotonicMs();
+  startRedisCommand(command: string): (error: string) => void {
+    const startMs = this.clock.monotonicMs();
     return (error) => {
-      const seconds = (this.clock.monotonicMs() - begunMs) / 1000;
+      const seconds = (this.clock.monotonicMs() - startMs) / 1000;
       this.commandCounts.add(command, error, seconds);
       this.commandSeconds.add(seconds, command);
     };
@@ -101,12 +102,13 @@ export class Meters {
   /**
    * Starts timing an RPC. Call the returned function with the gRPC status code when the RPC ends.
    */
-  calling(method: string): (code: string) => void {
-    const begunMs = this.clock.monotonicMs();
+  startRpc(method: string): (code: string) => void {
+    const startMs = this.clock.monotonicMs();
     return (code) => {
-      if (code === 'OK') this.newCalls.set(method, (this.newCalls.get(method) ?? 0) + 1);
+      if (code === 'OK')
+        this.successesSinceScrape.set(method, (this.successesSinceScrape.get(method) ?? 0) + 1);
       else this.calls.inc({ method, code });
-      this.callSeconds.add((this.clock.monotonicMs() - begunMs) / 1000, method);
+      this.callSeconds.add((this.clock.monotonicMs() - startMs) / 1000, method);
     };
   }
 }

@@ -18,7 +18,7 @@ export interface ShardSample {
   /** The number of entries by which the slowest replica lags. Only the leader knows it. */
   readonly logLag: number | undefined;
   /** The counters and queue lengths of the Raft driver, by name. */
-  readonly figures: Readonly<Record<string, number>>;
+  readonly stats: Readonly<Record<string, number>>;
 }
 
 /** Log time measurements, which only the leader of a shard can report. */
@@ -57,13 +57,13 @@ export interface MetricsSource {
 }
 
 type Labels = Readonly<Record<string, string>>;
-type Add = (labels: Labels, value: number) => void;
+type AddSample = (labels: Labels, value: number) => void;
 
-interface Family {
+interface MetricFamily {
   readonly name: string;
   readonly help: string;
   readonly labels?: readonly string[];
-  readonly read: (add: Add) => void;
+  readonly read: (add: AddSample) => void;
 }
 
 /** Help texts of the gauges that describe the node as a whole, by metric name without `quorate_`. */
@@ -154,9 +154,9 @@ const proposalOutcomes: readonly (readonly [figure: string, outcome: string])[] 
   ['proposalsUnknown', 'unknown'],
 ];
 
-type Sample = ReturnType<typeof take>;
+type Sample = ReturnType<typeof collectSample>;
 
-function take({ shards, peers, queues, transport, raftLog, engine }: MetricsSource) {
+function collectSample({ shards, peers, queues, transport, raftLog, engine }: MetricsSource) {
   return {
     shards: shards(),
     peers: peers(),
@@ -176,7 +176,7 @@ export class Metrics {
   constructor(source: MetricsSource, meters: Meters) {
     const { registry } = this;
     this.source = source;
-    this.sample = take(source);
+    this.sample = collectSample(source);
     // The default event loop metrics of prom-client would wake an idle node 100 times a second, so
     // `addLoopDelay` replaces them.
     collectDefaultMetrics({ register: registry, eventLoopMonitoringPrecision: 60_000 });
@@ -200,7 +200,7 @@ export class Metrics {
 
   /** Returns all metrics in the Prometheus text format. */
   text(): Promise<string> {
-    this.sample = take(this.source);
+    this.sample = collectSample(this.source);
     return this.registry.metrics();
   }
 
@@ -213,8 +213,7 @@ export class Metrics {
     return this.registry.contentType;
   }
 
-
-  private gauges({ name, help, labels = [], read }: Family): void {
+  private addGaugeFamily({ name, help, labels = [], read }: MetricFamily): void {
     new Gauge({
       name: `quorate_${name}`,
       help,
@@ -229,7 +228,7 @@ export class Metrics {
     });
   }
 
-  private counters({ name, help, labels = [], read }: Family): void {
+  private addCounterFamily({ name, help, labels = [], read }: MetricFamily): void {
     new Counter({
       name: `quorate_${name}`,
       help,
@@ -245,7 +244,7 @@ export class Metrics {
   }
 
   private addGauge(name: string, help: string, read: () => number): void {
-    this.gauges({
+    this.addGaugeFamily({
       name,
       help,
       read: (add) => {
@@ -255,7 +254,7 @@ export class Metrics {
   }
 
   private addCounter(name: string, help: string, read: () => number): void {
-    this.counters({
+    this.addCounterFamily({
       name,
       help,
       read: (add) => {
@@ -264,11 +263,10 @@ export class Metrics {
     });
   }
 
-
   private addShards(): void {
     const each = (
-      read: (shard: ShardSample, labels: { readonly shard: string }, add: Add) => void,
-    ): Family['read'] => {
+      read: (shard: ShardSample, labels: { readonly shard: string }, add: AddSample) => void,
+    ): MetricFamily['read'] => {
       return (add) => {
         for (const shard of this.sample.shards) read(shard, { shard: String(shard.shard) }, add);
       };
@@ -278,7 +276,7 @@ export class Metrics {
       help: string,
       read: (shard: ShardSample) => number | undefined,
     ): void => {
-      this.gauges({
+      this.addGaugeFamily({
         name: `shard_${name}`,
         help,
         labels: ['shard'],
@@ -309,7 +307,7 @@ export class Metrics {
       'Entries by which the slowest replica lags behind the leader; only the leader reports it',
       (s) => s.logLag,
     );
-    this.gauges({
+    this.addGaugeFamily({
       name: 'shard_role',
       help: 'Always 1; the role label holds the Raft role of this replica',
       labels: ['shard', 'role'],
@@ -317,35 +315,35 @@ export class Metrics {
         add({ ...labels, role }, 1);
       }),
     });
-    for (const [figure, name, help] of shardCounters)
-      this.counters({
+    for (const [stat, name, help] of shardCounters)
+      this.addCounterFamily({
         name: `shard_${name}`,
         help,
         labels: ['shard'],
-        read: each(({ figures }, labels, add) => {
-          add(labels, figures[figure] ?? 0);
+        read: each(({ stats: figures }, labels, add) => {
+          add(labels, figures[stat] ?? 0);
         }),
       });
-    this.counters({
+    this.addCounterFamily({
       name: 'shard_proposals_total',
       help: 'Finished proposals by outcome: applied, refused (never appended), overwritten or unknown',
       labels: ['shard', 'outcome'],
-      read: each(({ figures }, labels, add) => {
-        for (const [figure, outcome] of proposalOutcomes)
-          add({ ...labels, outcome }, figures[figure] ?? 0);
+      read: each(({ stats: figures }, labels, add) => {
+        for (const [stat, outcome] of proposalOutcomes)
+          add({ ...labels, outcome }, figures[stat] ?? 0);
       }),
     });
   }
 
   private addShardTimes(): void {
-    const gauge = (name: string, help: string, figure: 'aheadMs' | 'expiryLagMs'): void => {
-      this.gauges({
+    const gauge = (name: string, help: string, stat: 'aheadMs' | 'expiryLagMs'): void => {
+      this.addGaugeFamily({
         name: `shard_${name}_seconds`,
         help: `${help}; only the leader reports it`,
         labels: ['shard'],
         read: (add) => {
           for (const each of this.source.shardTimes())
-            add({ shard: String(each.shard) }, each[figure] / 1000);
+            add({ shard: String(each.shard) }, each[stat] / 1000);
         },
       });
     };
@@ -355,7 +353,7 @@ export class Metrics {
 
   private addPeers(): void {
     const gauge = (name: string, help: string, read: (peer: PeerSample) => number): void => {
-      this.gauges({
+      this.addGaugeFamily({
         name: `peer_${name}`,
         help,
         labels: ['peer'],
@@ -411,7 +409,7 @@ export class Metrics {
     );
     // The in-memory engine reports none of these RocksDB properties.
     for (const [property, name, help] of engineGauges)
-      this.gauges({
+      this.addGaugeFamily({
         name: `engine_${name}`,
         help: `RocksDB: ${help}`,
         read: (add) => {
@@ -419,7 +417,7 @@ export class Metrics {
           if (value !== undefined) add({}, value);
         },
       });
-    this.gauges({
+    this.addGaugeFamily({
       name: 'engine_level_files',
       help: 'RocksDB: number of SST files in each level',
       labels: ['level'],
@@ -438,7 +436,7 @@ export class Metrics {
    */
   private addQueues(): void {
     const gauge = (name: string, help: string, read: (queue: QueueSample) => number): void => {
-      this.gauges({
+      this.addGaugeFamily({
         name,
         help,
         labels: ['queue'],
@@ -456,7 +454,7 @@ export class Metrics {
   }
 
   private addLoopDelay(): void {
-    this.gauges({
+    this.addGaugeFamily({
       name: 'event_loop_delay_seconds',
       help: 'Event loop delay, as quantiles of the worst 10-second interval in the last minute',
       labels: ['quantile'],

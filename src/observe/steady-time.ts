@@ -22,7 +22,7 @@ export interface TimeSources {
 }
 
 /** The interval between uptime checks while the wall clock does not jump. */
-const lookEveryMs = 100;
+const uptimeCheckIntervalMs = 100;
 /**
  * Smaller clock differences are ignored. The value is above the resolution of the uptime and far
  * below an election timeout.
@@ -31,28 +31,28 @@ const toleranceMs = 30;
 
 export class SteadyTime {
   private readonly sources: TimeSources;
-  private readonly startedAheadMs: number;
+  private readonly initialUptimeOffsetMs: number;
   private suspendedMs = 0;
-  private lookedAtMs: number;
-  private wallAheadMs: number;
+  private checkedAtMs: number;
+  private wallOffsetMs: number;
 
   constructor(sources: TimeSources) {
     this.sources = sources;
-    this.startedAheadMs = Math.max(...[1, 2, 3].map(() => this.uptimeAheadMs()));
-    this.lookedAtMs = sources.runningMs();
-    this.wallAheadMs = sources.wallMs() - this.lookedAtMs;
+    this.initialUptimeOffsetMs = Math.max(...[1, 2, 3].map(() => this.readUptimeOffsetMs()));
+    this.checkedAtMs = sources.runningMs();
+    this.wallOffsetMs = sources.wallMs() - this.checkedAtMs;
   }
 
   /** Returns monotonic milliseconds, including suspends. */
   nowMs(): number {
     const { runningMs, wallMs } = this.sources;
     const now = runningMs();
-    const wallAheadMs = wallMs() - now;
-    const jumped = Math.abs(wallAheadMs - this.wallAheadMs) > toleranceMs;
-    if (jumped || now - this.lookedAtMs >= lookEveryMs) {
-      this.lookedAtMs = now;
-      this.wallAheadMs = wallAheadMs;
-      const suspendedMs = this.uptimeAheadMs() - this.startedAheadMs;
+    const wallOffsetMs = wallMs() - now;
+    const jumped = Math.abs(wallOffsetMs - this.wallOffsetMs) > toleranceMs;
+    if (jumped || now - this.checkedAtMs >= uptimeCheckIntervalMs) {
+      this.checkedAtMs = now;
+      this.wallOffsetMs = wallOffsetMs;
+      const suspendedMs = this.readUptimeOffsetMs() - this.initialUptimeOffsetMs;
       if (suspendedMs > this.suspendedMs + toleranceMs) this.suspendedMs = suspendedMs;
     }
     return now + this.suspendedMs;
@@ -62,7 +62,7 @@ export class SteadyTime {
    * Returns the uptime minus the monotonic time. The uptime is read first, so a pause between the
    * two reads can only underestimate a suspend, which the next check corrects.
    */
-  private uptimeAheadMs(): number {
+  private readUptimeOffsetMs(): number {
     const uptimeMs = this.sources.uptimeMs();
     return uptimeMs - this.sources.runningMs();
   }

@@ -24,7 +24,7 @@ export const timeSliceMs = 5;
  */
 export type Pause = () => Promise<void>;
 
-type SliceClock = Pick<Clock, 'monotonicMs' | 'endOfTurn'>;
+type SliceClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
 /** Holds, for each clock with waiting loops, a promise of the next slice's start time. */
 const nextSlices = new WeakMap<SliceClock, Promise<number>>();
@@ -48,7 +48,7 @@ function waitForNextSlice(clock: SliceClock): Promise<number> {
   const waiting = nextSlices.get(clock);
   if (waiting !== undefined) return waiting;
   const next = new Promise<void>((resolve) => {
-    clock.endOfTurn(resolve);
+    clock.atEndOfTick(resolve);
   }).then(() => {
     nextSlices.delete(clock);
     return clock.monotonicMs();

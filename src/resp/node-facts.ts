@@ -1,5 +1,5 @@
 /** INFO: facts about this node, in sections. */
-import type { CommandFigures } from '../observe/command-counts.js';
+import type { CommandStats } from '../observe/command-counts.js';
 import type { CommandContext, Section } from './command.js';
 import { bulk, type Reply } from './reply.js';
 
@@ -28,7 +28,7 @@ export function info(words: readonly Buffer[], context: CommandContext): Reply |
 
 /** The totals of the section Stats. */
 export function commandTotals(
-  counted: Iterable<readonly [command: string, figures: CommandFigures]>,
+  counted: Iterable<readonly [command: string, figures: CommandStats]>,
 ): Section {
   let [processed, errors] = [0, 0];
   for (const [, { calls, rejected, failed }] of counted) {
@@ -41,7 +41,7 @@ export function commandTotals(
 
 /** The time of a command is that from its arrival to its reply. */
 export function commandStatistics(
-  counted: Iterable<readonly [command: string, figures: CommandFigures]>,
+  counted: Iterable<readonly [command: string, figures: CommandStats]>,
 ): Section {
   const lines = [...counted].map(([command, { calls, seconds, rejected, failed }]) => {
     const us = Math.round(seconds * 1e6);

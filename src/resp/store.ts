@@ -24,7 +24,7 @@ export interface StoreOptions {
   readonly clock: Clock;
   readonly deadlines: Deadlines;
   /** Calls `run` when the input at hand has been read. */
-  readonly endOfTurn: (run: () => void) => void;
+  readonly atEndOfTick: (run: () => void) => void;
 }
 
 export interface KeyPageRequest {
@@ -51,17 +51,17 @@ export class Store {
 
   constructor(options: StoreOptions) {
     this.options = options;
-    const { dispatch, endOfTurn } = options;
+    const { dispatch, atEndOfTick } = options;
     const ownerOf = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
     this.reads = new TurnRequests({
-      ...{ ownerOf, endOfTurn, bytesOf: () => 0 },
+      ...{ ownerOf, atEndOfTick, bytesOf: () => 0 },
       ask: (keys) => this.readAll(keys),
     });
     this.writes = new TurnRequests({
       ownerOf: ({ key }) => ownerOf(key),
       bytesOf: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
       ask: (operations) => this.writeAll(operations),
-      endOfTurn,
+      atEndOfTick,
     });
   }
 

@@ -13,7 +13,7 @@ export interface TurnRequestsOptions<Q, A> {
   readonly bytesOf: (request: Q) => number;
   /** One answer for each request, in their order. Rejects with an error that all of them get. */
   readonly ask: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
-  readonly endOfTurn: (run: () => void) => void;
+  readonly atEndOfTick: (run: () => void) => void;
 }
 
 interface Waiting<Q, A> {
@@ -35,7 +35,7 @@ export class TurnRequests<Q, A> {
   /** Calls `done` once, never synchronously. */
   add(request: Q, done: Waiting<Q, A>['done']): void {
     if (this.waiting.push({ request, done }) > 1) return;
-    this.options.endOfTurn(() => {
+    this.options.atEndOfTick(() => {
       const { waiting } = this;
       this.waiting = [];
       for (const together of this.split(waiting)) void this.ask(together);

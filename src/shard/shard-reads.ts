@@ -74,7 +74,7 @@ export interface ReadSources {
   readonly machine: ShardMachine;
   readonly gate: ReadGate;
   readonly load: SlotLoad;
-  readonly endOfTurn: Clock['endOfTurn'];
+  readonly atEndOfTick: Clock['atEndOfTick'];
   /** The shard's time now, ms; 0 on a replica that does not lead. */
   readonly nowMs: () => number;
   readonly onFatal: (error: Error) => void;
@@ -100,7 +100,7 @@ export class ShardReads {
     // Reads that ask the group are all told in one go. One that perhaps need not comes alone, by its own
     // socket, and others of this turn are about to.
     if (level.kind === 'linearizable' || level.kind === 'lease') this.whenReadable(read);
-    else if (this.toJudge.push(read) === 1) this.sources.endOfTurn(() => void this.judgeAll());
+    else if (this.toJudge.push(read) === 1) this.sources.atEndOfTick(() => void this.judgeAll());
   }
 
   /**
@@ -144,7 +144,7 @@ export class ShardReads {
           else this.answer(read, logTimeMs);
         }
         reads = left;
-        if (reads.length > 0) await new Promise<void>(this.sources.endOfTurn);
+        if (reads.length > 0) await new Promise<void>(this.sources.atEndOfTick);
       }
     } catch (error) {
       this.sources.onFatal(error instanceof Error ? error : new Error(String(error)));

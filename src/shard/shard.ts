@@ -4,7 +4,7 @@
  */
 import type { GroupId, LogIndex, NodeId } from '../../raft/index.js';
 import { toKvError } from '../wire/status.js';
-import { belowLevel } from '../config/level.js';
+import { checkClusterLevel } from '../config/level.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
 import type { Leadership } from '../group/state-machine.js';
@@ -129,7 +129,7 @@ export class Shard {
       machine,
       gate: this.gate,
       load: this.load,
-      endOfTurn: clock.endOfTurn.bind(clock),
+      atEndOfTick: clock.atEndOfTick.bind(clock),
       nowMs: () => this.nowMs,
       onFatal,
     };
@@ -256,7 +256,7 @@ export class Shard {
     if (!this.leading || this.leaderships !== leaderships)
       throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     if (!this.machine.isInitialized) throw notFounded();
-    const refusal = belowLevel('this command', { has: this.level(), needs: 4 });
+    const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });
     if (refusal !== undefined) throw refusal;
     this.count(work);
     this.considerJournal(1);

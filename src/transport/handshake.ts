@@ -5,7 +5,7 @@
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { NodeId } from '../../raft/index.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 
 /** 3: messages and snapshots carry the generation of their group, in 8 bytes. */
 export const peerProtocol = 3;
@@ -151,7 +151,7 @@ function judgeLevel(
   level: number | undefined,
   { levelMin }: KnownPeers,
 ): Verdict | undefined {
-  const [knows, needs] = [levelSaid(level), levelMin()];
+  const [knows, needs] = [decodeClusterLevel(level), levelMin()];
   if (knows >= needs) return undefined;
   return {
     code: 'TOO_OLD',

@@ -6,7 +6,7 @@ import type { Socket } from 'node:net';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import {
   FrameKind,
@@ -217,7 +217,7 @@ export class IncomingConnection {
     }
     this.parser.payloadBytesMax = frameBytesMax;
     this.peer = nodeId(hello.nodeId);
-    this.level = levelSaid(hello.level);
+    this.level = decodeClusterLevel(hello.level);
     this.purpose = hello.purpose;
     this.options.onWelcome(this);
     this.socket.write(frame);

@@ -4,7 +4,7 @@
  */
 import type { NodeId } from '../../raft/index.js';
 import { ByteReader } from '../bytes.js';
-import { programLevel } from '../config/level.js';
+import { supportedClusterLevel } from '../config/level.js';
 import type { Clock } from '../observe/clock.js';
 import { FrameKind, FrameParser, FrameWriter } from './frame.js';
 import { decodeMessage, encodeMessage } from './message-codec.js';
@@ -97,7 +97,7 @@ export class MemoryNetwork {
       this.ends.get(to)?.onFrame(from, frame);
     };
     if (delayMs > 0) clock.after(delayMs, arrive);
-    else clock.endOfTurn(arrive);
+    else clock.atEndOfTick(arrive);
   }
 
   carrySnapshot(
@@ -203,7 +203,7 @@ export class MemoryTransport implements Transport {
         connected: this.network.isUp(this.node, node),
         roundTripUs: 0,
         wallMs: this.network.isUp(this.node, node) ? this.clock.wallMs() : undefined,
-        level: this.network.isUp(this.node, node) ? programLevel : undefined,
+        level: this.network.isUp(this.node, node) ? supportedClusterLevel : undefined,
         redisAddress: undefined,
         ledShards: [],
       }));
@@ -250,7 +250,7 @@ export class MemoryTransport implements Transport {
   private scheduleFlush(): void {
     if (this.flushScheduled) return;
     this.flushScheduled = true;
-    this.clock.endOfTurn(() => {
+    this.clock.atEndOfTick(() => {
       this.flushScheduled = false;
       const frames = [...this.frames];
       this.frames.clear();

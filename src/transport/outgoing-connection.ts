@@ -9,7 +9,7 @@ import { onceConnected } from '../auth/dial.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
-import { levelSaid } from '../config/level.js';
+import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import { tlsProblem } from '../wire/tls-problem.js';
 import {
@@ -274,7 +274,7 @@ export class OutgoingConnection {
       return;
     }
     this.connected = true;
-    this.level = levelSaid(reply.level);
+    this.level = decodeClusterLevel(reply.level);
     this.clockBaseMs = reply.clockMs - this.options.clock.monotonicMs();
     this.lastRefusal = '';
     this.pauseMs = this.options.limits.reconnectMsMin;

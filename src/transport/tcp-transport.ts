@@ -7,7 +7,7 @@ import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../auth/accept.js';
 import type { ConnectionBudget } from '../auth/connection-budget.js';
-import { firstLevel } from '../config/level.js';
+import { baseClusterLevel } from '../config/level.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { DirectoryRegistry, OwnIdentity } from './handshake.js';
@@ -93,7 +93,7 @@ export class TcpTransport implements Transport {
   ledShards: () => readonly number[] = () => [];
   private addresses: ReadonlyMap<NodeId, PeerAddress>;
   /** Cluster level, as far as this node knows. */
-  private level = firstLevel;
+  private level = baseClusterLevel;
   private receiver: TransportReceiver | undefined;
   private stopProbing: Cancel = () => undefined;
 

@@ -65,7 +65,7 @@ function world(): {
       return () => undefined;
     },
     after: () => () => undefined,
-    endOfTurn: (run) => {
+    atEndOfTick: (run) => {
       run();
     },
   };

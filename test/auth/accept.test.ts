@@ -19,7 +19,7 @@ import { Certificates, pemOf } from './certificates.js';
 class SteppedClock extends ManualClock {
   turn: (() => void) | undefined;
 
-  override endOfTurn(run: () => void): void {
+  override atEndOfTick(run: () => void): void {
     this.turn = run;
   }
 }

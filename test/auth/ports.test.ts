@@ -8,7 +8,7 @@ import { connect } from 'node:tls';
 import { preface, settingsFrame } from '../../src/api/http2/frames.js';
 import { freePorts } from '../../src/cli/local/ports.js';
 import { loadConfig } from '../../src/config/config.js';
-import { programLevel } from '../../src/config/level.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { nodeId } from '../../raft/index.js';
 import { QuorateNode } from '../../src/node/node.js';
 import { systemClock } from '../../src/observe/clock.js';
@@ -23,7 +23,7 @@ const own = {
   clusterId: 'c',
   nodeId: nodeId(2),
   directoryId: Buffer.alloc(16, 2),
-  level: programLevel,
+  level: supportedClusterLevel,
 };
 
 /** What a client says first. */

@@ -55,7 +55,7 @@ describe('a moment of a shard', () => {
     withShardCluster({}, async (cluster) => {
       const before = begin(cluster, 'before');
       // It is in the log at the end of this turn.
-      await new Promise<void>(cluster.clock.endOfTurn.bind(cluster.clock));
+      await new Promise<void>(cluster.clock.atEndOfTick.bind(cluster.clock));
       const moment = await open(cluster);
       const during = begin(cluster, 'during');
       await cluster.tick(20);

@@ -11,7 +11,7 @@ import {
   type RaftStatus,
 } from '../../raft/index.js';
 import { MemoryEngine, RaftLog } from '../../storage/index.js';
-import { firstLevel } from '../../src/config/level.js';
+import { baseClusterLevel } from '../../src/config/level.js';
 import { MetadataService } from '../../src/cluster/metadata.js';
 import { RecoveryReporter } from '../../src/cluster/recovered-groups.js';
 import { KvError } from '../../src/errors.js';
@@ -39,7 +39,7 @@ async function metadataOf(generation: number): Promise<{ metadata: MetadataServi
     {
       disk: new SimulatedDisk().mount(),
       schedule: (run) => {
-        clock.endOfTurn(run);
+        clock.atEndOfTick(run);
       },
     },
   );
@@ -60,7 +60,7 @@ async function metadataOf(generation: number): Promise<{ metadata: MetadataServi
     host,
     engine,
     getClientAddress: () => '',
-    getNodeLevel: () => firstLevel,
+    getNodeLevel: () => baseClusterLevel,
     hasTls: false,
     onTopology: () => undefined,
   });

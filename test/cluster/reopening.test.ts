@@ -41,7 +41,7 @@ class LoneNode {
       {
         disk: this.disk.mount(),
         schedule: (run) => {
-          clock.endOfTurn(run);
+          clock.atEndOfTick(run);
         },
       },
     );

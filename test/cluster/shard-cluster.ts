@@ -116,7 +116,7 @@ export class ShardNode {
       {
         disk: disk.mount(),
         schedule: (run) => {
-          this.cluster.clock.endOfTurn(run);
+          this.cluster.clock.atEndOfTick(run);
         },
       },
     );

@@ -7,7 +7,7 @@ import {
   ConfigInvalid,
   environmentName,
   loadConfig,
-  strangeVariables,
+  findUnknownVariables,
   type ConfigSources,
 } from '../../src/config/config.js';
 
@@ -25,7 +25,7 @@ const sources = (fields: Partial<ConfigSources> = {}): ConfigSources => ({
   ...fields,
 });
 
-function problemsOf(given: ConfigSources): readonly string[] {
+function collectProblems(given: ConfigSources): readonly string[] {
   try {
     loadConfig(given);
   } catch (error) {
@@ -68,7 +68,7 @@ describe('the server configuration', () => {
     const path = file(
       'tickMs = "soon"\nclientAddress = "nowhere"\nengine = "paper"\nleases = 3\nnoSuchOption = 1\n',
     );
-    const problems = problemsOf(sources({ file: path }));
+    const problems = collectProblems(sources({ file: path }));
     expect(problems).to.have.length(5);
     const all = problems.join('\n');
     expect(all).to.contain(`tickMs (from ${path}): must be an integer from 5 to 1000, got "soon"`);
@@ -83,17 +83,19 @@ describe('the server configuration', () => {
 
   it('rejects limits that contradict each other', () => {
     const flags = { ...required, electionTicks: '6', heartbeatTicks: '5' };
-    expect(problemsOf(sources({ flags })).join()).to.contain('at most half of electionTicks (6)');
+    expect(collectProblems(sources({ flags })).join()).to.contain(
+      'at most half of electionTicks (6)',
+    );
   });
 
   it('requires --initial-cluster to include this node', () => {
     const flags = { ...required, nodeId: '2' };
-    expect(problemsOf(sources({ flags })).join()).to.contain('does not name this node');
+    expect(collectProblems(sources({ flags })).join()).to.contain('does not name this node');
   });
 
   it('names the invalid element of --initial-cluster', () => {
     const flags = { ...required, initialCluster: '1=127.0.0.1:7401/127.0.0.1:7400,2=oops' };
-    expect(problemsOf(sources({ flags })).join()).to.contain('"2=oops"');
+    expect(collectProblems(sources({ flags })).join()).to.contain('"2=oops"');
   });
 
   it('treats an empty environment variable as unset', () => {
@@ -110,13 +112,13 @@ describe('the server configuration', () => {
       QUORATE_ENDPOINTS: 'a:1',
       HOME: '/',
     };
-    expect(strangeVariables(environment)).to.deep.equal(['QUORATE_DATADIR', 'QUORATE_PORT']);
+    expect(findUnknownVariables(environment)).to.deep.equal(['QUORATE_DATADIR', 'QUORATE_PORT']);
     expect(loadConfig(sources({ environment })).tickMs).to.equal(12);
   });
 
   it('reports the position of a TOML syntax error, and does not report missing options as well', () => {
     const flags = { tickMs: '1' };
-    const problems = problemsOf({
+    const problems = collectProblems({
       flags,
       environment: {},
       file: file('clusterId = "a"\nnodeId = = 1'),
@@ -128,7 +130,7 @@ describe('the server configuration', () => {
 
   it('reports an invalid list option once, and not also as missing', () => {
     const { initialCluster: _, nodeId: __, ...flags } = required;
-    const problems = problemsOf(sources({ flags: { ...flags, join: 'nowhere' } }));
+    const problems = collectProblems(sources({ flags: { ...flags, join: 'nowhere' } }));
     expect(problems).to.have.length(1);
     expect(problems[0]).to.match(/^join/);
   });
@@ -138,15 +140,17 @@ describe('the server configuration', () => {
   });
 
   it('reports a configuration file that is missing or invalid', () => {
-    expect(problemsOf(sources({ file: join(folder, 'absent.toml') })).join()).to.contain('ENOENT');
-    expect(problemsOf(sources({ file: file('a = = b') })).join()).to.contain('quorate.toml');
+    expect(collectProblems(sources({ file: join(folder, 'absent.toml') })).join()).to.contain(
+      'ENOENT',
+    );
+    expect(collectProblems(sources({ file: file('a = = b') })).join()).to.contain('quorate.toml');
   });
 
   it('names a required option that is missing', () => {
-    const nothing = problemsOf(sources({ flags: {} })).join();
+    const nothing = collectProblems(sources({ flags: {} })).join();
     for (const name of ['clusterId', 'dataDirectory']) expect(nothing).to.contain(name);
     const { clusterId, dataDirectory } = required;
-    const alone = problemsOf(sources({ flags: { clusterId, dataDirectory } })).join();
+    const alone = collectProblems(sources({ flags: { clusterId, dataDirectory } })).join();
     expect(alone).to.match(/initialCluster.*: is missing.*join/);
   });
 
@@ -156,13 +160,15 @@ describe('the server configuration', () => {
     const config = loadConfig(sources({ flags: { ...joining, labels: 'host=a,zone=b' } }));
     expect(config.join).to.deep.equal(['10.0.0.1:7400', '10.0.0.2:7400']);
     expect(config.labels).to.deep.equal(['host=a', 'zone=b']);
-    const both = problemsOf(sources({ flags: { ...required, join: '10.0.0.1:7400' } })).join('\n');
+    const both = collectProblems(sources({ flags: { ...required, join: '10.0.0.1:7400' } })).join(
+      '\n',
+    );
     expect(both).to.match(/join.*: excludes initialCluster/);
     expect(both).to.match(/join.*: excludes nodeId/);
-    expect(problemsOf(sources({ flags: { ...joining, join: 'somewhere' } })).join()).to.match(
+    expect(collectProblems(sources({ flags: { ...joining, join: 'somewhere' } })).join()).to.match(
       /join.*: must list host:port/,
     );
-    expect(problemsOf(sources({ flags: { ...joining, labels: 'host' } })).join()).to.match(
+    expect(collectProblems(sources({ flags: { ...joining, labels: 'host' } })).join()).to.match(
       /labels.*: must list name=value/,
     );
   });

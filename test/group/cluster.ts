@@ -128,7 +128,7 @@ export class ClusterNode {
       {
         disk: disk.mount(),
         schedule: (run) => {
-          this.cluster.clock.endOfTurn(run);
+          this.cluster.clock.atEndOfTick(run);
         },
       },
     );

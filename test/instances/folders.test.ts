@@ -54,7 +54,7 @@ describe('the folders of instances', () => {
 
   it('give a new instance 1 the host label of the others', () => {
     const folder = nodeFolder('instance-2', 4);
-    const directoryId = Identity.directoryIdOf(folder) ?? '';
+    const directoryId = Identity.readDirectoryId(folder) ?? '';
     writeTopologyCache(
       folder,
       after(clusterOf(3), joinOf(4, { directoryId, labels: { host: 'a' } })),

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { Histogram, Registry } from 'prom-client';
-import { Buckets } from '../../src/observe/buckets.js';
+import { FastHistogram } from '../../src/observe/buckets.js';
 
-function textOf(metric: Histogram): Promise<string> {
+function scrapeText(metric: Histogram): Promise<string> {
   const registry = new Registry();
   registry.registerMetric(metric);
   return registry.metrics();
@@ -12,7 +12,7 @@ describe('the fast histogram', () => {
   for (const label of [undefined, 'method'])
     it(`produces the same scrape output as a prom-client histogram with ${label ? 'a' : 'no'} label`, async () => {
       const [head, bounds] = [{ name: 'x', help: 'y' }, [0.5, 2]];
-      const ours = new Buckets({ ...head, bounds, ...(label && { label }) });
+      const ours = new FastHistogram({ ...head, bounds, ...(label && { label }) });
       const theirs = new Histogram({
         ...head,
         buckets: bounds,
@@ -20,7 +20,7 @@ describe('the fast histogram', () => {
         registers: [],
       });
       for (const [n, value] of [0, 0.5, 0.75, 2, 9, 1].entries()) {
-        expect(await textOf(ours)).to.equal(await textOf(theirs));
+        expect(await scrapeText(ours)).to.equal(await scrapeText(theirs));
         ours.add(value, label && `m${n % 2}`);
         theirs.observe(label ? { [label]: `m${n % 2}` } : {}, value);
       }

@@ -6,7 +6,7 @@ import { Metrics, type MetricsSource, type ShardSample } from '../../src/observe
 import { ManualClock } from '../support/manual-clock.js';
 import { parseMetrics, valueOf, type Family } from '../support/prometheus-text.js';
 
-const shardOf = (shard: number): ShardSample => ({
+const createShardSample = (shard: number): ShardSample => ({
   shard,
   role: shard % 3 === 0 ? 'leader' : 'follower',
   term: 7,
@@ -14,23 +14,24 @@ const shardOf = (shard: number): ShardSample => ({
   appliedIndex: 80,
   lastIndex: 100,
   logLag: shard % 3 === 0 ? 25 : undefined,
-  figures: { proposals: 5, proposalsApplied: 3, proposalsUnknown: 1, reads: 12, readRounds: 4 },
+  stats: { proposals: 5, proposalsApplied: 3, proposalsUnknown: 1, reads: 12, readRounds: 4 },
 });
 
-interface Stage {
+interface Fixture {
   readonly clock: ManualClock;
   readonly meters: Meters;
   shards: readonly ShardSample[];
   scrape(): Promise<ReadonlyMap<string, Family>>;
 }
 
-async function withMetrics(run: (stage: Stage) => Promise<void>): Promise<void> {
+async function withMetrics(run: (fixture: Fixture) => Promise<void>): Promise<void> {
   const loopDelay = new LoopDelayMeter();
   const clock = new ManualClock();
   const meters = new Meters(clock);
   const source: MetricsSource = {
-    shards: () => stage.shards,
-    shardTimes: () => stage.shards.map(({ shard }) => ({ shard, aheadMs: 8000, expiryLagMs: 250 })),
+    shards: () => fixture.shards,
+    shardTimes: () =>
+      fixture.shards.map(({ shard }) => ({ shard, aheadMs: 8000, expiryLagMs: 250 })),
     peers: () => [{ node: 2, connected: true, roundTripUs: 1500 }],
     queues: () => [{ queue: 'shard_reads', length: 3, limit: 100 }],
     transport: () => ({ framesOut: 9 }),
@@ -40,27 +41,27 @@ async function withMetrics(run: (stage: Stage) => Promise<void>): Promise<void> 
     forwarded: () => 8,
     loopDelay,
   };
-  const stage: Stage = {
+  const fixture: Fixture = {
     clock,
     meters,
-    shards: [shardOf(0), shardOf(1)],
+    shards: [createShardSample(0), createShardSample(1)],
     scrape: async () => parseMetrics(await metrics.text()),
   };
   const metrics = new Metrics(source, meters);
   try {
-    await run(stage);
+    await run(fixture);
   } finally {
     loopDelay.close();
   }
 }
 
-const ours = (families: ReadonlyMap<string, Family>): readonly Family[] =>
+const filterQuorateMetrics = (families: ReadonlyMap<string, Family>): readonly Family[] =>
   [...families.values()].filter(({ name }) => name.startsWith('quorate_'));
 
 describe('metrics', () => {
   it('have HELP, TYPE, and names that end in their unit, or in _total for counters', () =>
     withMetrics(async ({ scrape }) => {
-      const families = ours(await scrape());
+      const families = filterQuorateMetrics(await scrape());
       expect(families.length).to.be.above(40);
       for (const { name, type, help } of families) {
         expect(help, name).to.match(/^\S+( \S+){3,}/);
@@ -97,11 +98,11 @@ describe('metrics', () => {
 
   it('keep counting Redis commands across scrapes and after CONFIG RESETSTAT', () =>
     withMetrics(async ({ scrape, meters }) => {
-      meters.commanding('get')('');
-      meters.commanding('get')('MOVED');
+      meters.startRedisCommand('get')('');
+      meters.startRedisCommand('get')('MOVED');
       await scrape();
       meters.commandCounts.reset();
-      meters.commanding('get')('');
+      meters.startRedisCommand('get')('');
       const families = await scrape();
       const gets = ['', 'MOVED'].map((error) =>
         valueOf(families, 'quorate_redis_commands_total', { command: 'get', error }),
@@ -111,8 +112,8 @@ describe('metrics', () => {
 
   it('record durations in seconds, in histogram buckets', () =>
     withMetrics(async ({ scrape, meters, clock }) => {
-      const ended = meters.calling('Put');
-      const durable = meters.writing(5000);
+      const ended = meters.startRpc('Put');
+      const durable = meters.startLogWrite(5000);
       clock.jump(15);
       ended('OK');
       durable();
@@ -131,11 +132,11 @@ describe('metrics', () => {
     }));
 
   it('drop the series of a shard that leaves the node, and count nothing twice', () =>
-    withMetrics(async (stage) => {
-      const before = await stage.scrape();
+    withMetrics(async (fixture) => {
+      const before = await fixture.scrape();
       expect(valueOf(before, 'quorate_shard_reads_total', { shard: '1' })).to.equal(12);
-      stage.shards = [shardOf(0)];
-      const after = await stage.scrape();
+      fixture.shards = [createShardSample(0)];
+      const after = await fixture.scrape();
       expect(valueOf(after, 'quorate_shard_reads_total', { shard: '0' })).to.equal(12);
       for (const { name, samples } of after.values())
         expect(
@@ -145,14 +146,14 @@ describe('metrics', () => {
     }));
 
   it('stay within 20 series per shard with 1,000 shards', () =>
-    withMetrics(async (stage) => {
+    withMetrics(async (fixture) => {
       const count = (families: ReadonlyMap<string, Family>, withShard: boolean): number =>
-        ours(families)
+        filterQuorateMetrics(families)
           .flatMap(({ samples }) => samples)
           .filter(({ labels }) => (labels['shard'] !== undefined) === withShard).length;
-      const rest = count(await stage.scrape(), false);
-      stage.shards = Array.from({ length: 1000 }, (_, shard) => shardOf(shard));
-      const families = await stage.scrape();
+      const rest = count(await fixture.scrape(), false);
+      fixture.shards = Array.from({ length: 1000 }, (_, shard) => createShardSample(shard));
+      const families = await fixture.scrape();
       expect(count(families, true)).to.be.within(10_000, 20_000);
       expect(count(families, false)).to.equal(rest);
     }));

@@ -16,7 +16,7 @@ describe('a time slice', () => {
   it('does not yield to the event loop before the slice is used up', async () => {
     const clock = new ManualClock();
     let hadTurn = false;
-    clock.endOfTurn(() => (hadTurn = true));
+    clock.atEndOfTick(() => (hadTurn = true));
     await work(clock, timeSliceMs - 1, () => undefined);
     expect(hadTurn).to.equal(false);
   });

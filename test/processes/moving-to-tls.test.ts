@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { buildCommit } from '../../scripts/build-commit.js';
 import { ownProgram } from '../../src/cli/local/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
-import { programLevel } from '../../src/config/level.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { Certificates } from '../auth/certificates.js';
 import { bytes, text, withCluster } from './fixture.js';
 import { argv, QuorateCommand } from './quorate-command.js';
@@ -125,7 +125,7 @@ describe('a running cluster without TLS', function () {
             1,
             /quorate cluster upgrade/,
           );
-        await client.changeCluster({ kind: 'setLevel', level: programLevel });
+        await client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
         await client.changeCluster({ kind: 'enableRights', enabled: true });
         await goesOn();
         await load.stop();

@@ -8,7 +8,7 @@ describe('INFO', () => {
   const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
   // It asks for nothing else.
   const context = {
-    info: () => ({ ...facts, Commandstats: commandStatistics(counts.figures()) }),
+    info: () => ({ ...facts, Commandstats: commandStatistics(counts.stats()) }),
   } as unknown as CommandContext;
   const ask = (...sections: string[]): string => {
     const words = sections.map((each) => Buffer.from(each));

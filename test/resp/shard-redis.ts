@@ -57,7 +57,7 @@ export class ShardRedis {
           limits: defaultLimits,
           clock,
           deadlines,
-          endOfTurn: clock.endOfTurn.bind(clock),
+          atEndOfTick: clock.atEndOfTick.bind(clock),
         }),
         cursors: new ScanCursors(),
         messages: new Messages(() => undefined),

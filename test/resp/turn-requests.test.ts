@@ -25,7 +25,7 @@ describe('requests for single keys of one turn', () => {
         asked.push(all.join(' '));
         return Promise.resolve(all.map((each) => answer(each, all.length)));
       },
-      endOfTurn: setImmediate,
+      atEndOfTick: setImmediate,
     });
   });
 

@@ -67,7 +67,7 @@ async function openHost(engine: RecordingEngine, clock: ManualClock): Promise<Ho
     {
       disk: new SimulatedDisk().mount(),
       schedule: (run) => {
-        clock.endOfTurn(run);
+        clock.atEndOfTick(run);
       },
     },
   );

@@ -9,7 +9,7 @@ import {
   type ScanPageRequest,
   type Written,
 } from '../../src/shard/shard.js';
-import { programLevel } from '../../src/config/level.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
@@ -59,7 +59,7 @@ export class ServedShard {
   readonly replica: Replica;
   readonly group: FakeGroup;
   readonly shard: Shard;
-  level = programLevel;
+  level = supportedClusterLevel;
   readonly fatal: Error[] = [];
   readonly logged: string[] = [];
 

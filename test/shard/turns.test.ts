@@ -11,7 +11,7 @@ describe('work on ten thousand keys', () => {
       turns++;
       setImmediate(run);
     };
-    const clock = { monotonicMs: () => 0, endOfTurn: nextTurn };
+    const clock = { monotonicMs: () => 0, atEndOfTick: nextTurn };
     const replica = Replica.fresh(undefined, 1, (...at) => new WholeShard(...at, clock));
     const { shard, group } = new ServedShard(replica);
     group.lead();

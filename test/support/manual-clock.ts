@@ -39,7 +39,7 @@ export class ManualClock implements Clock {
     return this.timers.size;
   }
 
-  endOfTurn(run: () => void): void {
+  atEndOfTick(run: () => void): void {
     this.scheduled++;
     setImmediate(run);
   }

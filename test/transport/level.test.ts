@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { firstLevel, programLevel } from '../../src/config/level.js';
+import { baseClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
 import { Stage, until, type TestNode } from './stage.js';
 
 /** Lines of a refusal for an old program, at either end. */
@@ -17,10 +17,10 @@ describe('D16: the cluster level between nodes', () => {
     const fake = await stage.fakePeer();
     const node = await stage.node(1, { peers: { 2: fake.port } });
     await until('it is connected', () => node.isConnected(2));
-    expect(node.transport.peers()[0]?.level).to.equal(firstLevel);
+    expect(node.transport.peers()[0]?.level).to.equal(baseClusterLevel);
     const peer = await stage.rawPeer(node.port);
     peer.hello();
-    expect(await peer.reply()).to.include({ accepted: true, level: programLevel });
+    expect(await peer.reply()).to.include({ accepted: true, level: supportedClusterLevel });
   });
 
   it('excludes a program that does not support it, with TOO_OLD, before its identity is stored', async () => {

@@ -10,7 +10,7 @@ import {
 } from '../../src/transport/transport.js';
 import {
   directoryOf,
-  endOfTurn,
+  atEndOfTick,
   host,
   openSockets,
   Stage,
@@ -115,7 +115,7 @@ describe('a snapshot over TCP', () => {
     async function* chunks(): AsyncGenerator<Uint8Array> {
       for (const chunk of [[], [1], []]) yield await Promise.resolve(Buffer.from(chunk));
       await until('what came before was taken', () => taken.length === 1);
-      for (let turn = 0; turn < 50; turn++) await endOfTurn();
+      for (let turn = 0; turn < 50; turn++) await atEndOfTick();
       yield Buffer.from([2]);
     }
     const sending = one.transport.sendSnapshot(two.id, header, chunks());

@@ -6,7 +6,7 @@ import { createServer, connect, type AddressInfo, type Server, type Socket } fro
 import type { Dial } from '../../proto/dial.js';
 import { groupId, nodeId, replicaId, type Message, type NodeId } from '../../raft/index.js';
 import type { TlsPorts } from '../../src/auth/accept.js';
-import { programLevel } from '../../src/config/level.js';
+import { supportedClusterLevel } from '../../src/config/level.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';
 import { FrameKind, FrameParser, frameOf, type Frame } from '../../src/transport/frame.js';
 import {
@@ -140,7 +140,7 @@ export class TestNode {
         clusterId: options.clusterId ?? clusterId,
         nodeId: this.id,
         directoryId: options.directoryId ?? directoryOf(id),
-        level: options.level ?? programLevel,
+        level: options.level ?? supportedClusterLevel,
       },
       listen: { host, port: options.port ?? 0 },
       peers: this.addresses,
@@ -386,4 +386,4 @@ export function bulky(bytes: number, index = 1): Message {
 export const numberOf = ({ message }: GroupMessage): number =>
   message.type === 'heartbeat' ? message.commit : -1;
 
-export const endOfTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
+export const atEndOfTick = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));

@@ -6,7 +6,7 @@ import { FrameKind, frameOf } from '../../src/transport/frame.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
   bulky,
-  endOfTurn,
+  atEndOfTick,
   host,
   numbered,
   numberOf,
@@ -53,7 +53,7 @@ describe('the transport over TCP', () => {
       let sent = 0;
       for (let turn = 0; turn < 300; turn++) {
         for (let n = 0; n <= turn % 5; n++) one.send(2, 1, numbered(++sent));
-        await endOfTurn();
+        await atEndOfTick();
       }
       await until('they are there', () => two.receiver.messages.length >= sent);
       const received = two.receiver.messages.map(numberOf);
@@ -93,7 +93,7 @@ describe('the transport over TCP', () => {
       let queuedMost = 0;
       for (let turn = 0; turn < 250; turn++) {
         node.send(2, 1, bulky(bytes));
-        await endOfTurn();
+        await atEndOfTick();
         queuedMost = Math.max(queuedMost, node.figure('queuedBytes'));
       }
       // 31 MiB were sent. The kernel takes some of them; one frame may go over the limit.
@@ -285,7 +285,7 @@ describe('the transport over TCP', () => {
       const fill = async (): Promise<void> => {
         while (node.figure('queuedBytes') < MiB) {
           node.send(2, 1, bulky(256 * KiB));
-          await endOfTurn();
+          await atEndOfTick();
         }
       };
       for (let probe = 0; probe < 2 * probes; probe++) {
@@ -380,7 +380,7 @@ describe('the transport over TCP', () => {
       const pings = Buffer.concat(Array.from({ length: 20_000 }, () => ping));
       for (let n = 0; n < 100 && node.figure('malformed') < 2; n++) {
         deaf.socket.write(pings);
-        await endOfTurn();
+        await atEndOfTick();
       }
       await until('it is closed', () => node.figure('malformed') === 2);
     });

@@ -126,7 +126,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
       else await new Promise<void>((resolve) => (this.wake = resolve));
       if (count % batchesPerTurn === 0)
         await new Promise<void>((resolve) => {
-          clock.endOfTurn(resolve);
+          clock.atEndOfTick(resolve);
         });
     }
   }

@@ -131,7 +131,7 @@ export class ReplyFlow {
     const { large, small } = this.waiting;
     if (this.isDue || large.size + small.size === 0) return;
     this.isDue = true;
-    this.terms.clock.endOfTurn(() => {
+    this.terms.clock.atEndOfTick(() => {
       this.isDue = false;
       for (const line of [small, large])
         for (const call of line) {

@@ -3,7 +3,7 @@
  * and says what is wrong with the right code and scope. Knows nothing of what is asked and answered.
  */
 import type { Duplex } from 'node:stream';
-import { soon, type Cancel, type Clock } from '../../observe/clock.js';
+import { runAsMicrotask, type Cancel, type Clock } from '../../observe/clock.js';
 import { FrameReader } from './frame-reader.js';
 import { FrameSender, type Slab } from './frame-sender.js';
 import {
@@ -232,7 +232,7 @@ export class ServerConnection implements StreamPort {
   private flushSoon(): void {
     if (this.flushing) return;
     this.flushing = true;
-    soon(this.flush);
+    runAsMicrotask(this.flush);
   }
 
   private flushNow(): void {

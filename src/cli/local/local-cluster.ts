@@ -9,7 +9,7 @@ import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { StatusReply } from '../../../proto/messages.js';
 import { QuorateClient } from '../../client/index.js';
-import { levelSaid, programLevel } from '../../config/level.js';
+import { decodeClusterLevel, supportedClusterLevel } from '../../config/level.js';
 import { slotCount } from '../../slots/slot.js';
 import { freePorts, host, isPortFree } from './ports.js';
 
@@ -175,8 +175,8 @@ export class LocalCluster {
   /** Raises the level of a cluster whose data an older program has left. Rejects with KvError. */
   async upgrade(): Promise<void> {
     const { level } = await this.client.topology();
-    if (levelSaid(level) >= programLevel) return;
-    await this.client.changeCluster({ kind: 'setLevel', level: programLevel });
+    if (decodeClusterLevel(level) >= supportedClusterLevel) return;
+    await this.client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
   }
 
   /** Chooses ports and directories, and starts nothing. */

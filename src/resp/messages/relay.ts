@@ -47,7 +47,7 @@ export class Relay {
       if (line.isBusy) continue;
       line.isBusy = true;
       // Those of one turn go together.
-      this.options.clock.endOfTurn(() => {
+      this.options.clock.atEndOfTick(() => {
         this.sendNext(address, line);
       });
     }

@@ -102,7 +102,7 @@ class LuaThread {
     this.beganMs = systemClock.monotonicMs();
     this.cancel = systemClock.after(scriptMsMax, () => {
       // The answer may be there already, if it was the node's thread that was held up.
-      systemClock.endOfTurn(() => {
+      systemClock.atEndOfTick(() => {
         if (this.pending[0] === next) this.end(`no answer within ${scriptMsMax} ms`);
       });
     });

@@ -41,12 +41,12 @@ import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
 import type { SlotFinder } from './write-slot.js';
 
-type MachineClock = Pick<Clock, 'monotonicMs' | 'endOfTurn'>;
+type MachineClock = Pick<Clock, 'monotonicMs' | 'atEndOfTick'>;
 
 /** For a machine that has the event loop to itself. */
 const stoppedClock: MachineClock = {
   monotonicMs: () => 0,
-  endOfTurn: (run) => {
+  atEndOfTick: (run) => {
     run();
   },
 };
@@ -67,7 +67,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   readonly range: KeyRange;
   readonly prefix: Uint8Array;
   readonly engine: Engine;
-  readonly endOfTurn: Clock['endOfTurn'];
+  readonly atEndOfTick: Clock['atEndOfTick'];
   readonly due = new DueTimes();
   removals = new RecentRemovals();
   /** The states without a copy, for the path of each request. Writes change their counts in place; all else gives a new state. */
@@ -105,7 +105,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
   /** `clock` only gives others their turn between pieces of long work: no result depends on it. */
   constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
     this.clock = clock;
-    this.endOfTurn = clock.endOfTurn.bind(clock);
+    this.atEndOfTick = clock.atEndOfTick.bind(clock);
     this.engine = engine;
     this.prefix = prefix;
     this.range = machineRange(prefix);

@@ -71,7 +71,7 @@ export class NamedValues {
     const state = machine.slotState(slot);
     const history = openHistory(machine, slot, state);
     const names = wanted.map((key) => machine.valueKey(slot, key, state));
-    const { engine, prefix, endOfTurn } = machine;
+    const { engine, prefix, atEndOfTick } = machine;
     const look = async (): Promise<readonly NamedValue[]> =>
       (await engine.getSome(names, bytesMax)).map((bytes, n) => {
         if (bytes === null) throw tooMuch();
@@ -84,7 +84,7 @@ export class NamedValues {
     const view = engine.view(instanceRange(prefix, place));
     try {
       // Once more, in the turn that shows their elements, too.
-      return new NamedValues(now, await look(), history, { view, prefix, place, endOfTurn });
+      return new NamedValues(now, await look(), history, { view, prefix, place, atEndOfTick });
     } catch (error) {
       view.close();
       throw error;

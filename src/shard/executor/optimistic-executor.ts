@@ -431,12 +431,12 @@ export class Planner {
 
 /** Others get their turn between the steps of work on many keys. */
 export function pause(
-  machine: Pick<ShardMachine, 'endOfTurn'>,
+  machine: Pick<ShardMachine, 'atEndOfTick'>,
   { length }: readonly Uint8Array[],
 ): Promise<void> | undefined {
   if (length <= keysPerTurn) return undefined;
   return new Promise((resolve) => {
-    machine.endOfTurn(resolve);
+    machine.atEndOfTick(resolve);
   });
 }
 

@@ -28,7 +28,7 @@ export interface ElementSource {
   readonly prefix: Uint8Array;
   readonly place: SlotInstance;
   /** Others get their turn first. */
-  readonly endOfTurn: (run: () => void) => void;
+  readonly atEndOfTick: (run: () => void) => void;
 }
 
 /** What one piece of work reads of them. */
@@ -73,7 +73,7 @@ export class ElementReader {
     if (this.pairs < pairsPerTurn) return undefined;
     this.pairs = 0;
     return new Promise<void>((resolve) => {
-      this.source.endOfTurn(resolve);
+      this.source.atEndOfTick(resolve);
     });
   }
 }

@@ -54,7 +54,7 @@ async function play(chunks: readonly Buffer[], turnEach: boolean): Promise<Outco
     wallMs: () => 0,
     every: () => () => undefined,
     after: () => () => undefined,
-    endOfTurn: (run) => turn.push(run),
+    atEndOfTick: (run) => turn.push(run),
   };
   const connection = new ServerConnection({
     socket,

@@ -65,7 +65,7 @@ export class StoredCollection<T extends CollectionValue> {
     }
     expect(this.count(KeyKind.element, birth), 'one record for each element').to.equal(size);
     expect(this.count(KeyKind.score, birth)).to.equal(type === 'zset' ? size : 0);
-    const reader = new ElementReader({ view: this.view, prefix, place, endOfTurn: setImmediate });
+    const reader = new ElementReader({ view: this.view, prefix, place, atEndOfTick: setImmediate });
     this.head = { elements: new StoredElements(reader, birth), size, byteLength, first, edges };
     this.reopen();
     return changes.length;

@@ -117,7 +117,7 @@ export class Life implements Clock {
   }
 
   /** Given away as a function by itself. */
-  readonly endOfTurn = (run: () => void): void => {
+  readonly atEndOfTick = (run: () => void): void => {
     this.timeline.after(0, () => {
       this.enter(run);
     });

@@ -4,7 +4,7 @@
  */
 import type { NodeId } from '../../../raft/index.js';
 import { ByteReader } from '../../../src/bytes.js';
-import { programLevel } from '../../../src/config/level.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
 import type { PeerTransport } from '../../../src/node/machine.js';
 import { FrameKind, FrameParser, FrameWriter } from '../../../src/transport/frame.js';
 import { decodeMessage, encodeMessage } from '../../../src/transport/message-codec.js';
@@ -139,7 +139,7 @@ class SimTransport implements PeerTransport {
     encodeMessage(frame.payload, message);
     if (this.flushScheduled) return;
     this.flushScheduled = true;
-    this.life.endOfTurn(() => {
+    this.life.atEndOfTick(() => {
       this.flush();
     });
   }
@@ -213,7 +213,7 @@ class SimTransport implements PeerTransport {
         const connected = this.heardMs.has(node);
         const theirs = this.peersOf.open.get(node)?.life.wallMs();
         const wallMs = connected ? theirs : undefined;
-        const level = connected ? programLevel : undefined;
+        const level = connected ? supportedClusterLevel : undefined;
         return {
           ...{ node, connected, roundTripUs: 0, wallMs, level },
           ...{ redisAddress: undefined, ledShards: [] },

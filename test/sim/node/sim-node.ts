@@ -273,7 +273,7 @@ export class SimNode {
       raftLog: {
         disk: this.disk.mount(),
         schedule: (run) => {
-          life.endOfTurn(run);
+          life.atEndOfTick(run);
         },
       },
       readTopology: () => (this.topology === undefined ? undefined : parseTopology(this.topology)),
@@ -294,16 +294,16 @@ export class SimNode {
     const givenId = (): number => this.id;
     const { hasMetPeers } = this;
     return {
-      hasMetPeers,
+      hasKnownPeers: hasMetPeers,
       get nodeId() {
         return givenId();
       },
       directoryId: this.directoryId,
-      settle: (id) => {
+      assignNodeId: (id) => {
         this.id = id;
       },
-      forget: () => undefined,
-      giveUp: () => undefined,
+      deleteIfNew: () => undefined,
+      retire: () => undefined,
       // As after the handshakes of the first start.
       known: (node) => directoryIdOf(node),
       remember: () => undefined,
