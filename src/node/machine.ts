@@ -31,7 +31,14 @@ export type PeerTransport = Transport &
 
 export type NodeIdentity = Pick<
   Identity,
-  'nodeId' | 'directoryId' | 'hasKnownPeers' | 'assignNodeId' | 'deleteIfNew' | 'retire' | 'known' | 'remember'
+  | 'nodeId'
+  | 'directoryId'
+  | 'hasKnownPeers'
+  | 'assignNodeId'
+  | 'deleteIfNew'
+  | 'retire'
+  | 'known'
+  | 'remember'
 >;
 
 export interface Platform {
