@@ -103,7 +103,10 @@ function withInitialLevel(
     throw unavailable(`node ${id} has not connected yet: start it, then try again`);
   });
   const level = Math.min(supportedClusterLevel, ...levels);
-  const error = checkClusterLevel('a restore', { has: level, needs: requiredCommandVersion(plain) });
+  const error = checkClusterLevel('a restore', {
+    has: level,
+    needs: requiredCommandVersion(plain),
+  });
   if (error !== undefined && plain.restoring !== undefined) throw error;
   return level > baseClusterLevel ? { ...plain, level } : plain;
 }
