@@ -1,7 +1,7 @@
 /** The clients of a run: loops that carry out a workload at a steady pace, whatever breaks. */
 import { QuorateClient, ReadLevel } from '../src/client/index.js';
 import type { Random } from './random.js';
-import type { Recorder } from './recorder.js';
+import type { Recorder } from '../src/testing/history/recorder.js';
 import { sleep } from './shell.js';
 import { actorOf, type Actor, type Workload } from './workloads/workload.js';
 

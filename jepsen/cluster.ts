@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import { closeSync, mkdirSync, openSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient, type StatusReply } from '../src/client/index.js';
-import type { Network } from './network.js';
+import type { Network } from '../src/testing/network/network.js';
 import { tiedToThis, within } from './shell.js';
 
 export interface ClusterOptions {

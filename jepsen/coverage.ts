@@ -2,7 +2,7 @@
  * Was the run worth anything? One whose faults did nothing, or in which hardly an operation succeeded,
  * has shown nothing: it is rejected, whatever its checkers say.
  */
-import type { FaultSpan, Operation } from './history.js';
+import type { FaultSpan, Operation } from '../src/testing/history/history.js';
 
 export interface Coverage {
   /** Why the run is rejected; empty: it counts. */

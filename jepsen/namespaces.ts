@@ -4,7 +4,7 @@
  * Everything is made inside the run's own namespaces, so nothing has to be taken down.
  */
 import { missing, run } from './shell.js';
-import type { Link, Network, NodeAddresses } from './network.js';
+import type { Link, Network, NodeAddresses } from '../src/testing/network/network.js';
 
 const bridge = 'quorate0';
 const table = 'bridge quorate';

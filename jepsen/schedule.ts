@@ -4,7 +4,7 @@
  */
 import { setMaxListeners } from 'node:events';
 import { lackingOf, type EffectsWanted } from './coverage.js';
-import type { FaultSpan } from './history.js';
+import type { FaultSpan } from '../src/testing/history/history.js';
 import type { Fault, Field, Nemesis } from './nemesis/nemesis.js';
 import type { Random } from './random.js';
 

@@ -75,6 +75,7 @@ const rules: readonly Rule[] = [
     from: 'src/cli',
     may: [
       'src/errors.ts',
+      'src/testing',
       'src/client',
       'src/auth',
       'src/wire',
@@ -83,11 +84,14 @@ const rules: readonly Rule[] = [
       'src/config',
     ],
   },
-  // The simulator checks its histories with these, too.
-  { from: 'jepsen/history.ts', may: [] },
-  { from: 'jepsen/checkers', may: ['jepsen/history.ts'] },
-  { from: 'jepsen/report', may: ['jepsen/history.ts'] },
-  { from: 'jepsen', may: ['src/client', 'src/errors.ts', 'src/config/find-up.ts'] },
+  // `quorate/testing` runs nodes as processes, so it needs no server code.
+  {
+    from: 'src/testing',
+    may: ['src/errors.ts', 'src/client', 'proto', 'src/slots', 'src/config'],
+  },
+  { from: 'jepsen/checkers', may: ['src/testing/history'] },
+  { from: 'jepsen/report', may: ['src/testing/history'] },
+  { from: 'jepsen', may: ['src/client', 'src/errors.ts', 'src/config/find-up.ts', 'src/testing'] },
 ];
 
 /** Requests reach the log and the engine through `shard/` and `meta/` only. */

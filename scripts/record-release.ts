@@ -9,7 +9,7 @@ import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { MigrationInfo } from '../proto/messages.js';
-import { LocalCluster } from '../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../src/testing/local-cluster.js';
 import { QuorateClient } from '../src/client/index.js';
 import {
   bytesOf,

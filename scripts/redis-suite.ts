@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Command, InvalidArgumentError } from 'commander';
-import { LocalCluster } from '../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../src/testing/local-cluster.js';
 import { printTable } from '../src/cli/output.js';
 import { parseAddress, type Address } from '../src/config/address.js';
 import { readSkips, skipFile } from './redis-suite/skips.js';

@@ -10,22 +10,24 @@ export type FileTier = 'quick' | 'full' | 'integration' | 'compat';
  * decides. The files of a tier start in this order, so the slowest come first.
  */
 const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
-  ['quick', ['processes/smoke', 'release/codes']],
+  ['quick', ['processes/cluster/smoke', 'release/codes']],
   [
     'compat',
     [
       'release/',
-      'processes/installed',
-      'processes/stock-clients',
-      'processes/other-language',
-      'processes/security-page',
-      'processes/redis-import',
-      'processes/redis-libraries',
+      'processes/compat/installed',
+      'processes/compat/stock-clients',
+      'processes/compat/other-language',
+      'processes/security/security-page',
+      'processes/redis/redis-import',
+      'processes/redis/redis-libraries',
     ],
   ],
   [
     'integration',
     [
+      'processes/migration/',
+      'processes/cluster/',
       'processes/',
       'client/quorate-level',
       'client/quorate-level-space',
@@ -43,7 +45,7 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'cluster/replacement',
       'mutants/',
       'jepsen/checkers',
-      'jepsen/linearizability',
+      'testing/linearizability',
     ],
   ],
   [
@@ -65,6 +67,7 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'config/',
       'instances/',
       'jepsen/',
+      'testing/',
       'node/',
       'observe/',
       'proto/',

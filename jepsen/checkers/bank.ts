@@ -2,9 +2,14 @@
  * Accounts in one slot, and transfers between them: whatever happens, no money is made or lost, every
  * look at all accounts finds the same sum, and none of them below zero.
  */
-import type { Operation, Verdict } from '../history.js';
-import { byKey, describeOperation, verdict, type Findings } from './findings.js';
-import { numberOf } from './models.js';
+import type { Operation, Verdict } from '../../src/testing/history/history.js';
+import {
+  byKey,
+  describeOperation,
+  verdict,
+  type Findings,
+} from '../../src/testing/history/findings.js';
+import { numberOf } from '../../src/testing/history/models.js';
 
 /** `total`: of the accounts of each key (each bank). Reads and scans show all accounts of a bank. */
 export function checkBank(

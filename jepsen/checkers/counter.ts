@@ -3,9 +3,14 @@
  * have been. Weaker than the search over all orders and never undecided, however many additions
  * have an unknown outcome.
  */
-import type { Operation, Verdict } from '../history.js';
-import { byKey, describeOperation, verdict, type Findings } from './findings.js';
-import { numberOf } from './models.js';
+import type { Operation, Verdict } from '../../src/testing/history/history.js';
+import {
+  byKey,
+  describeOperation,
+  verdict,
+  type Findings,
+} from '../../src/testing/history/findings.js';
+import { numberOf } from '../../src/testing/history/models.js';
 
 export function checkCounter(operations: readonly Operation[]): Verdict {
   return verdict('counter', operations, (findings) => {

@@ -2,9 +2,14 @@
  * Elements that are put in and read back, each of them once: sets, and lists that only grow. What an
  * element may look like in a read follows from when it was put in and when the read was done.
  */
-import type { Operation, Verdict } from '../history.js';
-import { byKey, describeOperation, verdict, type Findings } from './findings.js';
-import { elementsOf } from './models.js';
+import type { Operation, Verdict } from '../../src/testing/history/history.js';
+import {
+  byKey,
+  describeOperation,
+  verdict,
+  type Findings,
+} from '../../src/testing/history/findings.js';
+import { elementsOf } from '../../src/testing/history/models.js';
 
 const nameOf = (element: unknown): string => JSON.stringify(element);
 

@@ -1,7 +1,7 @@
 /** Lists that get one job and one pop each, and are read at the end. */
-import type { Operation, Verdict } from '../history.js';
-import { byKey, describeOperation, verdict } from './findings.js';
-import { elementsOf } from './models.js';
+import type { Operation, Verdict } from '../../src/testing/history/history.js';
+import { byKey, describeOperation, verdict } from '../../src/testing/history/findings.js';
+import { elementsOf } from '../../src/testing/history/models.js';
 
 /** An acknowledged job was popped or is still there, unless the pop's outcome is unknown. No job is found twice. */
 export function checkQueue(operations: readonly Operation[]): Verdict {

@@ -13,7 +13,7 @@ import { power } from './power.js';
 import { snapshot } from './snapshot.js';
 import { suspend } from './suspend.js';
 import { transfer } from './transfer.js';
-import { loss, slow } from './weather.js';
+import { loss, slow } from './bad-links.js';
 
 const all: readonly Nemesis[] = [
   kill,

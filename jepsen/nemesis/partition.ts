@@ -1,6 +1,6 @@
 /** Links that carry nothing: halves, one way only, a ring, a leader on its own. */
 import { someLeader, type Fault, type Field, type Nemesis } from './nemesis.js';
-import { allLinks, type Link } from '../network.js';
+import { allLinks, type Link } from '../../src/testing/network/network.js';
 import type { Random } from '../random.js';
 
 const kinds = ['half', 'half', 'one way', 'ring', 'leader alone', 'leader alone'] as const;

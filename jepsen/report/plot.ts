@@ -2,7 +2,7 @@
  * One picture of a run, as SVG: how long operations took, how many were answered, and when which
  * fault was in force.
  */
-import type { FaultSpan, Operation, OperationStatus } from '../history.js';
+import type { FaultSpan, Operation, OperationStatus } from '../../src/testing/history/history.js';
 
 export interface PlotInput {
   readonly title: string;

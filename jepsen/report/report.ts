@@ -7,7 +7,7 @@ import {
   type Operation,
   type OperationStatus,
   type Verdict,
-} from '../history.js';
+} from '../../src/testing/history/history.js';
 import { plotSvg } from './plot.js';
 
 export interface RunReport {

@@ -3,7 +3,7 @@
  * of every write that was lost, doubled or undone, which a register that is overwritten does not.
  */
 import type { Random } from '../random.js';
-import { NotDone } from '../recorder.js';
+import { NotDone } from '../../src/testing/history/recorder.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
 const conflictsMax = 16;

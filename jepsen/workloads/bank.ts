@@ -4,7 +4,7 @@
  */
 import type { OperationMessage } from '../../src/client/index.js';
 import type { Random } from '../random.js';
-import { NotDone } from '../recorder.js';
+import { NotDone } from '../../src/testing/history/recorder.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
 export const bankAccounts = 5;

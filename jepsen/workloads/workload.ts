@@ -1,7 +1,7 @@
 /** What clients do, over and over, and how all of it is read back at the end. */
 import type { QuorateClient } from '../../src/client/index.js';
 import type { Random } from '../random.js';
-import type { Invocation, Recorder } from '../recorder.js';
+import type { Invocation, Recorder } from '../../src/testing/history/recorder.js';
 
 /** One client: it does one thing at a time. */
 export interface Actor {

@@ -17,7 +17,7 @@ import { BackupFolder } from '../../src/cli/backup/folder.js';
 import { FolderStore } from '../../src/cli/backup/store.js';
 import { restoreBackup } from '../../src/cli/backup/restore.js';
 import { writeBackup } from '../../src/cli/backup/write-backup.js';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { Load } from './migrations.js';
 import { median } from './median.js';

@@ -6,7 +6,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { extname, join } from 'node:path';
 import { pathToFileURL } from 'node:url';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { measureRaftLog } from '../../storage/raft-log/measure.js';
 import { generateLoad } from './load.js';

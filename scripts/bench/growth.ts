@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KiB } from '../../src/bytes.js';
 import { KvError } from '../../src/errors.js';
 import { dump } from '../../src/cli/load-dump.js';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { median } from './median.js';

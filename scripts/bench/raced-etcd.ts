@@ -5,7 +5,7 @@ import { mkdirSync, openSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import protobuf from 'protobufjs';
-import { freePorts } from '../../src/cli/local/ports.js';
+import { freePorts } from '../../src/testing/ports.js';
 import type { RacedStore } from './raced-store.js';
 
 const host = '127.0.0.1';

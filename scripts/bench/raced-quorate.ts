@@ -4,7 +4,7 @@ import { codecOf } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
 import { createCa, createNode } from '../../src/auth/issue.js';
 import { startRights } from '../../src/cli/auth-steps.js';
-import { LocalCluster, type LocalClusterOptions } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { RacedStore } from './raced-store.js';
 

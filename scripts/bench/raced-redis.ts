@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { cpuSeconds } from './process-figures.js';
-import { freePortBlock } from '../../src/cli/local/ports.js';
+import { freePortBlock } from '../../src/testing/ports.js';
 import type { RespServer } from './redis-load.js';
 
 const run = promisify(execFile);

@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { ReadLevel } from '../../proto/messages.js';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient, SessionToken } from '../../src/client/index.js';
 import { generateLoad } from './load.js';

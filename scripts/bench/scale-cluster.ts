@@ -7,7 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { MiB } from '../../src/bytes.js';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { generateLoad } from './load.js';
 import { cpuSeconds } from './process-figures.js';

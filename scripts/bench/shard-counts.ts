@@ -2,7 +2,7 @@
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { generateLoad } from './load.js';
 import { median } from './median.js';

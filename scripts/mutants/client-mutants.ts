@@ -26,6 +26,6 @@ export const clientMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/api/kv-service.ts',
     find: 'mayRead ? values[0] : undefined',
     replace: 'values[0]',
-    checks: [tests('processes/write-only', 'D63')],
+    checks: [tests('processes/security/write-only', 'D63')],
   },
 ];

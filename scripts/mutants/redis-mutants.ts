@@ -37,7 +37,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/router/forwarder.ts',
     find: "signal.addEventListener('abort', end);",
     replace: '',
-    checks: [tests('processes/redis-followers', 'have disconnected')],
+    checks: [tests('processes/redis/redis-followers', 'have disconnected')],
   },
   {
     name: 'watch-ignores-expired-value',

@@ -2,7 +2,7 @@
 import { readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { MiB } from '../../src/bytes.js';
-import type { LocalNode } from '../../src/cli/local/local-cluster.js';
+import type { LocalNode } from '../../src/testing/local-cluster.js';
 import type { LoadReport } from './load-worker.js';
 import { trendOf, type Tolerance } from './trend.js';
 

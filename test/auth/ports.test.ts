@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { connect } from 'node:tls';
 import { preface, settingsFrame } from '../../src/api/http2/frames.js';
-import { freePorts } from '../../src/cli/local/ports.js';
+import { freePorts } from '../../src/testing/ports.js';
 import { loadConfig } from '../../src/config/config.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { nodeId } from '../../raft/index.js';

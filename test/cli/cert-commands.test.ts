@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { createCa, createNode } from '../../src/auth/issue.js';
-import { argv, QuorateCommand } from '../processes/quorate-command.js';
+import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 
 describe('quorate cert', function () {
   this.timeout(60_000);

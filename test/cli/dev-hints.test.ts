@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { hintOf } from '../../src/cli/local/dev.js';
-import { NodeStopped } from '../../src/cli/local/local-cluster.js';
+import { NodeStopped } from '../../src/testing/local-cluster.js';
 
 describe('the hint of quorate dev when its cluster does not start', () => {
   const roomy = { directory: '/data', freeBytes: 2 ** 40 };

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
-import { claim, freePorts } from '../../src/cli/local/ports.js';
+import { claim, freePorts } from '../../src/testing/ports.js';
 
-const ports = new URL('../../src/cli/local/ports.js', import.meta.url);
+const ports = new URL('../../src/testing/ports.js', import.meta.url);
 
 describe('the free ports of a local cluster', () => {
   it('are given once', async () => {

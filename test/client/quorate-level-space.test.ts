@@ -3,10 +3,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { KvError, QuorateClient, QuorateLevel } from '../../src/client/index.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { bytes, leaderOf, withCluster } from '../processes/fixture.js';
+import { bytes, leaderOf, withCluster } from '../processes/support/fixture.js';
 import { withNodes } from './support/fake-cluster.js';
 
 type BytesLevel = QuorateLevel<Uint8Array, string>;

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { checkBank } from '../../jepsen/checkers/bank.js';
 import { checkCounter } from '../../jepsen/checkers/counter.js';
 import { checkAppend, checkSet } from '../../jepsen/checkers/elements.js';
-import type { Operation, Verdict } from '../../jepsen/history.js';
+import type { Operation, Verdict } from '../../src/testing/history/history.js';
 import {
   cleanHistory,
   Dice,
@@ -14,7 +14,7 @@ import {
   readsStale,
   reordersRead,
   type Spoiler,
-} from './histories.js';
+} from '../testing/support/histories.js';
 
 const plan = { operations: 400, clients: 10, lostShare: 0.05 } as const;
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { coverageOf } from '../../jepsen/coverage.js';
-import type { FaultSpan, Operation } from '../../jepsen/history.js';
+import type { FaultSpan, Operation } from '../../src/testing/history/history.js';
 
 const second = 1e9;
 

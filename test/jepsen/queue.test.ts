@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { checkQueue } from '../../jepsen/checkers/queue.js';
-import type { Operation, OperationStatus } from '../../jepsen/history.js';
+import type { Operation, OperationStatus } from '../../src/testing/history/history.js';
 
 type Pop = number | null | 'info';
 

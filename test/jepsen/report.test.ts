@@ -2,10 +2,10 @@ import { expect } from 'chai';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { readHistory, type FaultSpan, type Verdict } from '../../jepsen/history.js';
+import { readHistory, type FaultSpan, type Verdict } from '../../src/testing/history/history.js';
 import { plotSvg } from '../../jepsen/report/plot.js';
 import { conclusionOf, writeReport, type RunReport } from '../../jepsen/report/report.js';
-import { cleanHistory } from './histories.js';
+import { cleanHistory } from '../testing/support/histories.js';
 
 const operations = cleanHistory({
   ...{ seed: 5, kind: 'register', operations: 200, clients: 5, lostShare: 0.1 },

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import type { Operation } from '../../jepsen/history.js';
-import { judge } from '../../jepsen/judging.js';
+import type { Operation } from '../../src/testing/history/history.js';
+import { judge } from '../../jepsen/check-history.js';
 
 function operation(fields: Partial<Operation> & Pick<Operation, 'op' | 'key'>): Operation {
   return { client: 1, callNs: 0, returnNs: 1, status: 'ok', ...fields };

@@ -1,7 +1,7 @@
 /** Load that notices what is lost, doubled, stale or refused: counters, each counted up by one client. */
 import type { QuorateClient } from '../../src/client/index.js';
-import type { LocalCluster } from '../../src/cli/local/local-cluster.js';
-import { bytes, text } from '../processes/fixture.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
+import { bytes, text } from '../processes/support/fixture.js';
 
 const countersPerClient = 4;
 

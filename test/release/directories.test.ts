@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
-import { argv, QuorateCommand } from '../processes/quorate-command.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
+import { argv, QuorateCommand } from '../processes/support/quorate-command.js';
 import {
   clockFrom,
   readRecord,

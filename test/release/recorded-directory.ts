@@ -4,7 +4,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { Recorded } from './recorded-state.js';
 

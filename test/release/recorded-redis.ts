@@ -1,7 +1,7 @@
 /** Redis values of every type in a recorded release: how they are written, and how they are read back. */
 import { createHash } from 'node:crypto';
 import { Redis } from 'ioredis';
-import type { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
 
 /** A key as a Redis client sees it. */
 export interface RedisEntry {

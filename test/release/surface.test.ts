@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../scripts/project-root.js';
-import { withCluster } from '../processes/fixture.js';
+import { withCluster } from '../processes/support/fixture.js';
 import { useEverything } from './client-program.js';
 import { recordsFolder } from './recorded-directory.js';
 import { surfaceParts } from './surface.js';

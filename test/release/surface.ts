@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { json, text } from 'node:stream/consumers';
 import { pathToFileURL } from 'node:url';
 import protobuf from 'protobufjs';
-import { LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { withRedis } from './recorded-redis.js';
 import type { Ran } from './run-commands.js';
 import { serverOptions, shownCommands } from './surface-samples.js';

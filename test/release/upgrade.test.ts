@@ -1,10 +1,10 @@
 import { pathToFileURL } from 'node:url';
 import { expect } from 'chai';
 import { buildCommit, type CommitBuild } from '../../scripts/build-commit.js';
-import { ownProgram, type LocalCluster } from '../../src/cli/local/local-cluster.js';
+import { ownProgram, type LocalCluster } from '../../src/testing/local-cluster.js';
 import * as client from '../../src/client/index.js';
-import { withCluster } from '../processes/fixture.js';
-import { QuorateCommand } from '../processes/quorate-command.js';
+import { withCluster } from '../processes/support/fixture.js';
+import { QuorateCommand } from '../processes/support/quorate-command.js';
 import { RedisClient } from '../support/redis-client.js';
 import { Counting } from './counting.js';
 

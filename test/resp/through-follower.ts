@@ -6,7 +6,7 @@ import type { Context, RootHookObject } from 'mocha';
 import { CommandError, keysOf } from '../../src/resp/command.js';
 import type { RespVersion } from '../../src/resp/reply.js';
 import { slotCommands } from '../../src/resp/slot-commands.js';
-import { followerOf, startCluster, type RunningCluster } from '../processes/fixture.js';
+import { followerOf, startCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { RawConnection } from './raw-connection.js';
 
 export interface CommandTarget {

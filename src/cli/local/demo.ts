@@ -18,8 +18,8 @@ import {
   restartAndCatchUp,
   sampleFile,
   step,
-} from './demo-stage.js';
-import { LocalCluster, redisCommand } from './local-cluster.js';
+} from './demo-steps.js';
+import { LocalCluster, redisCommand } from '../../testing/local-cluster.js';
 import { askAll, printStatus } from '../status-command.js';
 import { reshard } from './reshard-demo.js';
 import { paint } from '../terminal.js';

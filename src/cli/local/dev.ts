@@ -9,7 +9,7 @@ import {
   NodeStopped,
   type LocalClusterOptions,
   type LocalNode,
-} from './local-cluster.js';
+} from '../../testing/local-cluster.js';
 import { commandsFor, enableRights, isSecure, makeCertificates } from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';

@@ -13,8 +13,8 @@ import {
   restartAndCatchUp,
   sampleFile,
   step,
-} from './demo-stage.js';
-import type { LocalCluster } from './local-cluster.js';
+} from './demo-steps.js';
+import type { LocalCluster } from '../../testing/local-cluster.js';
 import { formatCount, printTable, Unhealthy } from '../output.js';
 import { askAll, printStatus } from '../status-command.js';
 import { paint } from '../terminal.js';

@@ -3,8 +3,8 @@ import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient } from '../../client/index.js';
 import { startRights } from '../auth-steps.js';
-import { host } from './ports.js';
-import { redisCommand, type LocalCluster } from './local-cluster.js';
+import { host } from '../../testing/ports.js';
+import { redisCommand, type LocalCluster } from '../../testing/local-cluster.js';
 import { shellQuote } from '../shell-quote.js';
 
 const user = 'admin';

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { BackupFolder } from '../../../src/cli/backup/folder.js';
 import { FolderStore } from '../../../src/cli/backup/store.js';
-import { argv, QuorateCommand } from '../../processes/quorate-command.js';
+import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
 /** One backup of each format, and the keys and values that it has. */
 const records = join(projectRoot, 'test/data/backups');

@@ -5,9 +5,9 @@
 import {
   checkLinearizability,
   type SearchLimits,
-} from '../../../jepsen/checkers/linearizability.js';
-import { counter, register } from '../../../jepsen/checkers/models.js';
-import type { Operation as Judged } from '../../../jepsen/history.js';
+} from '../../../src/testing/history/linearizability.js';
+import { counter, register } from '../../../src/testing/history/models.js';
+import type { Operation as Judged } from '../../../src/testing/history/history.js';
 import { HistoryBroken, type ClientRecord, type Operation } from './record.js';
 
 const limits: SearchLimits = { statesMax: 20_000, msMax: Infinity };

@@ -1,0 +1,79 @@
+import { expect } from 'chai';
+import type { ChildProcess } from 'node:child_process';
+import { join } from 'node:path';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import type { QuorateClient } from '../../../src/client/index.js';
+import { bytes, withCluster } from '../support/fixture.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
+
+/** Writes one key after the other, to different slots, until it is told to stop. Returns how many. */
+async function writeChain(client: QuorateClient, signal: AbortSignal): Promise<number> {
+  let written = 0;
+  for (; !signal.aborted; written++)
+    await client.put({ key: bytes(`chain-${written}`), value: bytes('x') });
+  return written;
+}
+
+/** Restores into a cluster with one shard by a command that is killed midway, and by another one. Returns all keys. */
+async function restoreAfterKill(folder: string, directory: string): Promise<readonly string[]> {
+  const flags = { 'cluster-id': 'new' };
+  const cluster = await LocalCluster.prepare({ nodes: 1, directory, basePort: 0, flags });
+  const quorate = new QuorateCommand(cluster.endpoints);
+  const restore = argv`backup restore ${folder} --shards 1 --replicas 1`;
+  try {
+    cluster.startNode(1);
+    await cluster.waitFor('the node answers', 30_000, async () => !!(await cluster.status(1)));
+    let process: ChildProcess | undefined;
+    const killed = quorate.run(restore, '', (_, child) => (process = child));
+    await cluster.waitFor('some slots serve', 30_000, async () => {
+      const { groups = [] } = (await cluster.status(1)) ?? {};
+      return groups.some(({ slots }) => slots > 0);
+    });
+    process?.kill('SIGKILL');
+    expect((await killed).code).to.equal(null);
+    await quorate.expect(restore, 0, /cluster 'new' has backup/);
+    await quorate.expect('cluster check', 0, /ok/);
+    const { out } = await quorate.run(['kv', 'dump']);
+    return [...out.matchAll(/"key":"([^"]+)"/g)].map(([, key = '']) => key).sort();
+  } finally {
+    await cluster.stop();
+  }
+}
+
+describe('quorate backup create', function () {
+  this.timeout(60_000);
+
+  it('reads all shards at one moment while clients write, then what has changed; one shard can take it all', () =>
+    withCluster({ nodes: 3, shards: 3 }, async ({ cluster, client, directory }) => {
+      const quorate = new QuorateCommand(cluster.endpoints);
+      const folder = join(directory, 'backup');
+      await client.put({ key: bytes('large'), value: Buffer.alloc(900_000, 'x') });
+      await client.command(bytes('list'), ['RPUSH', 'list', 'a', 'b']);
+      const stop = new AbortController();
+      const writing = writeChain(client, stop.signal);
+      await quorate.expect(argv`backup create ${folder}`, 0, /is complete: [\d,]+ keys/);
+      stop.abort();
+      const written = await writing;
+      const { out } = await quorate.run(['backup', 'cat', folder]);
+      const numbers = [...out.matchAll(/"key":"chain-(\d+)"/g)].map(([, n]) => Number(n));
+      expect(numbers.length).to.be.greaterThan(0);
+      expect(numbers.length, 'chain').to.equal(Math.max(...numbers) + 1);
+      expect(numbers.length).to.be.lessThan(written);
+      expect(out)
+        .to.match(/"key":"large"/)
+        .and.match(/"key":"list"/);
+
+      await quorate.expect(argv`backup create ${folder}`, 0, /is complete/);
+      await client.put({ key: bytes('new'), value: bytes('x') });
+      const last = argv`backup create ${folder} --since latest --per-shard`;
+      await quorate.expect(last, 0, /complete: .*; 1 of [\d,]+ slots were copied/);
+      await quorate.expect(argv`backup list ${folder}`, 0, /one per shard/);
+      await quorate.expect(argv`backup create ${folder} --rate fast`, 2, /--rate must be a number/);
+      const { out: all } = await quorate.run(['kv', 'dump']);
+      await cluster.stop();
+      const restored = await restoreAfterKill(folder, join(directory, 'new'));
+      expect(restored).to.deep.equal(
+        [...all.matchAll(/"key":"([^"]+)"/g)].map(([, key = '']) => key).sort(),
+      );
+    }));
+});

@@ -1,0 +1,127 @@
+import { expect } from 'chai';
+import { execFile, execFileSync, spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { freeBase } from '../../../src/cli/local/demo-steps.js';
+import { freePorts } from '../../../src/testing/ports.js';
+import { isSecure } from '../../../src/cli/local/secure.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { argv, quorate, QuorateCommand } from '../support/quorate-command.js';
+
+describe('quorate dev', function () {
+  this.timeout(180_000);
+  const command = new QuorateCommand();
+  let directory: string;
+  beforeEach(() => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-dev-'));
+  });
+  afterEach(() => {
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('reports that its data or ports are in use, and that a node has died', async () => {
+    const port = await freeBase(2);
+    const dev = (data: string, at: number): readonly string[] =>
+      argv`dev --nodes 1 --shards 1 --data ${join(directory, data)} --port ${at}`;
+    let isServing = false;
+    const whileServing = async (child: ChildProcess): Promise<void> => {
+      try {
+        const inUse = /data directory: .+ is in use by another process[^]*already runs here/;
+        await command.expect(dev('a', port), 1, inUse);
+        await command.expect(dev('a', port + 10), 1, inUse);
+        await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
+      } finally {
+        const [node] = execFileSync('ps', ['-o', 'pid=', '--ppid', String(child.pid)])
+          .toString()
+          .trim()
+          .split('\n');
+        process.kill(Number(node), 'SIGKILL');
+      }
+    };
+    let tried: Promise<void> | undefined;
+    const { code, err } = await command.run(dev('a', port), '', (out, child) => {
+      if (isServing || !out.includes('serving until Ctrl-C')) return;
+      isServing = true;
+      tried = whileServing(child);
+    });
+    await tried;
+    expect(err).to.match(/^node 1 has stopped, SIGKILL\n.*\nerror: all nodes have stopped/);
+    expect(code).to.equal(1);
+  });
+
+  it('restarts with its data on other ports, even on those of its other nodes', async () => {
+    const port = await freeBase(3);
+    const serve = async (at: number, kv: string, shown: RegExp): Promise<void> => {
+      let tried: Promise<unknown> | undefined;
+      const dev = argv`dev --nodes 2 --shards 1 --data ${directory} --port ${at}`;
+      const { code, err } = await command.run(dev, '', (out, child) => {
+        if (tried !== undefined || !out.includes('serving until Ctrl-C')) return;
+        tried = command
+          .expect(['kv', ...kv.split(' '), '-e', `127.0.0.1:${at}`], 0, shown)
+          .finally(() => child.kill('SIGINT'));
+      });
+      await tried;
+      expect(code, err).to.equal(0);
+    };
+    await serve(port, 'put a 1', /^ok/);
+    await serve(port + 10, 'get a', /^1\n$/);
+  });
+
+  it('runs a cluster with TLS and rights, in which the printed commands work', async () => {
+    const port = await freeBase(1);
+    const dev = argv`dev --secure --nodes 1 --shards 1 --data ${directory} --port ${port}`;
+    const env = { ...process.env, NODE: process.execPath, QUORATE: quorate };
+    let tried: Promise<{ readonly stdout: string }> | undefined;
+    const { code, err, out } = await command.run(dev, '', (text, child) => {
+      const [, commands] = /try: ([^]*)serving until Ctrl-C/.exec(text) ?? [];
+      if (tried !== undefined || commands === undefined) return;
+      const script = commands.replaceAll('npx quorate', '"$NODE" "$QUORATE"');
+      tried = promisify(execFile)('sh', ['-ec', script], { env }).finally(() =>
+        child.kill('SIGINT'),
+      );
+    });
+    expect(code, err).to.equal(0);
+    expect((await tried)?.stdout).to.match(/leader[^]*\nOK\n[^]*ready/);
+    expect(out).to.match(/its token, shown only now: qt-\w+-\w+\n/);
+    // The next start needs no option.
+    expect(isSecure(directory)).to.equal(true);
+  });
+
+  it('prints the ports for Redis clients without cluster mode, and takes one from the environment', async () => {
+    const port = await freeBase(2);
+    const [chosen = 0] = await freePorts(1);
+    const args = ['dev', '--nodes', '2', '--shards', '1', '--data', directory, '--port', `${port}`];
+    const env = { ...process.env, QUORATE_REDIS_PLAIN_ADDRESS: `127.0.0.1:${chosen}` };
+    const child = spawn(process.execPath, [quorate, ...args], { env });
+    const closed = once(child, 'close');
+    try {
+      let out = '';
+      for await (const piece of child.stdout.iterator({ destroyOnReturn: false })) {
+        out += String(piece);
+        if (out.includes('serving until Ctrl-C')) break;
+      }
+      const ports = Array.from(out.matchAll(/without cluster mode \S+:(\d+)/g), ([, at]) =>
+        Number(at),
+      );
+      expect(ports).to.deep.equal([chosen, port + 13]);
+      const [first, second] = ports.map((at) => new RedisClient(at));
+      expect([await first?.ask('SET a 1'), await second?.ask('GET a')]).to.deep.equal(['OK', '1']);
+      first?.close();
+      second?.close();
+    } finally {
+      child.stdout.resume();
+      child.kill('SIGINT');
+      await closed;
+    }
+  });
+
+  it('names an unusable data directory in one line', async () => {
+    const file = join(directory, 'file');
+    writeFileSync(file, '');
+    const { err } = await command.expect(argv`dev --data ${file}/data`, 1, /^error: ENOTDIR/);
+    expect(err).to.match(/^[^\n]*\n$/);
+  });
+});

@@ -1,0 +1,80 @@
+/** The steps of docs/operations.md, as a newcomer would take them. */
+import { expect } from 'chai';
+import { spawn, type ChildProcess } from 'node:child_process';
+import { mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { projectRoot } from '../../../scripts/project-root.js';
+import { freePortPrefix } from '../support/page-ports.js';
+
+const section = '## Five nodes on one machine, step by step';
+
+/** All lines of the section that are to be typed. */
+function linesToType(): string {
+  const text = readFileSync(join(projectRoot, 'docs/operations.md'), 'utf8');
+  const from = text.indexOf(section);
+  const end = text.indexOf('\n## ', from + section.length);
+  const blocks = [...text.slice(from, end).matchAll(/```sh\n(.*?)```/gs)];
+  return blocks.map(([, lines]) => lines).join('');
+}
+
+/** Its exit code; also null when a signal ended it. */
+function exitOf(child: ChildProcess): Promise<number | null> {
+  return new Promise((resolve) => {
+    child.on('exit', resolve);
+  });
+}
+
+/** All that it printed has been read: not before the nodes that it left behind have ended too. */
+function closed(child: ChildProcess): Promise<void> {
+  return new Promise((resolve) => {
+    child.on('close', () => {
+      resolve();
+    });
+  });
+}
+
+/** Whatever became of the script, its nodes must not stay. */
+function killNodes(directory: string): void {
+  for (const name of readdirSync(join(directory, 'walk'))) {
+    if (!name.endsWith('.pid')) continue;
+    const pid = Number(readFileSync(join(directory, 'walk', name), 'utf8'));
+    try {
+      process.kill(pid, 'SIGKILL');
+    } catch {
+      // Gone already: the script killed it.
+    }
+  }
+}
+
+describe('the steps of docs/operations.md', function () {
+  this.timeout(600_000);
+
+  it('create five nodes with 16 shards, of which two die and one is replaced, without a lost record', async () => {
+    const directory = mkdtempSync(join(tmpdir(), 'quorate-walk-'));
+    // The page's paths are relative to a checkout.
+    for (const name of ['dist', 'test'])
+      symlinkSync(join(projectRoot, name), join(directory, name));
+    const script = linesToType().replaceAll('127.0.0.1:74', `127.0.0.1:${await freePortPrefix()}`);
+    expect(script).to.include('--shards 16').and.to.include('kill -9');
+    const env = { ...process.env, NO_COLOR: '1' };
+    const child = spawn('sh', ['-e', '-c', script], { cwd: directory, env });
+    let output = '';
+    child.stdout.on('data', (piece: Buffer) => (output += piece.toString()));
+    child.stderr.on('data', (piece: Buffer) => (output += piece.toString()));
+    // Bounded: a repair that never ends would be waited for without end.
+    const timer = setTimeout(() => child.kill('SIGKILL'), 540_000);
+    const whole = closed(child);
+    try {
+      const code = await exitOf(child);
+      killNodes(directory);
+      await whole;
+      expect(code, output.slice(-4000)).to.equal(0);
+      expect(output).to.match(/1000 records loaded/);
+      expect(output).to.match(/every record is there/);
+    } finally {
+      clearTimeout(timer);
+      rmSync(directory, { recursive: true, force: true });
+    }
+  });
+});

@@ -1,0 +1,159 @@
+/** The client library and the commands on top of it, against three real nodes. */
+import { expect } from 'chai';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { freePorts } from '../../../src/testing/ports.js';
+import { Attempts, attemptMsMax } from '../../../src/client/attempts.js';
+import { Connections } from '../../../src/client/connections.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { PipelineSender, UnarySender, type Sender } from '../../../src/client/batching/senders.js';
+import { silentError } from '../../../src/client/unary-call.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { errorOf } from '../../client/support/fake-cluster.js';
+import { isInstalled, RealRedis } from '../../resp/real-redis.js';
+import { Line } from '../../support/line.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { bytes, text } from '../support/fixture.js';
+import { QuorateCommand, type Ended } from '../support/quorate-command.js';
+
+const connectRedis = (address = ''): RedisClient =>
+  new RedisClient(Number(address.split(':').at(-1)));
+
+describe('a client of three nodes', function () {
+  this.timeout(120_000);
+  let directory: string;
+  let cluster: LocalCluster;
+  let client: QuorateClient;
+
+  before(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-client-'));
+    const options = { nodes: 3, shards: 2, basePort: 0, redis: true };
+    cluster = await LocalCluster.start({ ...options, directory });
+    client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
+  });
+
+  after(async () => {
+    client.close();
+    await cluster.stop();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('scans a prefix that is a string', async () => {
+    for (const key of ['üser:1', 'üser:2', 'other'])
+      await client.put({ key: bytes(key), value: bytes('') });
+    const keys: unknown[] = [];
+    for await (const { kvs = [] } of client.scan({ prefix: 'üser:' }))
+      keys.push(...kvs.map(({ key }) => text(key)));
+    expect(keys).to.have.members(['üser:1', 'üser:2']);
+  });
+
+  it('is told by every node that the retry of a lost compare-and-set wrote nothing', async () => {
+    const key = bytes('document');
+    const { revision } = await client.put({ key, value: Buffer.alloc(5000) });
+    const session = { clientId: Buffer.alloc(16, 1), sequence: 1 };
+    const request = { session, key, value: bytes('mine'), ifAbsent: true };
+    const first = await client.at(cluster.node(1).clientAddress, rpc.put, request, {});
+    expect(first.applied).to.equal(false);
+    for (const endpoint of cluster.endpoints) {
+      const error = await errorOf(client.at(endpoint, rpc.put, request, {}));
+      const attempts = new Attempts(false);
+      attempts.next(endpoint, silentError(endpoint), Infinity);
+      expect(attempts.conclude(error).fields).to.include({
+        ...{ code: 'KV_SESSION_FORGOTTEN', outcome: 'notApplied', limit: 0 },
+        ...{ succeeded: false, revision },
+      });
+    }
+  });
+
+  it('uploads for longer than an attempt may take, in a stream and in a single call', async () => {
+    const operations = [{ put: { key: bytes('slow'), value: Buffer.alloc(1_000_000, 'v') } }];
+    // The senders make one attempt each, and do not leave the slow line for the leader's own address.
+    const upload = async (Kind: new (connections: Connections) => Sender): Promise<unknown> => {
+      const target = cluster.node(1).clientAddress;
+      const line = await Line.open({ target, upBytesPerSecond: 180_000 });
+      const connections = new Connections(() => '', {});
+      const sender = new Kind(connections);
+      const request = { operations, timeoutMs: attemptMsMax };
+      const batch = { endpoint: line.endpoint, request, deadline: Date.now() + 30_000 };
+      const result = await new Promise((resolve) => {
+        sender.send(batch, (error, reply) => {
+          resolve(error ?? reply?.results?.[0]?.error ?? reply?.results?.[0]?.put?.applied);
+        });
+      });
+      sender.close();
+      connections.close();
+      await line.close();
+      return result;
+    };
+    expect(await Promise.all([PipelineSender, UnarySender].map(upload))).to.eql([true, true]);
+  });
+
+  it('finds the keys, commands, connections and uptime in INFO', async () => {
+    for (const key of ['a', 'b', 'c']) await client.put({ key: bytes(key), value: bytes('') });
+    const readField = async (redis: RedisClient, name: string): Promise<number> =>
+      Number(new RegExp(`^${name}(\\d+)`, 'm').exec(String(await redis.ask('INFO')))?.[1] ?? NaN);
+    const plain = connectRedis(cluster.node(1).redisPlainAddress);
+    const masters = cluster.nodes.map(({ redisAddress }) => connectRedis(redisAddress));
+    try {
+      const keys = await plain.ask('DBSIZE');
+      expect(keys).to.be.at.least(3);
+      await cluster.waitFor('the count of both kinds of port', 20_000, async () => {
+        const counts = await Promise.all(masters.map((each) => readField(each, 'db0:keys=')));
+        const sum = counts.reduce((total, count) => total + (count || 0), 0);
+        return sum === keys && (await readField(plain, 'db0:keys=')) === keys;
+      });
+      const before = await readField(plain, 'total_commands_processed:');
+      await plain.askAll(['PING', 'GET a']);
+      expect(await readField(plain, 'total_commands_processed:')).to.equal(before + 3);
+      expect(await readField(plain, 'total_connections_received:')).to.equal(1);
+      expect(await readField(plain, 'uptime_in_seconds:')).to.be.within(0, process.uptime());
+      const [, , all] = await plain.askAll(['MULTI', 'INFO keyspace', 'EXEC']);
+      expect(String(all)).to.match(/^# Keyspace\r\ndb0:keys=\d+,expires=0,avg_ttl=0\r\n$/);
+    } finally {
+      for (const each of [plain, ...masters]) each.close();
+    }
+  });
+
+  it('is sent to redis import by RESTORE of what Redis has dumped', async () => {
+    // This is the reply of Redis 7.0 to DUMP of the string "v", with zeros as its checksum.
+    const payload = Buffer.from([0, 1, 0x76, 10, 0, ...Buffer.alloc(8)]);
+    const reply = await client.command(bytes('r'), ['RESTORE', 'r', '0', payload]);
+    expect(text(reply)).to.match(/^-ERR DUMP payload version .* quorate redis import/);
+  });
+
+  it('is told by redis import what stays behind', async function () {
+    if (!isInstalled) this.skip();
+    const [port, nowhere] = await freePorts(2);
+    const redis = await RealRedis.start(['--port', String(port)]);
+    const send = async (...words: readonly string[]): Promise<void> => {
+      expect(String(await redis.send(words.map((word) => Buffer.from(word))))).not.to.match(/^-/);
+    };
+    const run = (database: number, ...flags: readonly string[]): Promise<Ended> =>
+      new QuorateCommand().run([
+        ...['redis', 'import', `redis://127.0.0.1:${port}/${database}`, '--match', 'db*'],
+        ...['--to', cluster.node(1).redisAddress ?? '', ...flags],
+      ]);
+    const expectEnd = ({ code, err }: Ended, wanted: number, message: RegExp): void => {
+      expect(err).to.match(message);
+      expect(code, err).to.equal(wanted);
+    };
+    try {
+      await send('SET', 'db0', 'x');
+      await send('SELECT', '1');
+      await send('SET', 'db1', 'x');
+      await send('FUNCTION', 'LOAD', "#!lua name=l\nredis.register_function('f', function() end)");
+      expectEnd(await run(99), 2, /refuses database 99: ERR DB index is out of range/);
+      expectEnd(await run(0), 3, /left behind on \S+ 1 key in database 1, 1 function/);
+      expectEnd(await run(1, '--replace', '--delete'), 2, /--delete would also delete/);
+      expectEnd(await run(1, '--partial'), 0, /^$/);
+      for (const key of ['db0', 'db1'])
+        expect((await client.get({ key: bytes(key) })).found, key).to.equal(true);
+      await send('REPLICAOF', '127.0.0.1', String(nowhere));
+      expectEnd(await run(1, '--partial'), 3, /replica whose link to its primary is or was down/);
+    } finally {
+      redis.close();
+    }
+  });
+});

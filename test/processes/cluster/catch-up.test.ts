@@ -1,0 +1,45 @@
+import { expect } from 'chai';
+import { readFileSync } from 'node:fs';
+import { Ballast } from '../../../jepsen/ballast.js';
+import { followerOf, leaderOf, shard, withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+/** A short log, and an election timeout of 3 s: a new leader could need a second snapshot. */
+const flags = { 'log-kept-mib': '1', 'election-ticks': '150' };
+
+describe('a node that returns to a shard under writes', function () {
+  this.timeout(180_000);
+
+  it('R47: catches up with one snapshot that outlasts the kept log, and cluster status shows it', () =>
+    withCluster({ flags }, async ({ cluster, client }) => {
+      const [leader, away] = [await leaderOf(cluster), await followerOf(cluster)];
+      const warnings = async (): Promise<string> =>
+        String((await cluster.status(leader))?.warnings);
+      await cluster.terminate(away);
+      await new Ballast(client, 'missed-', 32).fill();
+      cluster.startNode(away);
+      await cluster.waitFor('a snapshot is under way', 60_000, async () =>
+        /receives a snapshot \([1-9]/.test(await warnings()),
+      );
+      // While the node is paused, the leader writes four times the log that it usually keeps.
+      const pid = cluster.pid(away) ?? Number.NaN;
+      process.kill(pid, 'SIGSTOP');
+      const quorate = new QuorateCommand([cluster.node(leader).clientAddress]);
+      try {
+        await Promise.all([
+          new Ballast(client, 'meanwhile-', 4).fill(),
+          quorate.expect(
+            'cluster status',
+            3,
+            new RegExp(`shard ${shard} keeps its log for node ${away}`),
+          ),
+        ]);
+      } finally {
+        process.kill(pid, 'SIGCONT');
+      }
+      await cluster.waitFor('it has caught up', 60_000, async () => (await warnings()) === '');
+      await quorate.expect('cluster check', 0, /ok: 1 shard, 3 replicas, 1,152 keys/);
+      const log = readFileSync(cluster.node(away).logFile, 'utf8');
+      expect(log.match(/snapshot installed/g)).to.have.length(1);
+    }));
+});

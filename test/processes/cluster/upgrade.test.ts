@@ -1,0 +1,68 @@
+import { connect } from 'node:tls';
+import { expect } from 'chai';
+import { codecOf } from '../../../proto/definitions.js';
+import type { JoinRequest } from '../../../proto/messages.js';
+import { Forwarder } from '../../../src/router/forwarder.js';
+import { NodeLink } from '../../../src/router/node-link.js';
+import { systemClock } from '../../../src/observe/clock.js';
+import { withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+/** What becomes of a connection with TLS, as a newer node may try it first. */
+function secured(address: string): Promise<'connected' | 'refused' | 'silence'> {
+  const [host, port] = address.split(':');
+  return new Promise((resolve) => {
+    const socket = connect({ host, port: Number(port), rejectUnauthorized: false });
+    const end = (result: 'connected' | 'refused' | 'silence') => (): void => {
+      socket.destroy();
+      resolve(result);
+    };
+    socket.on('secureConnect', end('connected'));
+    socket.on('error', end('refused'));
+    socket.setTimeout(2000, end('silence'));
+  });
+}
+
+describe('the level of a cluster', function () {
+  this.timeout(120_000);
+
+  it('is the highest from the start if all nodes run this program, and older programs cannot join', () =>
+    withCluster({ nodes: 3 }, async ({ cluster }) => {
+      const quorate = new QuorateCommand(cluster.endpoints);
+      const version = await quorate.json('cluster version');
+      expect(version).to.deep.include({ mapVersion: 1, level: 5 });
+      await quorate.expect('cluster upgrade --dry-run', 0, /already has level 5: nothing to do/);
+      await quorate.expect('cluster upgrade', 0, /nothing to change, map version 1/);
+      const higher = `cluster change '{"kind":"setLevel","level":6}'`;
+      await quorate.expect(higher, 1, /node 1 runs a program that knows level 5/);
+
+      const forwarder = new Forwarder(systemClock);
+      const request: JoinRequest = {
+        clusterId: 'local',
+        directoryId: Buffer.alloc(16, 7),
+        peerAddress: '127.0.0.1:9',
+        clientAddress: '127.0.0.1:10',
+        labels: [],
+        weight: 100,
+      };
+      const link = new NodeLink(forwarder, systemClock);
+      const refused = await link.join(cluster.node(1).clientAddress, request).catch(String);
+      expect(refused).to.contain('TOO_OLD').and.to.contain('KV_INVALID');
+      forwarder.close();
+
+      const { clientAddress, peerAddress, httpAddress } = cluster.node(1);
+      for (const address of [clientAddress, peerAddress, httpAddress])
+        expect(await secured(address), `TLS at ${address}`).to.equal('refused');
+
+      await cluster.terminate(3);
+      await quorate.expect('cluster upgrade --dry-run', 3, /node 3 does not answer .* start it/);
+    }));
+
+  it('lets nodes ignore unknown fields in messages of newer programs', () => {
+    const codec = codecOf<JoinRequest>('quorate.v1.JoinRequest');
+    const known = codec.encode({ clusterId: 'c', weight: 3 } as JoinRequest);
+    // Field 1000, a number: 42.
+    const newer = Buffer.concat([known, Buffer.from([0xc0, 0x3e, 42])]);
+    expect(codec.decode(newer)).to.deep.include({ clusterId: 'c', weight: 3 });
+  });
+});

@@ -1,0 +1,147 @@
+/** Quorate as a dependency: what npm makes of it in an empty folder, and whether that runs. */
+import { expect } from 'chai';
+import { execFile, spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import {
+  cpSync,
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readFileSync,
+  rmSync,
+  writeFileSync,
+} from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
+import { promisify } from 'node:util';
+import { projectRoot } from '../../../scripts/project-root.js';
+import { freeBase } from '../../../src/cli/local/demo-steps.js';
+
+const execute = promisify(execFile);
+const quiet = ['--prefer-offline', '--no-audit', '--no-fund'];
+
+async function run(folder: string, program: string, ...args: string[]): Promise<string> {
+  const { stdout } = await execute(program, args, { cwd: folder, maxBuffer: 16 * 1024 * 1024 });
+  return stdout;
+}
+
+/** An empty folder, but for our dependencies: so npm has nothing to download. */
+function emptyProject(folder: string): string {
+  const lock = JSON.parse(readFileSync(join(projectRoot, 'package-lock.json'), 'utf8')) as {
+    readonly packages: Readonly<Record<string, { readonly dev?: boolean }>>;
+  };
+  for (const [path, { dev = false }] of Object.entries(lock.packages)) {
+    const isTop = path.lastIndexOf('node_modules/') === 0;
+    if (!isTop || dev || !existsSync(join(projectRoot, path))) continue;
+    mkdirSync(join(folder, dirname(path)), { recursive: true });
+    cpSync(join(projectRoot, path), join(folder, path), { recursive: true });
+  }
+  return folder;
+}
+
+const program = `
+import { QuorateClient, SessionToken, type ClientOptions } from 'quorate';
+
+const options: ClientOptions = { endpoints: [process.argv[2] ?? ''] };
+const client = new QuorateClient(options);
+const token = new SessionToken();
+await client.put({ key: Buffer.from('greeting'), value: Buffer.from('hello') }, { token });
+const { kv } = await client.get({ key: Buffer.from('greeting') }, { token });
+const value: Uint8Array | undefined = kv?.value;
+console.log(Buffer.from(value ?? []).toString());
+client.close();
+`;
+
+/** Resolves when the command has printed this. Rejects with what it printed when it ends before. */
+function printed(child: ChildProcess, text: string): Promise<void> {
+  return new Promise((resolve, reject) => {
+    let output = '';
+    const take = (piece: Buffer): void => {
+      output += piece.toString();
+      if (output.includes(text)) resolve();
+    };
+    child.stdout?.on('data', take);
+    child.stderr?.on('data', take);
+    child.once('close', () => {
+      reject(new Error(`ended without "${text}":\n${output}`));
+    });
+  });
+}
+
+describe('an installed package', function () {
+  // npm and the compiler work for a minute where nothing else does.
+  this.timeout(900_000);
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-installed-'));
+  const app = join(directory, 'app');
+  let packed = '';
+
+  before(async () => {
+    // Without scripts: they would write what other tests are reading.
+    const pack = ['pack', '--silent', '--ignore-scripts', '--pack-destination', directory];
+    packed = join(directory, (await run(projectRoot, 'npm', ...pack)).trim());
+    emptyProject(app);
+    // Nor may it need any script of its dependencies: npm leaves them out unless they are approved.
+    await run(app, 'npm', 'install', '--ignore-scripts', ...quiet, packed);
+  });
+
+  after(() => {
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('is valid for package and type checkers', async () => {
+    const tools = join(projectRoot, 'node_modules/.bin');
+    await run(directory, join(tools, 'publint'), '--strict', packed);
+    // The client is an ES module; a CommonJS program can import() it.
+    await run(directory, join(tools, 'attw'), packed, '--ignore-rules', 'cjs-resolves-to-esm');
+  });
+
+  it('runs its demo and loads the sample records', async () => {
+    expect(await run(app, 'npx', 'quorate', 'demo')).to.match(/nothing lost.*: 1001 records/);
+  });
+
+  it('can be imported by a program, with correct types', async () => {
+    writeFileSync(join(app, 'program.mts'), program);
+    const types = join(projectRoot, 'node_modules/@types');
+    const tsc = join(projectRoot, 'node_modules/.bin/tsc');
+    const strict = ['--strict', '--module', 'nodenext', '--target', 'esnext'];
+    await run(app, tsc, ...strict, '--typeRoots', types, '--types', 'node', 'program.mts');
+
+    const port = await freeBase(3);
+    const dev = spawn('npx', ['quorate', 'dev', '--port', String(port)], {
+      cwd: app,
+      detached: true,
+    });
+    try {
+      await printed(dev, 'serving until Ctrl-C');
+      expect(await run(app, 'node', 'program.mjs', `127.0.0.1:${port}`)).to.equal('hello\n');
+    } finally {
+      const ended = once(dev, 'close');
+      // As a terminal does: to every process of the command.
+      if (dev.exitCode === null && dev.pid !== undefined) process.kill(-dev.pid, 'SIGINT');
+      await ended;
+    }
+  });
+
+  it('can be installed from a git repository', async () => {
+    const repository = join(directory, 'repository');
+    const listed = await run(projectRoot, 'git', 'ls-files', '-co', '--exclude-standard');
+    for (const file of listed.trim().split('\n')) {
+      // Without the tests, which no package has: npm compiles all that is there.
+      const isOurs = /^(test|jepsen|scripts)\/.*\.ts$/.test(file);
+      if (!isOurs && existsSync(join(projectRoot, file)))
+        cpSync(join(projectRoot, file), join(repository, file));
+    }
+    await run(repository, 'git', 'init', '--quiet');
+    await run(repository, 'git', 'add', '--all');
+    const author = ['-c', 'user.name=test', '-c', 'user.email=test@localhost'];
+    await run(repository, 'git', ...author, 'commit', '--quiet', '--message', 'All');
+
+    const other = emptyProject(join(directory, 'other'));
+    await run(other, 'npm', 'install', ...quiet, `git+file://${repository}`);
+    const files = (folder: string): Promise<string> =>
+      run(join(folder, 'node_modules/quorate'), 'find', '.', '-type', 'f');
+    const sorted = (list: string): string[] => list.split('\n').sort();
+    expect(sorted(await files(other))).to.deep.equal(sorted(await files(app)));
+    expect(await run(other, 'npx', 'quorate', '--version')).to.match(/^\d+\.\d+\.\d+/);
+  });
+});

@@ -1,0 +1,70 @@
+/** Clients in Java, C++ and Node. Those in Go and Python are in `other-language.test.ts`. */
+import { execFile } from 'node:child_process';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { expect } from 'chai';
+import { createCa, createNode } from '../../../src/auth/issue.js';
+import { startRights } from '../../../src/cli/auth-steps.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { builds, type Command } from './stock-clients/build.js';
+
+const run = promisify(execFile);
+const setups = [
+  { title: '--http2 node', http2: 'node', isSecure: false },
+  { title: '--http2 lean', http2: 'lean', isSecure: false },
+  { title: '--http2 lean with TLS and a token', http2: 'lean', isSecure: true },
+] as const;
+
+describe('the gRPC library of a language', function () {
+  this.timeout(120_000);
+  const commands = new Map<string, Command | undefined>();
+  let folder = '';
+
+  before(async () => {
+    folder = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+    await Promise.all(
+      Object.entries(builds).map(async ([language, build]) =>
+        commands.set(language, await build(folder)),
+      ),
+    );
+  });
+  after(() => {
+    rmSync(folder, { recursive: true, force: true });
+  });
+
+  for (const { title, http2, isSecure } of setups)
+    describe(title, () => {
+      let cluster: LocalCluster | undefined;
+      const target: string[] = [];
+
+      before(async () => {
+        const directory = mkdtempSync(join(folder, 'cluster-'));
+        const [ca, tls] = [join(directory, 'ca'), join(directory, 'tls')];
+        if (isSecure) {
+          await createCa({ directory: ca });
+          await createNode({ ca, directory: tls });
+        }
+        const flags = { http2, ...(isSecure && { tls }) };
+        cluster = await LocalCluster.start({ nodes: 1, shards: 1, directory, basePort: 0, flags });
+        target.push(...cluster.endpoints);
+        if (!isSecure) return;
+        const client = new QuorateClient({ endpoints: cluster.endpoints, tls });
+        const made = await startRights(client, 'tester').finally(() => client.close());
+        target.push(join(ca, 'ca.crt'), made?.token ?? '');
+      });
+      after(() => cluster?.stop());
+
+      // Debian builds Netty without ALPN, which grpc-java needs for TLS.
+      for (const language of Object.keys(builds).filter((name) => !isSecure || name !== 'Java'))
+        it(`${language}: moves large values, gets errors with details, streams and cancels`, async function () {
+          const command = commands.get(language);
+          if (command === undefined) return this.skip();
+          const [program, ...args] = command;
+          const { stdout } = await run(program, [...args, ...target], { timeout: 60_000 });
+          return expect(stdout).to.equal('all well\n');
+        });
+    });
+});

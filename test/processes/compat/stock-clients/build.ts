@@ -1,0 +1,61 @@
+/** Builds the clients of this folder with Debian's packages, which `.ci/run` installs. */
+import { execFile } from 'node:child_process';
+import { existsSync } from 'node:fs';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { protoFolder } from '../../../../proto/definitions.js';
+import { projectRoot } from '../../../../scripts/project-root.js';
+
+export type Command = readonly [program: string, ...args: string[]];
+/** Builds in `folder`, and returns the command of the client; undefined: the language is not installed. */
+type Build = (folder: string) => Promise<Command | undefined>;
+
+const run = promisify(execFile);
+const sources = join(projectRoot, 'test/processes/compat/stock-clients');
+const protoc = '/usr/bin/protoc';
+const pluginOf = (language: string): string => `/usr/bin/grpc_${language}_plugin`;
+const jars = [
+  ...'api context core netty protobuf protobuf-lite stub'.split(' ').map((name) => `grpc-${name}`),
+  ...'buffer codec codec-http codec-http2 common handler handler-proxy resolver transport'
+    .split(' ')
+    .map((name) => `netty-${name}`),
+  ...['protobuf', 'guava', 'perfmark-api', 'geronimo-annotation-1.3-spec'],
+].map((name) => `/usr/share/java/${name}.jar`);
+/** Options of a JVM that runs only for seconds. */
+const quickStart = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
+
+async function generate(language: string, folder: string): Promise<void> {
+  const outputs = [`--${language}_out=${folder}`, `--grpc_out=${folder}`];
+  const plugin = `--plugin=protoc-gen-grpc=${pluginOf(language)}`;
+  await run(protoc, [`-I${protoFolder}`, plugin, ...outputs, 'kv.proto', 'errors.proto']);
+}
+
+export const builds: Readonly<Record<string, Build>> = {
+  Java: async (folder) => {
+    if (![protoc, pluginOf('java'), '/usr/bin/javac', ...jars].every(existsSync)) return undefined;
+    await generate('java', folder);
+    const path = ['-cp', [folder, ...jars].join(':')];
+    const flags = [...quickStart.map((flag) => `-J${flag}`), '-proc:none', '-encoding', 'utf8'];
+    await run('/usr/bin/javac', [...flags, ...path, '-d', folder, join(sources, 'Client.java')]);
+    return ['/usr/bin/java', ...quickStart, ...path, 'Client'];
+  },
+  'C++': async (folder) => {
+    const headers = ['/usr/include/grpcpp', '/usr/include/google/protobuf/message.h'];
+    if (![protoc, pluginOf('cpp'), '/usr/bin/g++', ...headers].every(existsSync)) return undefined;
+    await generate('cpp', folder);
+    const files = [join(sources, 'client.cc'), 'errors.pb.cc'];
+    const libraries = ['grpc++', 'grpc', 'gpr', 'protobuf', 'absl_synchronization'].map(
+      (name) => `-l${name}`,
+    );
+    await run('/usr/bin/g++', ['-O0', '-I.', '-o', 'client', ...files, ...libraries], {
+      cwd: folder,
+    });
+    return [join(folder, 'client')];
+  },
+  Node: () =>
+    Promise.resolve([
+      process.execPath,
+      join(import.meta.dirname, 'node-client.js'),
+      join(protoFolder, 'kv.proto'),
+    ]),
+};

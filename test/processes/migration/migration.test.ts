@@ -1,0 +1,64 @@
+import { expect } from 'chai';
+import { slotOf } from '../../../src/slots/slot.js';
+import { bytes, text, withCluster } from '../support/fixture.js';
+import { ended, migrate } from '../support/migrating.js';
+
+const keys = Array.from({ length: 500 }, (_, n) => `key-${n}`);
+
+describe('slots that migrate in a running cluster', function () {
+  this.timeout(180_000);
+
+  it('belong to the target afterwards with all their data, and leave nothing at the source', () =>
+    withCluster({ shards: 2 }, async (fixture) => {
+      const { client } = fixture;
+      for (const key of keys) await client.put({ key: bytes(key), value: bytes(`v ${key}`) });
+      const id = await migrate(client, { source: 1, target: 2, first: 0, last: 4095 });
+      expect(await ended(fixture, id)).to.include({ state: 'done', moved: 4096, reason: '' });
+      const { slots } = await client.topology();
+      expect(slots.map(({ first, shardId, epoch }) => ({ first, shardId, epoch }))).to.deep.equal([
+        { first: 0, shardId: 2, epoch: 2 },
+        { first: 4096, shardId: 1, epoch: 1 },
+        { first: 8192, shardId: 2, epoch: 1 },
+      ]);
+      for (const key of keys) {
+        const { kv } = await client.get({ key: bytes(key) });
+        expect(text(kv?.value), `${key} in slot ${slotOf(bytes(key))}`).to.equal(`v ${key}`);
+      }
+    }));
+
+  it('accept writes all the time: no request fails, and no acknowledged write is lost or applied twice', () =>
+    withCluster({ shards: 2 }, async (fixture) => {
+      const { client } = fixture;
+      const counters = Array.from({ length: 400 }, (_, n) => `counter-${n}`)
+        .filter((key) => slotOf(bytes(key)) >= 6144 && slotOf(bytes(key)) <= 9215)
+        .slice(0, 40);
+      const acknowledged = new Map<string, number>();
+      const failures: unknown[] = [];
+      let stopped = false;
+      const work = counters.map(async (key) => {
+        while (!stopped) {
+          try {
+            await client.increment({ key: bytes(key), delta: 1 });
+            acknowledged.set(key, (acknowledged.get(key) ?? 0) + 1);
+            await client.get({ key: bytes(key) });
+          } catch (error) {
+            failures.push(error);
+          }
+        }
+      });
+      try {
+        const id = await migrate(client, { source: 1, target: 2, first: 6144, last: 8191 });
+        expect(await ended(fixture, id)).to.include({ state: 'done', moved: 2048 });
+        const back = await migrate(client, { source: 2, target: 1, first: 7168, last: 9215 });
+        expect(await ended(fixture, back)).to.include({ state: 'done', moved: 2048 });
+      } finally {
+        stopped = true;
+        await Promise.all(work);
+      }
+      expect(failures.map(String)).to.deep.equal([]);
+      for (const key of counters) {
+        const { kv } = await client.get({ key: bytes(key) });
+        expect(text(kv?.value), key).to.equal(String(acknowledged.get(key)));
+      }
+    }));
+});

@@ -1,0 +1,61 @@
+import { expect } from 'chai';
+import { statfsSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { KvError } from '../../../src/errors.js';
+import { bytes, withCluster, type Fixture } from '../support/fixture.js';
+
+/** The largest reserve, 1 TiB: only on a disk with more than that free there would be room. */
+const nearlyFull = { 'disk-reserve-mib': String(1024 * 1024) };
+
+/** Keys in all shards, written through any node; gives back how they ended. */
+async function putMany({ client }: Fixture): Promise<ReadonlySet<string>> {
+  const ends = Array.from({ length: 60 }, (_, n) =>
+    client.put({ key: bytes(`k${n}`), value: bytes('v') }).then(
+      () => 'ok',
+      (error: unknown) => (error instanceof KvError ? error.code : String(error)),
+    ),
+  );
+  return new Set(await Promise.all(ends));
+}
+
+describe('a node whose disk is nearly full', function () {
+  this.timeout(120_000);
+
+  it('leads no shard, and writes succeed until the disks of a majority are nearly full', async function () {
+    const { bavail, bsize } = statfsSync(tmpdir());
+    if (bavail * bsize >= 2 ** 40) this.skip();
+    await withCluster({ shards: 3 }, async (fixture) => {
+      const { cluster, client } = fixture;
+      const restart = async (
+        node: number,
+        flags: Readonly<Record<string, string>>,
+      ): Promise<void> => {
+        await cluster.terminate(node);
+        cluster.startNode(node, flags);
+        await cluster.waitUntilReady(30_000);
+      };
+      const leaders = (): Promise<readonly (number | undefined)[]> =>
+        Promise.all([1, 2, 3].map((shard) => cluster.leader(shard)));
+      await restart(1, nearlyFull);
+      for (let round = 0; round < 5; round++)
+        expect(await putMany(fixture)).to.deep.equal(new Set(['ok']));
+      // Each node is to lead one shard, and would by now.
+      await cluster.waitFor('the others lead', 30_000, async () => {
+        const found = await leaders();
+        return found.every((node) => node !== undefined && node !== 1) && new Set(found).size === 2;
+      });
+      await restart(2, nearlyFull);
+      await cluster.waitFor('all know', 30_000, async () => {
+        const ends = await putMany(fixture);
+        return ends.size === 1 && ends.has('KV_DISK_FULL');
+      });
+      await client.delete({ key: bytes('k0') });
+      expect((await client.get({ key: bytes('k0') })).found).to.equal(false);
+      await restart(2, {});
+      await cluster.waitFor('writes resume', 30_000, async () => {
+        const ends = await putMany(fixture);
+        return ends.size === 1 && ends.has('ok');
+      });
+    });
+  });
+});

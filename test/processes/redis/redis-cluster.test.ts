@@ -1,0 +1,89 @@
+import { createServer } from 'node:net';
+import { once } from 'node:events';
+import { expect } from 'chai';
+import { RedisClient, type RedisValue } from '../../support/redis-client.js';
+import { withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+const portOf = (address = ''): number => Number(address.split(':').at(-1));
+
+async function askOnce(port: number, command: string): Promise<RedisValue> {
+  const client = new RedisClient(port);
+  try {
+    return await client.ask(command);
+  } finally {
+    client.close();
+  }
+}
+
+describe('the port for Redis Cluster', function () {
+  this.timeout(60_000);
+
+  it('sends each command to the node that leads its slot, and the plain port serves all', () =>
+    withCluster({ nodes: 3, shards: 4, redis: true }, async ({ cluster }) => {
+      const [first] = cluster.nodes;
+      const own = portOf(first?.redisAddress);
+      // Nodes tell each other their addresses while they serve.
+      await cluster.waitFor('every node leads', 30_000, async () =>
+        String(await askOnce(own, 'CLUSTER INFO')).includes('cluster_size:3'),
+      );
+      const places = new Set<number>();
+      for (let n = 0; n < 30; n++) {
+        const reply = await askOnce(own, `SET key-${n} ${n}`);
+        const moved = /^-MOVED \d+ (127\.0\.0\.1:\d+)$/.exec(String(reply))?.[1];
+        const port = moved === undefined ? own : portOf(moved);
+        places.add(port);
+        expect(await askOnce(port, `SET key-${n} ${n}`)).to.equal('OK');
+        expect(await askOnce(portOf(first?.redisPlainAddress), `GET key-${n}`)).to.equal(`${n}`);
+      }
+      const ports = cluster.nodes.map(({ redisAddress }) => portOf(redisAddress));
+      expect([...places].sort()).to.deep.equal(ports.toSorted());
+      // Clients ask all masters, and add up what they say.
+      const listed = await Promise.all(ports.map((port) => askOnce(port, 'KEYS key-*')));
+      expect(listed.flat().sort()).to.deep.equal(
+        Array.from({ length: 30 }, (_, n) => `key-${n}`).sort(),
+      );
+      const counted = await Promise.all(ports.map((port) => askOnce(port, 'DBSIZE')));
+      expect(counted.reduce<number>((sum, count) => sum + Number(count), 0)).to.equal(30);
+      expect(await askOnce(portOf(first?.redisPlainAddress), 'CLUSTER INFO')).to.equal(
+        '-ERR This instance has cluster support disabled',
+      );
+    }));
+
+  it('may be missing at some nodes: others forward for them, and the check names them', () =>
+    withCluster({ nodes: 3, shards: 3, redis: true }, async ({ cluster }) => {
+      const quorate = new QuorateCommand(cluster.endpoints);
+      const { out } = await quorate.expect('cluster check', 0, /^ok: 3 shards/);
+      expect(out).not.to.contain('Redis');
+      await cluster.terminate(3);
+      cluster.startNode(3, {}, { QUORATE_REDIS_ADDRESS: 'off' });
+      await cluster.waitUntilReady(30_000);
+      await quorate.expect('shard transfer-leader 1 --to 3', 0, /./);
+      const [first] = cluster.nodes;
+      // The slot of k2 is 449, in shard 1.
+      expect(await askOnce(portOf(first?.redisAddress), 'SET k2 1')).to.equal('OK');
+      const checked =
+        /^! node 3 has no port for Redis clients[^\n]*--redis-address[^\n]*\nok: 3 shards/;
+      await quorate.expect('cluster check', 0, checked);
+    }));
+
+  it('is 21 below the client port by default, and the node runs without it when that is taken', () =>
+    withCluster({ nodes: 1 }, async ({ cluster }) => {
+      const port = portOf(cluster.node(1).clientAddress) - 21;
+      const restart = async (): Promise<void> => {
+        await cluster.terminate(1);
+        const announced = { QUORATE_REDIS_ANNOUNCE: 'localhost:6379' };
+        cluster.startNode(1, {}, { QUORATE_REDIS_ADDRESS: '', ...announced });
+        await cluster.waitUntilReady(30_000);
+      };
+      const other = createServer().listen(port, '127.0.0.1');
+      await once(other, 'listening');
+      await restart();
+      expect(cluster.logTail(1, 30)).to.match(/127\.0\.0\.1:\d+ is in use.*--redis-address/);
+      other.close();
+      await once(other, 'close');
+      await restart();
+      expect(await askOnce(port, 'SET a 1')).to.equal('OK');
+      expect(await askOnce(port, 'CLUSTER NODES')).to.contain(' localhost:6379@0 myself,master');
+    }));
+});

@@ -1,0 +1,145 @@
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { Redis } from 'ioredis';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { followerOf, leaderOf } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+const portOf = (address = ''): number => Number(address.split(':').at(-1));
+const range = (length: number): number[] => Array.from({ length }, (_, n) => n);
+
+describe('Redis clients of a node that does not lead', function () {
+  this.timeout(60_000);
+  let directory: string;
+  let cluster: LocalCluster | undefined;
+  let follower: number;
+  let redis: Redis;
+  const closers: (() => void)[] = [];
+
+  function started(): LocalCluster {
+    if (cluster === undefined) throw new Error('the cluster has not started');
+    return cluster;
+  }
+
+  function connect(address = started().node(follower).redisPlainAddress): Redis {
+    const client = new Redis(portOf(address), '127.0.0.1', { retryStrategy: () => null });
+    closers.push(() => {
+      client.disconnect();
+    });
+    return client;
+  }
+
+  const untilBlocked = (count: number): Promise<unknown> =>
+    started().waitFor(`${count} blocked clients`, 30_000, async () =>
+      (await redis.info('clients')).includes(`blocked_clients:${count}\r`),
+    );
+
+  async function block(key: string, count: number): Promise<readonly RedisClient[]> {
+    const port = portOf(started().node(follower).redisPlainAddress);
+    const workers: RedisClient[] = [];
+    while (workers.length < count) {
+      const worker = new RedisClient(port);
+      closers.push(() => {
+        worker.close();
+      });
+      workers.push(worker);
+      worker.socket.write(`BLPOP ${key} 0\r\n`);
+    }
+    await untilBlocked(count);
+    return workers;
+  }
+
+  async function moveLeaderTo(node: number): Promise<void> {
+    const quorate = new QuorateCommand(started().endpoints);
+    await quorate.expect(`shard transfer-leader 1 --to ${node}`, 0, /./);
+  }
+
+  before(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-test-'));
+    cluster = await LocalCluster.start({
+      ...{ nodes: 3, shards: 1, redis: true, directory, basePort: 0 },
+    });
+  });
+  beforeEach(async () => {
+    follower = await followerOf(started());
+    redis = connect();
+  });
+  afterEach(() => {
+    for (const close of closers.splice(0)) close();
+  });
+  after(async () => {
+    await cluster?.stop();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('D66: leave the jobs in the list when they have disconnected', async () => {
+    const workers = await block('gone', 10);
+    await redis.set('behind-the-waits', 1);
+    for (const worker of workers) worker.close();
+    // The node reads the ends of the connections before these replies leave, and tells the leader before it forwards the push.
+    await redis.ping();
+    await redis.ping();
+    await redis.rpush('gone', ...range(10));
+    expect(await redis.llen('gone')).to.equal(10);
+  });
+
+  it('D66: lose no element when CLIENT UNBLOCK meets a push', async () => {
+    const [worker, pusher] = [connect(), connect()];
+    const id = await worker.client('ID');
+    for (const round of range(15)) {
+      const popped = worker.blpop('race', 0);
+      await untilBlocked(1);
+      const pushed = pusher.rpush('race', 'job');
+      for (const _ of range(2 * round)) await redis.ping();
+      const unblocked = await redis.client('UNBLOCK', id);
+      await pushed;
+      const outcome = [await popped, await redis.lpop('race')];
+      expect(outcome).to.deep.equal(unblocked === 1 ? [null, 'job'] : [['race', 'job'], null]);
+    }
+  });
+
+  it('D69: find the new value when they hear the message behind its write', async () => {
+    const [listener, reader] = [connect(), connect()];
+    await listener.subscribe('changed');
+    for (const price of range(20)) {
+      const read = new Promise((resolve) => {
+        listener.once('message', () => {
+          resolve(reader.get('price'));
+        });
+      });
+      await redis.pipeline().set('price', price).publish('changed', 'price').exec();
+      expect(await read).to.equal(String(price));
+    }
+  });
+
+  it('D67: have EXEC aborted by a watched key that came and went, and not by a new leader', async () => {
+    const [other, unaffected] = [connect(), connect()];
+    await redis.watch('{t}lock');
+    await unaffected.watch('{t}never');
+    await other.set('{t}lock', 1);
+    await other.del('{t}lock');
+    const leader = await leaderOf(started());
+    await moveLeaderTo([1, 2, 3].find((node) => node !== leader && node !== follower) ?? 0);
+    expect(await redis.multi().set('{t}stock', 1).exec()).to.equal(null);
+    expect(await unaffected.multi().set('{t}stock', 2).exec()).to.deep.equal([[null, 'OK']]);
+  });
+
+  it('D68: get all keys from a SCAN that began while the node led', async () => {
+    const names = range(50).map((n) => `scanned${n}`);
+    await Promise.all(names.map((name) => redis.set(name, 1)));
+    const master = connect(started().node(await leaderOf(started())).redisAddress);
+    const scan = (from: string): Promise<[string, string[]]> =>
+      master.scan(from, 'MATCH', 'scanned*', 'COUNT', 5);
+    const [first, found] = await scan('0');
+    await moveLeaderTo(follower);
+    for (let cursor = first; cursor !== '0';) {
+      const [next, keys] = await scan(cursor);
+      found.push(...keys);
+      cursor = next;
+    }
+    expect(found).to.have.members(names);
+  });
+});

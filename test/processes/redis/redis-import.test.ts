@@ -1,0 +1,239 @@
+import { expect } from 'chai';
+import { setTimeout } from 'node:timers/promises';
+import { temporaryKey } from '../../../src/cli/collection-steps.js';
+import { freePorts } from '../../../src/testing/ports.js';
+import { serverOf } from '../../../src/cli/redis-commands.js';
+import { Connection } from '../../../src/cli/redis/connection.js';
+import { Import } from '../../../src/cli/redis/import.js';
+import { Store } from '../../../src/cli/redis/store.js';
+import { RealRedis, isInstalled } from '../../resp/real-redis.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { withCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+interface Source {
+  readonly url: string;
+  /** Carries out commands of latin1 text, one after the other. */
+  readonly ask: (...commands: readonly string[]) => Promise<void>;
+}
+
+async function withRedis(
+  run: (source: Source) => Promise<void>,
+  { isCluster = false } = {},
+): Promise<void> {
+  const [port, busPort] = await freePorts(2);
+  const flags = ['--port', String(port), '--requirepass', 'secret'];
+  const announced = ['--cluster-announce-ip', '127.0.0.1', '--cluster-port', String(busPort)];
+  const ofCluster = ['--cluster-enabled', 'yes', ...announced];
+  const redis = await RealRedis.start([...flags, ...(isCluster ? ofCluster : [])]);
+  const send = async (command: string): Promise<string> => {
+    const words = command.split(' ').map((word) => Buffer.from(word, 'latin1'));
+    return String(await redis.send(words));
+  };
+  const ask = async (...commands: readonly string[]): Promise<void> => {
+    for (const command of commands) expect(await send(command), command).not.to.match(/^-/);
+  };
+  try {
+    await ask('AUTH secret');
+    if (isCluster) {
+      await ask('CLUSTER ADDSLOTSRANGE 0 16383');
+      while (!(await send('CLUSTER INFO')).includes('cluster_state:ok')) await setTimeout(50);
+    }
+    await run({ ask, url: `redis://:secret@127.0.0.1:${port}` });
+  } finally {
+    redis.close();
+  }
+}
+
+const inTenYears = Date.now() + 10 * 365 * 86_400_000;
+/** Commands for the source, and questions that Quorate must answer alike after the import. */
+const values = [
+  ['SET text hello', 'GET text', 'hello'],
+  [`SET \xff\x00\r\n{\xfe \x80\x00`, `GET \xff\x00\r\n{\xfe`, '\x80\x00'],
+  [`SET short x PXAT ${inTenYears}`, 'PEXPIRETIME short', inTenYears],
+  ['RPUSH list b a b', 'LRANGE list 0 -1', ['b', 'a', 'b']],
+  [`PEXPIREAT list ${inTenYears}`, 'PEXPIRETIME list', inTenYears],
+  ['HSET hash f 1 \xf0 2', 'HMGET hash f \xf0', ['1', '2']],
+  ['SADD set x \xff', 'SMISMEMBER set x \xff y', [1, 1, 0]],
+  ['ZADD zset 0.5 m -inf n', 'ZRANGE zset 0 -1 WITHSCORES', ['n', '-inf', 'm', '0.5']],
+] as const;
+
+const fill = (count: number, command: string): string =>
+  `EVAL for\ti=1,${count}\tdo\tredis.call(${command})\tend 0`;
+
+describe('quorate redis import', function () {
+  this.timeout(120_000);
+  before(function () {
+    if (!isInstalled) this.skip();
+  });
+
+  it('continues after an interruption, and ends with equality', () =>
+    withRedis(({ url, ask }) =>
+      withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
+        const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
+        const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
+        const quorate = new QuorateCommand();
+        const line = `redis import ${url} --to ${redisAddress} --replace`;
+        await ask(fill(10_000, `'set','n'..i,i`), ...values.map(([command]) => command));
+
+        let isCut = false;
+        const slowly = [...line.split(' '), '--concurrency', '8'];
+        const cut = await quorate.inTerminal(slowly, (out, terminal) => {
+          if (isCut || !out.includes('copying: 1,')) return;
+          isCut = true;
+          terminal.write('\x03');
+        });
+        expect(cut).to.include('the same command continues it');
+        const copied = Number(await target.ask('DBSIZE'));
+        expect(copied).to.be.within(1000, 10_000);
+
+        await quorate.expect(
+          `${line} --concurrency 256`,
+          0,
+          /^[\d,]+ keys copied\n10,007 keys equal\n$/,
+        );
+        for (const [, question, answer] of values)
+          expect(await target.ask(question), question).to.deep.equal(answer);
+        expect(await target.ask('MGET n1 n5000 n10000')).to.deep.equal(['1', '5000', '10000']);
+        target.close();
+      }),
+    ));
+
+  it('copies large collections whole or not at all, also when it is killed and repeated', () =>
+    withRedis(({ url, ask }) =>
+      withCluster({ nodes: 1, redis: true }, async ({ cluster }) => {
+        const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
+        const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
+        const quorate = new QuorateCommand();
+        const line = `redis import ${url} --to ${redisAddress}`;
+        await ask(fill(30_000, `'rpush','list',i`), `PEXPIREAT list ${inTenYears}`);
+        const copy = temporaryKey(Buffer.from('list')).toString();
+        const killed = quorate.run(line.split(' '), '', (_, child) => {
+          void cluster
+            .waitFor('a part', 30_000, async () => (await target.ask(`EXISTS ${copy}`)) === 1)
+            .finally(() => child.kill('SIGKILL'));
+        });
+        expect((await killed).code).to.equal(null);
+        expect(await target.askAll(['EXISTS list', `EXISTS ${copy}`])).to.deep.equal([0, 1]);
+        expect(await target.ask(`TTL ${copy}`)).to.be.within(1, 600);
+
+        await ask(
+          fill(30_000, `'hset','hash','f'..i,i`),
+          fill(30_000, `'sadd','set','m'..i`),
+          fill(30_000, `'zadd','zset',i/8,'m'..i`),
+          ...['RPUSH few a', 'HSET hash f7 other'],
+        );
+        await quorate.expect(line, 0, /^5 keys copied\n5 keys equal\n$/);
+        expect(await target.ask('DBSIZE')).to.equal(5);
+        const found = await target.askAll([
+          ...['LLEN list', 'LRANGE list 19999 20000', 'PEXPIRETIME list'],
+          ...['HLEN hash', 'HMGET hash f1 f7 f30000', 'TTL hash'],
+          ...['SCARD set', 'SMISMEMBER set m1 m30000 m0'],
+          ...['ZCARD zset', 'ZMSCORE zset m1 m30000'],
+        ]);
+        expect(found).to.deep.equal([
+          ...[30_000, ['20000', '20001'], inTenYears],
+          ...[30_000, ['1', 'other', '30000'], -1],
+          ...[30_000, [1, 1, 0]],
+          ...[30_000, ['0.125', '3750']],
+        ]);
+        target.close();
+      }),
+    ));
+
+  it('copies a cluster of Redis, names what it leaves out, and changes in Quorate only what it is told to', () =>
+    withRedis(
+      ({ url, ask }) =>
+        withCluster({ nodes: 3, shards: 4, replicas: 1, redis: true }, async ({ cluster }) => {
+          const [{ redisAddress = '', redisPlainAddress = '' } = {}] = cluster.nodes;
+          const target = new RedisClient(Number(redisPlainAddress.split(':').at(-1)));
+          const line = `redis import ${url} --to ${redisAddress}`;
+          const quorate = new QuorateCommand();
+          await ask(
+            'SET a 1',
+            'SET b 1',
+            'RPUSH c 1',
+            'XADD stream * f v',
+            'SETRANGE text 5000000 x',
+          );
+          await target.askAll(['SET a mine', 'SET d mine']);
+          const { out } = await quorate.expect(line, 3, /^2 keys copied\n2 keys equal\n/);
+          for (const told of [
+            /^1 key different, --replace copies them: a$/m,
+            /^1 key not copied, type stream: stream$/m,
+            /^1 key not copied, too large: text \(4\.8 MiB, the limit is 4\.0 MiB\)$/m,
+            /^1 key only in Quorate, --delete deletes them: d$/m,
+          ])
+            expect(out).to.match(told);
+          expect(await target.askAll(['GET a', 'GET d'])).to.deep.equal(['mine', 'mine']);
+
+          await ask('SET b 2', 'DEL c');
+          const some = `${line} --match ?`;
+          await quorate.expect(
+            `${some} --verify-only`,
+            3,
+            /^0 keys equal\n2 keys missing.*: [ab], [ab]$/m,
+          );
+          await quorate.expect(
+            `${some} --replace --delete`,
+            0,
+            /^2 keys copied\n2 keys equal\n2 keys only/,
+          );
+          expect(await target.askAll(['MGET a b', 'EXISTS c d'])).to.deep.equal([['1', '2'], 0]);
+          expect(await quorate.json(`${some} --verify-only`)).to.include({ copied: 0, equal: 2 });
+          await quorate.expect(`${line} --match ab* --delete`, 1, /the source has no such keys/);
+          target.close();
+        }),
+      { isCluster: true },
+    ));
+
+  it('copies again what the source has changed meanwhile', () =>
+    withRedis((from) =>
+      withRedis(async (to) => {
+        const open = (url: string): Promise<Connection> => Connection.open(serverOf(url, 10_000));
+        const [source, target] = await Promise.all([open(from.url), open(to.url)]);
+        const terms = { pattern: undefined, concurrency: 2, copies: true };
+        const all = { ...terms, replaces: true, deletes: true };
+        const run = new Import(new Store(source), new Store(target), all, () => undefined);
+        await from.ask('SET a 1', 'RPUSH b 1', 'SET c 1', 'SADD d 1');
+        expect(await run.copy(false)).to.include({ copied: 4, equal: 0, problems: 0 });
+        await from.ask('SET a 2', 'RPUSH b 2', 'DEL c', `PEXPIREAT d ${inTenYears}`);
+        const last = await run.copy(true);
+        expect(last).to.include({ copied: 3, equal: 0, problems: 0 });
+        await run.findExtra(last);
+        expect(last.extra.examples.map(({ key }) => String(key))).to.deep.equal(['c']);
+        expect(await target.ask('EXISTS', 'c')).to.equal(0);
+        expect(await run.copy(true)).to.include({ copied: 0, equal: 3, problems: 0 });
+
+        await from.ask(
+          ...[fill(6000, `'rpush','b',i`), fill(6000, `'hset','e','f'..i,i`)],
+          ...[fill(6000, `'sadd','f','m'..i`), fill(6000, `'zadd','g',i,'m'..i`)],
+        );
+        expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
+        expect(await run.copy(true)).to.include({ copied: 0, equal: 6, problems: 0 });
+        await from.ask(
+          'LSET b 5000 x',
+          'HSET e f6000 x',
+          'SREM f m9',
+          'SADD f n',
+          'ZADD g 7 m6000',
+        );
+        expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
+        expect(await target.ask('DBSIZE')).to.equal(6);
+        source.close();
+        target.close();
+      }),
+    ));
+
+  it('tells a wrong address and a wrong password', () =>
+    withRedis(async ({ url }) => {
+      const quorate = new QuorateCommand();
+      await quorate.expect('redis import http://old', 2, /the URL must be redis:/);
+      const [port] = await freePorts(1);
+      const nowhere = `redis import redis://127.0.0.1:${port}`;
+      await quorate.expect(nowhere, 1, new RegExp(`127.0.0.1:${port}: connect ECONNREFUSED`));
+      const wrong = `redis import ${url.replace('secret', 'guess')}`;
+      const { err } = await quorate.expect(wrong, 1, /WRONGPASS/);
+      expect(err).not.to.include('guess');
+    }));
+});

@@ -1,0 +1,212 @@
+import { execFile } from 'node:child_process';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+import { expect } from 'chai';
+import { Cluster } from 'ioredis';
+import { createCluster } from 'redis';
+import type { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { withCluster } from '../support/fixture.js';
+import { migrate, migrationTo } from '../support/migrating.js';
+import { QuorateCommand } from '../support/quorate-command.js';
+
+/** Counters of one library, and those that count at the same time. */
+const keysCount = 40;
+const writersCount = 8;
+
+const errorReply = /ASK|CLUSTERDOWN|MOVED|TRYAGAIN/;
+
+interface Library {
+  readonly name: string;
+  increment(key: string): Promise<number>;
+  read(key: string): Promise<string | null>;
+  close(): void;
+}
+
+const portsOf = (cluster: LocalCluster): readonly number[] =>
+  cluster.nodes.map(({ redisAddress }) => Number(redisAddress?.split(':').at(-1)));
+
+function openIoredis(ports: readonly number[]): Library {
+  const client = new Cluster(ports.map((port) => ({ host: '127.0.0.1', port })));
+  return {
+    name: 'ioredis',
+    increment: (key) => client.incr(key),
+    read: (key) => client.get(key),
+    close: () => {
+      client.disconnect();
+    },
+  };
+}
+
+async function openNodeRedis(ports: readonly number[]): Promise<Library> {
+  const rootNodes = ports.map((port) => ({ url: `redis://127.0.0.1:${port}` }));
+  const client = createCluster({ rootNodes });
+  // It connects again by itself, and would throw without a listener.
+  client.on('error', () => undefined);
+  await client.connect();
+  return {
+    name: 'node-redis',
+    increment: (key) => client.incr(key),
+    read: (key) => client.get(key),
+    close: () => {
+      client.destroy();
+    },
+  };
+}
+
+/** Increments without end, each writer one after the other. */
+class Counting {
+  readonly errors: string[] = [];
+  private readonly acknowledged = new Map<string, number>();
+  private readonly library: Library;
+  private readonly writers: Promise<unknown>;
+  private total = 0;
+  private isOver = false;
+
+  constructor(library: Library) {
+    this.library = library;
+    this.writers = Promise.all(Array.from({ length: writersCount }, (_, n) => this.write(n)));
+  }
+
+  /** Resolves when every key has been counted again. */
+  async goesOn(cluster: LocalCluster): Promise<void> {
+    const before = new Map(this.acknowledged);
+    await cluster.waitFor(`${this.library.name} counts every key`, 30_000, () =>
+      Promise.resolve(
+        this.acknowledged.size === keysCount &&
+          [...this.acknowledged].every(([key, count]) => count > (before.get(key) ?? 0)),
+      ),
+    );
+  }
+
+  /** Keys whose value is lower than what was acknowledged, and increments that count beyond that. */
+  async end(): Promise<{ readonly lost: readonly string[]; readonly more: number }> {
+    this.stop();
+    await this.writers;
+    const lost: string[] = [];
+    let sum = 0;
+    for (const [key, count] of this.acknowledged) {
+      const value = Number(await this.library.read(key));
+      if (value < count) lost.push(`${key}: ${value} of ${count}`);
+      sum += value;
+    }
+    return { lost, more: sum - this.total };
+  }
+
+  stop(): void {
+    this.isOver = true;
+  }
+
+  private async write(writer: number): Promise<void> {
+    for (let n = writer; !this.isOver; n = (n + writersCount) % keysCount) {
+      const key = `${this.library.name}-${n}`;
+      try {
+        await this.library.increment(key);
+        this.acknowledged.set(key, (this.acknowledged.get(key) ?? 0) + 1);
+        this.total++;
+      } catch (error) {
+        this.errors.push(String(error));
+      }
+      await sleep(5);
+    }
+  }
+}
+
+describe('libraries for Redis Cluster, as they are', function () {
+  this.timeout(240_000);
+
+  it('lose nothing while a leader is killed, slots move, a key is pinned and a node stops', () =>
+    withCluster({ nodes: 3, shards: 4, redis: true }, async (fixture) => {
+      const { cluster, client } = fixture;
+      const ports = portsOf(cluster);
+      const libraries = [openIoredis(ports), await openNodeRedis(ports)];
+      const countings = libraries.map((library) => new Counting(library));
+      const [ioredis, nodeRedis] = countings;
+      const allGoOn = (): Promise<unknown> =>
+        Promise.all(countings.map((each) => each.goesOn(cluster)));
+      try {
+        await allGoOn();
+        const leader = (await cluster.leader(1)) ?? 1;
+        await cluster.kill(leader);
+        await allGoOn();
+        cluster.startNode(leader);
+        await cluster.waitUntilReady(30_000);
+        await allGoOn();
+
+        const failed = nodeRedis?.errors.length;
+        const id = await migrate(client, { source: 1, target: 2, first: 0, last: 999 });
+        await migrationTo(fixture, id, 'is done', ({ endedMs }) => endedMs > 0);
+        const quorate = new QuorateCommand(cluster.endpoints);
+        for (const { name } of libraries)
+          await quorate.expect(`slot pin ${name}-3 --shard 3 --wait`, 0, /ok/);
+        await allGoOn();
+        // It hands such replies to the application, so the node waits until the slot has moved.
+        const replies = nodeRedis?.errors.slice(failed).filter((text) => errorReply.test(text));
+        expect(replies).to.deep.equal([]);
+
+        const next = (await cluster.leader(2)) ?? 1;
+        await cluster.terminate(next);
+        await allGoOn();
+        // On a busy machine a leader may lose its shard while it writes; then no node can know at once.
+        expect(ioredis?.errors.filter((text) => !text.includes('UNKNOWN'))).to.deep.equal([]);
+        for (const counting of countings) {
+          const { lost, more } = await counting.end();
+          expect(lost).to.deep.equal([]);
+          // Libraries send a command again when its connection broke, and each writer had one on its way.
+          expect(more).to.be.within(0, 2 * writersCount + counting.errors.length);
+        }
+      } finally {
+        for (const counting of countings) counting.stop();
+        for (const library of libraries) library.close();
+      }
+    }));
+});
+
+describe('the tools of Redis', function () {
+  this.timeout(60_000);
+  const run = promisify(execFile);
+
+  before(async function () {
+    // Debian: redis-tools; `.ci/run` installs it.
+    const isInstalled = await run('redis-cli', ['--version']).then(
+      () => true,
+      () => false,
+    );
+    if (!isInstalled) this.skip();
+  });
+
+  it('follow redirects, find all slots, and drive every node', () =>
+    // Each node knows the leaders of shards of which it has no replica, too.
+    withCluster({ nodes: 3, shards: 4, replicas: 2, redis: true }, async ({ cluster }) => {
+      const [port] = portsOf(cluster).map(String);
+      const cli = async (...words: string[]): Promise<string> =>
+        (await run('redis-cli', words)).stdout;
+      // redis-benchmark gives up when a node leads that had no slots at its start.
+      await cluster.waitFor('every node leads', 30_000, async () =>
+        (await cli('-p', port ?? '', 'cluster', 'info')).includes('cluster_size:3'),
+      );
+      for (const key of ['a', 'b', 'c', 'd'])
+        expect(await cli('-c', '-p', port ?? '', 'set', key, key)).to.equal('OK\n');
+      let checked = '';
+      await cluster.waitFor('all nodes know the leaders', 10_000, async () => {
+        checked = await cli('--cluster', 'check', `127.0.0.1:${port}`).catch(String);
+        return checked.includes('All nodes agree about slots configuration');
+      });
+      expect(checked).to.contain('4 keys in 3 masters').and.contain('All 16384 slots covered');
+      const load = [
+        '--cluster',
+        '-p',
+        port ?? '',
+        '-t',
+        'set,get',
+        '-n',
+        '300',
+        '-c',
+        '6',
+        '--csv',
+      ];
+      const { stdout } = await run('redis-benchmark', load);
+      expect(stdout)
+        .to.match(/"SET","[\d.]+"/)
+        .and.match(/"GET","[\d.]+"/);
+    }));
+});

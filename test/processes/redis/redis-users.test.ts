@@ -1,0 +1,109 @@
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { Redis } from 'ioredis';
+import { addToken } from '../../../src/cli/auth-steps.js';
+import { LocalCluster } from '../../../src/testing/local-cluster.js';
+import { enableRights, makeCertificates } from '../../../src/cli/local/secure.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { bytes, followerOf, leaderOf } from '../support/fixture.js';
+
+const messageOf = (work: Promise<unknown>): Promise<string> => work.then(String, String);
+
+describe('Redis users with one prefix each, on a node that does not lead', function () {
+  this.timeout(120_000);
+  const tokens = new Map<string, string>();
+  const opened: Redis[] = [];
+  let directory: string;
+  let cluster: LocalCluster;
+  let ca: Buffer;
+  let shop: Redis;
+  let hr: Redis;
+
+  async function connect(user: string, node: number): Promise<Redis> {
+    const port = Number(cluster.node(node).redisPlainAddress?.split(':').at(-1));
+    const redis = new Redis({
+      ...{ port, host: '127.0.0.1', tls: { ca }, username: user, password: tokens.get(user) ?? '' },
+      ...{ lazyConnect: true, retryStrategy: () => null },
+    });
+    opened.push(redis);
+    // A refused login also rejects the commands below, and the user reaches each node a moment after it was added.
+    redis.on('error', () => undefined);
+    await cluster.waitFor(`node ${node} to know user ${user}`, 30_000, async () => {
+      if (redis.status === 'wait' || redis.status === 'end') await messageOf(redis.connect());
+      return (await messageOf(redis.acl('WHOAMI'))) === user;
+    });
+    return redis;
+  }
+
+  before(async () => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-redis-users-'));
+    const certificates = await makeCertificates(directory);
+    ca = readFileSync(join(certificates.user, 'ca.crt'));
+    const flags = { tls: certificates.node };
+    cluster = await LocalCluster.start({
+      nodes: 3,
+      shards: 1,
+      redis: true,
+      basePort: 0,
+      directory,
+      flags,
+    });
+    await enableRights(cluster, certificates);
+    const admin = new QuorateClient({ endpoints: cluster.endpoints, tls: certificates.node });
+    try {
+      for (const name of ['shop', 'hr']) {
+        const write = [Buffer.from(name).toString('base64')];
+        const read = [...write, Buffer.from('public').toString('base64')];
+        const role = { name, read, write, backup: false, operate: false };
+        await admin.changeCluster({ kind: 'setRole', ...role });
+        await admin.changeCluster({ kind: 'setUser', name, roles: [name] });
+        tokens.set(name, (await addToken(admin, name, 1)).token);
+      }
+      await admin.put({ key: bytes('public{a}'), value: bytes('price') });
+    } finally {
+      admin.close();
+    }
+    const follower = await followerOf(cluster);
+    [shop, hr] = [await connect('shop', follower), await connect('hr', follower)];
+  });
+
+  after(async () => {
+    for (const redis of opened) redis.disconnect();
+    await cluster.stop();
+    rmSync(directory, { recursive: true, force: true });
+  });
+
+  it('publish and subscribe within their prefix', async () => {
+    const subscriber = await connect('shop', await leaderOf(cluster));
+    expect(await messageOf(subscriber.psubscribe('sho*'))).to.include('NOPERM');
+    await subscriber.psubscribe('shop:*');
+    const received = new Promise((resolve) => {
+      subscriber.once('pmessage', (_, channel, message) => {
+        resolve([channel, message]);
+      });
+    });
+    expect(await messageOf(hr.publish('shop:news', 'forged'))).to.include('NOPERM');
+    await shop.publish('shop:news', 'sale');
+    expect(await received).to.deep.equal(['shop:news', 'sale']);
+  });
+
+  it('copy a key that they may only read, and scan their prefix', async () => {
+    expect(await shop.copy('public{a}', 'shop{a}')).to.equal(1);
+    expect(await shop.keys('shop*')).to.deep.equal(['shop{a}']);
+    const pages: unknown[] = await shop.scanStream({ match: 'shop*', count: 10_000 }).toArray();
+    expect(pages.flat()).to.deep.equal(['shop{a}']);
+    expect(await messageOf(hr.scan(0, 'MATCH', 'shop*'))).to.include('NOPERM');
+  });
+
+  it('can neither change nor flush the scripts of the other (D64)', async () => {
+    const change =
+      'local _, f = xpcall(function() error("math.max = math.min", 0) end, loadstring) f()';
+    expect(await messageOf(shop.eval(change, 1, 'shop{a}'))).to.include('readonly table');
+    expect(await messageOf(shop.script('FLUSH'))).to.include('NOPERM');
+    const store = 'redis.call("set", KEYS[1], string.format("%d", math.max(1, 4102444800000)))';
+    await hr.eval(store, 1, 'hr:limit');
+    expect(await hr.get('hr:limit')).to.equal('4102444800000');
+  });
+});

@@ -1,0 +1,138 @@
+import { expect } from 'chai';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { buildCommit } from '../../../scripts/build-commit.js';
+import { ownProgram } from '../../../src/testing/local-cluster.js';
+import { QuorateClient } from '../../../src/client/index.js';
+import { supportedClusterLevel } from '../../../src/config/level.js';
+import { Certificates } from '../../auth/certificates.js';
+import { bytes, text, withCluster } from '../support/fixture.js';
+import { argv, QuorateCommand } from '../support/quorate-command.js';
+
+/** Counts with whatever client there is, until it is stopped. */
+class Load {
+  done = 0;
+  readonly failures: string[] = [];
+  private stopped = false;
+  private readonly ended: Promise<unknown>;
+
+  constructor(client: () => QuorateClient, keys: readonly string[]) {
+    this.ended = Promise.all(
+      keys.map(async (key) => {
+        for (let count = 1; !this.stopped; count++) {
+          try {
+            await client().increment({ key: bytes(key), delta: 1 });
+            const { kv } = await client().get({ key: bytes(key) });
+            if (text(kv?.value) !== String(count)) this.failures.push(`${key} is not ${count}`);
+            this.done++;
+          } catch (error) {
+            this.failures.push(String(error));
+          }
+          await new Promise((resolve) => setTimeout(resolve, 5));
+        }
+      }),
+    );
+  }
+
+  async stop(): Promise<void> {
+    this.stopped = true;
+    await this.ended;
+  }
+}
+
+describe('a running cluster without TLS', function () {
+  this.timeout(120_000);
+  let old: Certificates;
+  let next: Certificates;
+  /** The earliest one that there is. */
+  let program: string;
+
+  before(async function () {
+    // Building a release takes a minute, the first time.
+    this.timeout(900_000);
+    const released = buildCommit('1475a8e');
+    program = typeof released === 'string' ? ownProgram : released.server;
+    old = await Certificates.make();
+    next = await Certificates.make();
+    const both = [old, next]
+      .map((ca) => readFileSync(join(ca.directory, 'ca.crt'), 'utf8'))
+      .join('');
+    for (const { anyNode } of [old, next]) writeFileSync(join(anyNode, 'ca.crt'), both);
+  });
+  after(() => {
+    old.remove();
+    next.remove();
+  });
+
+  it('changes to this program with TLS, then to a new CA and to rights, and fails no request', () =>
+    withCluster({ nodes: 3, shards: 2, program }, async ({ cluster, client: plain, directory }) => {
+      const { endpoints } = cluster;
+      const secure = new QuorateClient({ endpoints, tls: old.anyNode, timeoutMs: 20_000 });
+      let client = plain;
+      const load = new Load(() => client, ['a', 'b', 'c', 'd']);
+
+      const statuses = () => Promise.all(endpoints.map((endpoint) => client.status(endpoint)));
+      const isWhole = async (): Promise<boolean> => {
+        const all = await statuses().catch(() => []);
+        return (
+          all.length === 3 &&
+          all.every(
+            ({ peers, groups }) =>
+              peers.every(({ connected }) => connected) &&
+              groups.every(({ leaderNode, restoring }) => leaderNode > 0 && !restoring),
+          )
+        );
+      };
+      const goesOn = (): Promise<void> => {
+        const before = load.done;
+        return cluster.waitFor('the load goes on', 30_000, () =>
+          Promise.resolve(load.done > before + 8),
+        );
+      };
+      const restartAll = async (flags: Readonly<Record<string, string>>): Promise<void> => {
+        for (const { node } of cluster.nodes) {
+          await cluster.terminate(node);
+          cluster.startNode(node, flags);
+          await cluster.waitFor('all nodes are connected', 30_000, isWhole);
+          await goesOn();
+        }
+      };
+
+      try {
+        await goesOn();
+        const quorate = new QuorateCommand(endpoints);
+        const backup = argv`backup create ${join(directory, 'backup')}`;
+        if (program !== ownProgram)
+          await quorate.expect(backup, 3, /a program that knows no backups/);
+        cluster.program = ownProgram;
+        await restartAll({ tls: old.anyNode, 'tls-mode': 'prefer' });
+        expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('prefer'));
+        client = secure;
+        await goesOn();
+        plain.close();
+        await cluster.waitFor('no client without TLS', 10_000, async () => {
+          const open = (await statuses()).map(({ plainConnections = 0 }) => plainConnections);
+          // The client of the fixture itself has no TLS, and watches the topology at one node.
+          return open.reduce((sum, count) => sum + count) <= 1;
+        });
+        await restartAll({ tls: next.anyNode });
+        expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('require'));
+        const tls = argv`--tls ${next.anyNode}`;
+        await quorate.expect(argv`${backup} ${tls}`, 0, /is complete/);
+        if (program !== ownProgram)
+          await quorate.expect(
+            argv`auth role set all --read '' ${tls}`,
+            1,
+            /quorate cluster upgrade/,
+          );
+        await client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
+        await client.changeCluster({ kind: 'enableRights', enabled: true });
+        await goesOn();
+        await load.stop();
+        expect(load.failures).to.deep.equal([]);
+      } finally {
+        await load.stop();
+        secure.close();
+      }
+    }));
+});

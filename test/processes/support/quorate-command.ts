@@ -1,0 +1,110 @@
+/** Runs the `quorate` command like a user or a script. */
+import { expect } from 'chai';
+import { spawn, type ChildProcess } from 'node:child_process';
+import { once } from 'node:events';
+import { join } from 'node:path';
+import type { Writable } from 'node:stream';
+
+const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
+/** The command's entry. */
+export const quorate = join(import.meta.dirname, `../../../src/cli/quorate.${extension}`);
+
+export interface Ended {
+  readonly code: number | null;
+  readonly out: string;
+  readonly err: string;
+}
+
+/** A text is split at its spaces. A command with a path needs an array of arguments, which `argv` makes. */
+export type CommandLine = string | readonly string[];
+
+/** Splits a template at its own spaces, and never at those of a value: argv`kv dump ${file}`. An array gives several arguments. */
+export function argv(
+  texts: TemplateStringsArray,
+  ...values: readonly (CommandLine | number | undefined)[]
+): readonly string[] {
+  // No argument can contain a zero byte, so it can mark the place of a value.
+  const marked = values.map((value) =>
+    [value]
+      .flat()
+      .map((each) => `\0${Buffer.from(String(each)).toString('hex')}\0`)
+      .join(' '),
+  );
+  return wordsOf(String.raw({ raw: texts }, ...marked)).map((word) =>
+    word.replace(/\0(\w*)\0/g, (_, hex: string) => Buffer.from(hex, 'hex').toString()),
+  );
+}
+
+export class QuorateCommand {
+  private readonly env: Readonly<Record<string, string | undefined>>;
+
+  /** `endpoints`: value of --endpoints; undefined: the default. */
+  constructor(endpoints?: readonly string[]) {
+    const named = endpoints === undefined ? {} : { QUORATE_ENDPOINTS: endpoints.join(',') };
+    this.env = { ...process.env, ...named, NO_COLOR: '1' };
+  }
+
+  /** `onOutput`: with all of the standard output so far; at the start, with none. */
+  run(
+    args: readonly string[],
+    input = '',
+    onOutput: (out: string, child: ChildProcess) => void = () => undefined,
+  ): Promise<Ended> {
+    return new Promise((resolve, reject) => {
+      const child = spawn(process.execPath, [...process.execArgv, quorate, ...args], {
+        env: this.env,
+      });
+      let [out, err] = ['', ''];
+      onOutput(out, child);
+      child.stdout.on('data', (piece: Buffer) => {
+        out += piece.toString();
+        onOutput(out, child);
+      });
+      child.stderr.on('data', (piece: Buffer) => (err += piece.toString()));
+      child.on('error', reject);
+      child.on('close', (code) => {
+        resolve({ code, out, err });
+      });
+      child.stdin.end(input);
+    });
+  }
+
+  /** Runs the command in a terminal, to which `onOutput` can write: '\x03' is Ctrl-C. */
+  async inTerminal(
+    args: readonly string[],
+    onOutput: (out: string, terminal: Writable) => void = () => undefined,
+  ): Promise<string> {
+    const words = [process.execPath, ...process.execArgv, quorate, ...args];
+    const line = words.map((word) => `'${word.replaceAll("'", "'\\''")}'`).join(' ');
+    const script =
+      process.platform === 'darwin' ? ['-q', '/dev/null', ...words] : ['-qec', line, '/dev/null'];
+    const child = spawn('script', script, { env: this.env });
+    let out = '';
+    child.stdout.on('data', (piece: Buffer) => {
+      out += piece.toString();
+      onOutput(out, child.stdin);
+    });
+    await once(child, 'close');
+    return out;
+  }
+
+  /** Checks the exit code, and the text on either output. */
+  async expect(line: CommandLine, code: number, shown: RegExp, input?: string): Promise<Ended> {
+    const args = wordsOf(line);
+    const ended = await this.run(args, input);
+    expect(`${ended.out}${ended.err}`, args.join(' ')).to.match(shown);
+    expect(ended.code, `${args.join(' ')}\n${ended.out}${ended.err}`).to.equal(code);
+    return ended;
+  }
+
+  async json(line: CommandLine): Promise<unknown> {
+    const { out } = await this.run([...wordsOf(line), '-o', 'json']);
+    return JSON.parse(out);
+  }
+}
+
+/** Splits a line at spaces, except within single quotes. */
+function wordsOf(line: CommandLine): readonly string[] {
+  if (typeof line !== 'string') return line;
+  return [...line.matchAll(/'([^']*)'|(\S+)/g)].map((match) => match[1] ?? match[2] ?? '');
+}
