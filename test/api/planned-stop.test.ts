@@ -69,6 +69,12 @@ for (const kind of endpointKinds)
       expect(begun).to.have.length(2);
     });
 
+    it('sends the last replies and the status to a client that sends nothing more', async () => {
+      pipelines.stop(graceMs);
+      for (const end of begun) end();
+      expect(await endOf(call)).to.deep.equal([2, 'KV_UNAVAILABLE', 'notApplied']);
+    });
+
     it('says that the outcome is unknown when a batch takes too long', async () => {
       pipelines.stop(graceMs);
       begun[0]?.();

@@ -28,6 +28,7 @@ import { checkCall } from '../../router/rpc-permissions.js';
 import type { Deadlines, Expiring } from '../../router/deadlines.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { identityHeader, identityIn } from './entrance.js';
+import { readRequests } from './read-requests.js';
 import { Health } from './health.js';
 import { addReflection } from './reflection.js';
 import { openMessageBytesMax } from './relayed-request.js';
@@ -160,12 +161,7 @@ function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementat
     },
     Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
       const sink = new StreamSink<BatchReply>(call, options);
-      // The default iterator would destroy the stream at the end of its requests, with the last
-      // replies and the status still in it.
-      const requests: AsyncIterable<BatchRequest> = {
-        [Symbol.asyncIterator]: () => call.iterator({ destroyOnReturn: false }),
-      };
-      void finish(call, streamMethods.pipeline(requests, sink));
+      void finish(call, streamMethods.pipeline(readRequests(call), sink));
     },
   };
   for (const [path, method] of options.unaryMethods) {

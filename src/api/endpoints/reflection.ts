@@ -7,6 +7,7 @@ import { createRequire } from 'node:module';
 import { join } from 'node:path';
 import { protoFiles, protoFolder } from '../../../proto/definitions.js';
 import { healthFile } from './health.js';
+import { readRequests } from './read-requests.js';
 
 /** Their messages are the same. */
 const versions = ['v1', 'v1alpha'] as const;
@@ -21,9 +22,9 @@ export function addReflection(
   let loaded: Promise<Answer> | undefined;
   const serve = async (call: ServerDuplexStream<Buffer, Buffer>): Promise<void> => {
     const answer = await (loaded ??= loadAnswer());
-    for await (const request of call.iterator({ destroyOnReturn: false }))
+    for await (const request of readRequests<Buffer>(call))
       // A reply is a thousand times as large as its request, so the next one waits until it has left.
-      await new Promise((resolve) => call.write(answer(request as Buffer), resolve));
+      await new Promise((resolve) => call.write(answer(request), resolve));
   };
   for (const version of versions) {
     const path = `/grpc.reflection.${version}.ServerReflection/ServerReflectionInfo`;

@@ -90,39 +90,39 @@ describe('the client port of nodes without a directory for temporary files', fun
     expect(await grpcurl('grpc.health.v1.Health/List')).to.contain('"quorate.v1.KV"');
   });
 
-  // `--http2 node` does not keep this promise: docs/guarantees.md.
-  it('serves during --stop-delay-ms, and then answers each write that was applied', async () => {
-    const node = cluster.node(await followerOf(cluster));
-    const readiness = (): Promise<number | undefined> =>
-      fetch(`http://${node.httpAddress}/readyz`).then(
-        (response) => response.status,
-        () => undefined,
+  for (const http2 of ['lean', 'node'])
+    it(`serves during --stop-delay-ms, and then answers each write that was applied, --http2 ${http2}`, async () => {
+      const node = cluster.node(await followerOf(cluster));
+      const readiness = (): Promise<number | undefined> =>
+        fetch(`http://${node.httpAddress}/readyz`).then(
+          (response) => response.status,
+          () => undefined,
+        );
+      await cluster.terminate(node.node);
+      cluster.startNode(node.node, { http2, 'stop-delay-ms': '1000' });
+      await cluster.waitFor('the node is ready', 30_000, async () => (await readiness()) === 200);
+      for (const key of ['grpc', 'redis']) await client.delete({ key: bytes(key) });
+
+      const replying = new Set<string>();
+      const bothReply = (): Promise<void> => {
+        replying.clear();
+        return cluster.waitFor('replies', 20_000, () => Promise.resolve(replying.size === 2));
+      };
+      const confirmed = Promise.all([
+        incrementByPipeline(node, () => replying.add('grpc')),
+        incrementByRedis(node, () => replying.add('redis')),
+      ]);
+      await bothReply();
+      const stopped = cluster.terminate(node.node);
+      await cluster.waitFor('it is not ready', 20_000, async () => (await readiness()) === 503);
+      await bothReply();
+      await stopped;
+
+      const applied = await Promise.all(
+        ['grpc', 'redis'].map((key) => client.get({ key: bytes(key) })),
       );
-    await cluster.terminate(node.node);
-    cluster.startNode(node.node, { 'stop-delay-ms': '1000' });
-    await cluster.waitFor('the node is ready', 30_000, async () => (await readiness()) === 200);
-    for (const key of ['grpc', 'redis']) await client.delete({ key: bytes(key) });
-
-    const replying = new Set<string>();
-    const bothReply = (): Promise<void> => {
-      replying.clear();
-      return cluster.waitFor('replies', 20_000, () => Promise.resolve(replying.size === 2));
-    };
-    const confirmed = Promise.all([
-      incrementByPipeline(node, () => replying.add('grpc')),
-      incrementByRedis(node, () => replying.add('redis')),
-    ]);
-    await bothReply();
-    const stopped = cluster.terminate(node.node);
-    await cluster.waitFor('it is not ready', 20_000, async () => (await readiness()) === 503);
-    await bothReply();
-    await stopped;
-
-    const applied = await Promise.all(
-      ['grpc', 'redis'].map((key) => client.get({ key: bytes(key) })),
-    );
-    expect(await confirmed).to.deep.equal(applied.map(({ kv }) => Number(text(kv?.value))));
-    cluster.startNode(node.node);
-    await cluster.waitUntilReady(30_000);
-  });
+      expect(await confirmed).to.deep.equal(applied.map(({ kv }) => Number(text(kv?.value))));
+      cluster.startNode(node.node);
+      await cluster.waitUntilReady(30_000);
+    });
 });
