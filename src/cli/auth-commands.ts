@@ -6,8 +6,9 @@ import type { QuorateClient } from '../client/index.js';
 import { messageOf } from '../errors.js';
 import { addToken, nodesWithoutTls } from './auth-steps.js';
 import { change } from './metadata-change.js';
-import { parseInteger, withClient, withClientFlags, type ClientFlags } from './options.js';
+import { withClient, withClientFlags, type ClientFlags } from './options.js';
 import { printJson, printTable, showBytes, Unhealthy, UsageError } from './output.js';
+import { dayMs, parseDurationMs } from './duration.js';
 
 interface RoleFlags extends ClientFlags {
   readonly read?: readonly string[];
@@ -25,18 +26,16 @@ interface TokenFlags extends ClientFlags {
 }
 
 export function authCommand(): Command {
-  const auth = new Command('auth')
-    .description('manage users, their rights and their tokens')
-    .addHelpText(
-      'after',
-      `
+  const auth = new Command('auth').addHelpText(
+    'after',
+    `
 Examples:
   quorate auth role set shop --read shop/ --write shop/cart/
   quorate auth user add ann --role shop
   quorate auth token add ann --days 90      prints the token, once
   quorate auth test ann write shop/cart/7
   quorate auth enable`,
-    );
+  );
   addSwitches(auth);
   addRoles(auth.command('role').description('manage roles: what users may do'));
   addUsers(auth.command('user').description('manage users'));
@@ -128,9 +127,14 @@ function addTokens(token: Command): void {
   withClientFlags(
     token.command('add <user>').description('make a token and print it: it is shown only once'),
   )
-    .option('--days <n>', 'days until it expires; 0: never', '365')
+    .option(
+      '--days <duration>',
+      'lifetime, e.g. 90d or 12h (bare number: days); 0 never expires',
+      '365',
+    )
     .action((user: string, flags: TokenFlags) => {
-      const days = parseInteger('--days', flags.days, 0, 36_500);
+      const days =
+        parseDurationMs('--days', flags.days, { unit: 'd', min: 0, max: 36_500 }) / dayMs;
       return withClient(flags, async (client) => {
         const made = await addToken(client, user, days);
         if (flags.output === 'json') printJson(made);

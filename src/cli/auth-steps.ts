@@ -6,8 +6,8 @@ import { hashOf } from '../auth/access.js';
 import { identityIn } from '../auth/identity.js';
 import type { QuorateClient } from '../client/index.js';
 import { isSecondaryInstance } from '../config/instance-label.js';
+import { dayMs } from './duration.js';
 
-const dayMs = 86_400_000;
 const firstTokenDays = 365;
 /** Rights are stored from this cluster level on. */
 const levelMin = 4;
@@ -19,6 +19,15 @@ export interface MadeToken {
   readonly expiresAtMs: number;
 }
 
+export interface BootstrapOptions {
+  /**
+   * Tokens with disabled permissions mean that an operator has disabled them, or that an earlier attempt was killed right
+   * after creating its token. By default the cluster is left alone. A restore sets this option, because it is about to
+   * expose existing data.
+   */
+  readonly evenWithTokens?: boolean;
+}
+
 /** The secret is made here, and the cluster gets only its hash. */
 export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
@@ -27,7 +36,7 @@ export async function addToken(
 ): Promise<MadeToken> {
   const id = randomBytes(6).toString('hex');
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
-  const expiresAtMs = days === 0 ? 0 : Date.now() + days * dayMs;
+  const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
   const hash = hashOf(token).toString('hex');
   await client.changeCluster({ kind: 'addToken', id, user, hash, expiresAtMs });
   return { id, user, token, expiresAtMs };
@@ -58,12 +67,12 @@ export async function nodesWithoutTls(
 export async function startRights(
   client: Pick<QuorateClient, 'topology' | 'status' | 'rights' | 'changeCluster'>,
   user: string,
+  { evenWithTokens = false }: BootstrapOptions = {},
 ): Promise<MadeToken | undefined> {
   const { level = 0 } = await client.topology();
   if (level < levelMin) return undefined;
   const { enabled, tokens } = await client.rights();
-  // An earlier attempt may have ended halfway. With a token, somebody has switched them off.
-  if (enabled || tokens.length > 0) return undefined;
+  if (enabled || (tokens.length > 0 && !evenWithTokens)) return undefined;
   if ((await nodesWithoutTls(client)).length > 0) return undefined;
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
@@ -80,10 +89,11 @@ export async function startRights(
 export async function startNewRights(
   client: Parameters<typeof startRights>[0] & Pick<QuorateClient, 'shardFigures'>,
   user: string,
+  options: BootstrapOptions = {},
 ): Promise<MadeToken | undefined> {
   const { shards } = await client.topology();
   const figures = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
-  return figures.some(({ keys }) => keys > 0) ? undefined : startRights(client, user);
+  return figures.some(({ keys }) => keys > 0) ? undefined : startRights(client, user, options);
 }
 
 /** The user of a folder with a certificate; undefined: it has none, or that of a node. */

@@ -11,11 +11,9 @@ type Reports = typeof reports;
 const load = (): Promise<Reports> => import('./backup/reports.js');
 
 export function backupCommand(): Command {
-  const backup = new Command('backup')
-    .description('write, check, read, restore and remove backups of a cluster')
-    .addHelpText(
-      'after',
-      `
+  const backup = new Command('backup').addHelpText(
+    'after',
+    `
 Without a name a command works on the latest backup of the folder. Instead of a folder all take s3://BUCKET/PATH.
 
 Examples:
@@ -26,7 +24,7 @@ Examples:
                                                     write these keys back as they were
   quorate backup restore /backup -e a:7400,b:7400   create a new cluster from the latest one
   quorate backup prune /backup --keep 14            remove all but the last 14`,
-    );
+  );
   addCreate(backup);
   addRestore(backup);
   addFolderCommands(backup);

@@ -6,7 +6,7 @@ import { dirname, join } from 'node:path';
 import { Command } from 'commander';
 import { findFirstToExpire, splitPem } from '../auth/chain.js';
 import type * as issue from '../auth/issue.js';
-import { parseForm, parseInteger } from './options.js';
+import { parseForm } from './options.js';
 import {
   formatAge,
   printJson,
@@ -16,6 +16,7 @@ import {
   type OutputForm,
 } from './output.js';
 import { shellQuote } from './shell-quote.js';
+import { dayMs, parseDurationMs } from './duration.js';
 
 interface IssueFlags {
   readonly days: string;
@@ -41,7 +42,7 @@ const hostName =
 const load = (): Promise<typeof issue> => import('../auth/issue.js');
 
 export function certCommand(): Command {
-  const cert = new Command('cert').description('make and show certificates for TLS').addHelpText(
+  const cert = new Command('cert').addHelpText(
     'after',
     `
 Examples:
@@ -73,7 +74,7 @@ Examples:
 
 function withIssueFlags(command: Command, days: string): Command {
   return command
-    .option('--days <n>', 'days until the certificate expires', days)
+    .option('--days <duration>', 'validity period, e.g. 90d or 36h (bare number: days)', days)
     .option('--force', 'replace files that exist');
 }
 
@@ -117,7 +118,8 @@ async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]
 }
 
 function issued(directory: string, { days, force = false }: IssueFlags): issue.Issued {
-  return { directory, force, days: parseInteger('--days', days, 1, daysMax) };
+  const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: daysMax });
+  return { directory, force, days: validityMs / dayMs };
 }
 
 function checkName(what: string, name: string, pattern: RegExp, rule: string): void {

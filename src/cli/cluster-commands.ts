@@ -18,6 +18,7 @@ import {
   type ClientFlags,
 } from './options.js';
 import { printJson, printTable, UsageError } from './output.js';
+import { parseDurationMs } from './duration.js';
 
 interface InitFlags extends ClientFlags {
   readonly shards: string;
@@ -29,19 +30,17 @@ interface ChangeFlags extends ClientFlags {
 }
 
 export function clusterCommand(): Command {
-  const cluster = new Command('cluster')
-    .description('create, inspect, check and configure a cluster')
-    .addHelpText(
-      'after',
-      `
+  const cluster = new Command('cluster').addHelpText(
+    'after',
+    `
 Examples:
   quorate cluster init --shards 8 --replicas 3     create it, once the first nodes run
   quorate cluster status                           check its health; exit code 3 if unhealthy
   quorate cluster check                            compare all replicas
   quorate cluster upgrade --dry-run                check that all nodes run the new program
   quorate cluster rebalance --dry-run              show which slots would move
-  quorate cluster settings replaceAfterMs 60000    rebuild lost replicas after a minute`,
-    );
+  quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute`,
+  );
   addInit(cluster);
   addStatus(cluster);
   addCheck(cluster);
@@ -109,9 +108,9 @@ function addCheck(cluster: Command): void {
     cluster.command('check').description('compare the replicas of every group, also under load'),
   )
     .option(
-      '--within <seconds>',
-      'time limit for a replica that makes no progress, 1 to 3600',
-      '60',
+      '--within <duration>',
+      'timeout for a replica that makes no progress, 1s to 1h (bare number: seconds)',
+      '60s',
     )
     .addHelpText(
       'after',
@@ -121,7 +120,7 @@ at the same index. Each node reads all its data once. The last line sums up the 
 Exit code 3 if replicas differ or one could not be compared.`,
     )
     .action((flags: CheckFlags) => {
-      const withinMs = 1000 * parseInteger('--within', flags.within, 1, 3600);
+      const withinMs = parseDurationMs('--within', flags.within, { unit: 's', min: 1, max: 3600 });
       return withClient(flags, (client) => clusterCheck(client, flags, withinMs));
     });
 }
@@ -172,11 +171,17 @@ function addSettings(cluster: Command): void {
     withClient(flags, async (client) => {
       if (value === undefined) await listSettings(client, flags, name);
       else {
-        const command = { kind: 'setSetting', name, value: parseNumber('value', value) };
+        const command = { kind: 'setSetting', name, value: parseSettingValue(name ?? '', value) };
         await change(client, flags, command);
       }
     }),
   );
+}
+
+/** A setting whose name ends in `Ms` also takes a duration. The cluster checks the range of every setting. */
+function parseSettingValue(name: string, text: string): number {
+  if (!name.endsWith('Ms') || Number.isFinite(Number(text))) return parseNumber('value', text);
+  return parseDurationMs('value', text, { unit: 'ms', min: 0, max: Number.MAX_SAFE_INTEGER });
 }
 
 async function listSettings(

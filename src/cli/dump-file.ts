@@ -1,42 +1,57 @@
-/** The file of `quorate kv dump`. It is written as FILE.partial and renamed at the end, so FILE is always complete. */
+/**
+ * The output file of `quorate kv dump`. The dump is written to FILE.partial and renamed at the end, so FILE is always
+ * complete. Devices, named pipes, and files in a read-only directory are written in place instead.
+ */
 import { existsSync, realpathSync, statSync } from 'node:fs';
 import { open, rename, type FileHandle } from 'node:fs/promises';
 
+/** Error codes that mean that a file cannot be created or renamed in a directory. */
+const readOnlyCodes = new Set(['EACCES', 'EPERM', 'EROFS']);
+
 export class DumpFile {
-  /** Where the lines go until `commit`. A device or a named pipe is written directly. */
-  readonly partialPath: string;
+  /** False for devices and named pipes, which cannot be read back. */
+  readonly isResumable: boolean;
+  /** The file that receives the lines until `commit`. */
+  partialPath: string;
   private readonly path: string;
 
   constructor(path: string) {
     const stats = statSync(path, { throwIfNoEntry: false });
-    // /dev/stdout leads to a file when it is redirected, and the shell keeps that file open.
-    const isStream = stats?.isFile() === false || /^\/dev\/(std|fd\/)/.test(path);
+    // A descriptor's path leads to a regular file when it is redirected, and the shell keeps that file open.
+    const isStream = stats?.isFile() === false || /^\/(dev\/(std|fd\/)|proc\/\w+\/fd\/)/.test(path);
+    this.isResumable = !isStream;
     // Renaming onto a symbolic link would replace the link, and not its target.
     this.path = isStream || stats === undefined ? path : realpathSync(path);
     this.partialPath = isStream ? path : `${this.path}.partial`;
   }
 
-  get isResumable(): boolean {
-    return this.partialPath !== this.path;
-  }
-
-  /** Finds the file that `--resume` continues. Without a partial one it is the named file, which may have been cut. */
+  /** Finds the file that `--resume` continues: FILE.partial if it exists, otherwise FILE, which may be truncated. */
   findInterrupted(): string | undefined {
     if (!this.isResumable) return undefined;
     return [this.partialPath, this.path].find((path) => existsSync(path));
   }
 
-  /** Opens the partial file: an empty one, or the `interrupted` one for appending. */
+  /** Opens the output: an empty file, or the `interrupted` dump for appending. */
   async open(interrupted: string | undefined): Promise<FileHandle> {
-    if (interrupted !== undefined) await rename(interrupted, this.partialPath);
+    const flags = interrupted === undefined ? 'w' : 'a';
     // The dump must not be readable by more users than the file that it replaces.
     const mode = statSync(this.path, { throwIfNoEntry: false })?.mode;
-    return open(this.partialPath, interrupted === undefined ? 'w' : 'a', mode);
+    try {
+      if (interrupted !== undefined) await rename(interrupted, this.partialPath);
+      return await open(this.partialPath, flags, mode);
+    } catch (error) {
+      const isReadOnly = readOnlyCodes.has((error as NodeJS.ErrnoException).code ?? '');
+      // An existing FILE.partial would take precedence over FILE in a later `--resume`.
+      if (!isReadOnly || mode === undefined || existsSync(this.partialPath)) throw error;
+      this.partialPath = this.path;
+      return open(this.path, flags);
+    }
   }
 
+  /** Makes the dump durable and gives it its final name. */
   async commit(output: FileHandle): Promise<void> {
     if (!this.isResumable) return;
     await output.sync();
-    await rename(this.partialPath, this.path);
+    if (this.partialPath !== this.path) await rename(this.partialPath, this.path);
   }
 }

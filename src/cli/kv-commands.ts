@@ -1,26 +1,27 @@
-/** `quorate kv ...`: one command for each operation of the KV service. */
+/** Defines the basic key-value commands. `get`, `put` and `del` exist both at the top level and under `quorate kv`. */
 import { readFileSync } from 'node:fs';
 import { Command } from 'commander';
 import type { KeyValueMessage } from '../../proto/messages.js';
 import type { SessionToken } from '../client/index.js';
 import { ExitCode, kvJson, printJson, printTable, showBytes, UsageError } from './output.js';
-import { addLoadAndDump } from './load-dump.js';
+import { deletePrefix } from './delete-prefix.js';
+import { parseDurationMs } from './duration.js';
 import {
   parseInteger,
   parseLevel,
+  parseMaxStalenessMs,
   parseToken,
   withClient,
   withClientFlags,
   type ClientFlags,
 } from './options.js';
-import { runShell } from './shell.js';
 import { visible } from './terminal.js';
-import { addTxn } from './txn-command.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const intMax = Number.MAX_SAFE_INTEGER;
 
 interface TokenFlags extends ClientFlags {
+  readonly sessionToken?: string;
   readonly token?: string;
 }
 
@@ -35,6 +36,12 @@ interface PutFlags extends TokenFlags {
   readonly ifRevision?: string;
   readonly previous?: boolean;
   readonly file?: string;
+}
+
+interface DeleteFlags extends TokenFlags {
+  readonly prefix?: string;
+  readonly ifRevision?: string;
+  readonly previous?: boolean;
 }
 
 interface ReadFlags extends TokenFlags {
@@ -53,50 +60,36 @@ interface ScanFlags extends ReadFlags {
   readonly keysOnly?: boolean;
 }
 
-/** The KV commands under `name` (the shell uses the same ones). */
-export function kvCommand(): Command {
-  const kv = new Command('kv').description('read and write keys');
-  addGet(kv);
-  addPut(kv);
-  addDelete(kv);
-  addIncrement(kv);
-  addCas(kv);
-  addTxn(kv);
-  addScan(kv);
-  addLoadAndDump(kv);
-  withClientFlags(
-    kv.command('shell').description('open an interactive prompt for these commands'),
-  ).action((flags: ClientFlags) => runShell(flags, kvCommand));
-  return kv;
-}
-
 function addReadFlags(command: Command): Command {
   return withTokenFlag(command)
     .option(
       '--level <level>',
-      'read level: linearizable, lease, at-least or stale (default: at-least with --token, else linearizable)',
+      'read level: linearizable, lease, at-least or stale (default: at-least with a session token, else linearizable)',
     )
     .option(
-      '--max-staleness <ms>',
-      'maximum age of the answer (default: 5000 with stale, none with at-least)',
+      '--max-staleness <duration>',
+      'maximum age of the data (bare number: milliseconds; default: 5s with stale, none with at-least)',
     );
 }
 
 function withTokenFlag(command: Command): Command {
-  return withClientFlags(command).option(
-    '--token <text>',
-    "session token from an earlier answer, or 'new'; the answer prints the next one",
-  );
+  return withClientFlags(command)
+    .option(
+      '--session-token <text>',
+      "session token from an earlier reply, or 'new'; the next token is printed",
+    )
+    .option('--token <text>', 'alias of --session-token');
 }
 
 function readOf({ level, maxStaleness }: ReadFlags): { level?: number; maxStalenessMs: number } {
-  const maxStalenessMs =
-    maxStaleness === undefined ? 0 : parseInteger('--max-staleness', maxStaleness, 1, intMax);
+  const maxStalenessMs = parseMaxStalenessMs(maxStaleness);
   return level === undefined ? { maxStalenessMs } : { level: parseLevel(level), maxStalenessMs };
 }
 
 function tokenOf(flags: TokenFlags): UnderToken {
-  const token = parseToken(flags.token);
+  if (flags.sessionToken !== undefined && flags.token !== undefined)
+    throw new UsageError('--token is an alias of --session-token: use only one');
+  const token = parseToken(flags.sessionToken ?? flags.token);
   return token === undefined ? {} : { token };
 }
 
@@ -109,8 +102,8 @@ function printToken({ token }: UnderToken): void {
   if (token !== undefined) console.error(`token: ${token.toString()}`);
 }
 
-function addGet(kv: Command): void {
-  addReadFlags(kv.command('get <key>').description('print the value of a key'))
+export function getCommand(): Command {
+  return addReadFlags(new Command('get').arguments('<key>').description('print the value of a key'))
     .option('--raw', 'print only the bytes of the value, without a newline')
     .action((key: string, flags: GetFlags) =>
       withClient(flags, async (client) => {
@@ -131,9 +124,9 @@ function addGet(kv: Command): void {
     );
 }
 
-function addPut(kv: Command): void {
-  withTokenFlag(kv.command('put <key> [value]').description('write a key'))
-    .option('--ttl <ms>', 'time until the key expires, in milliseconds')
+export function putCommand(): Command {
+  return withTokenFlag(new Command('put').arguments('<key> [value]').description('write a key'))
+    .option('--ttl <duration>', 'time to live, e.g. 60s or 5m (bare number: milliseconds)')
     .option('--if-absent', 'only if the key does not exist')
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
@@ -150,7 +143,7 @@ function addPut(kv: Command): void {
             flags.file === undefined
               ? bytes(value ?? '')
               : readFileSync(flags.file === '-' ? 0 : flags.file),
-          ttlMs: parseInteger('--ttl', flags.ttl ?? '0', 0, intMax),
+          ttlMs: parseTtlMs(flags),
           ifAbsent: flags.ifAbsent ?? false,
           ifRevision: optionalRevision(flags.ifRevision),
           returnPrevious: flags.previous ?? false,
@@ -158,6 +151,10 @@ function addPut(kv: Command): void {
         printWritten(await client.put(put, session), flags.output, session);
       }),
     );
+}
+
+function parseTtlMs({ ttl = '0' }: PutFlags): number {
+  return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
 }
 
 function optionalRevision(text: string | undefined): number | null {
@@ -191,37 +188,81 @@ function printWritten(
   if (!applied) process.exitCode = ExitCode.error;
 }
 
-function addDelete(kv: Command): void {
-  withTokenFlag(kv.command('del <key>').description('remove a key'))
+export function deleteCommand(): Command {
+  return withTokenFlag(new Command('del').argument('[key]'))
+    .description('delete a key, or all keys with a prefix')
+    .option('--prefix <text>', 'delete all keys with this non-empty prefix; not atomic')
     .option('--if-revision <n>', 'only if the key has this revision')
     .option('--previous', 'print the previous value')
-    .action((key: string, flags: PutFlags) =>
-      withClient(flags, async (client) => {
-        const session = tokenOf(flags);
-        const del = {
-          key: bytes(key),
-          ifRevision: optionalRevision(flags.ifRevision),
-          returnPrevious: flags.previous ?? false,
-        };
-        const reply = await client.delete(del, session);
-        if (flags.output === 'table' && reply.applied && !reply.existed) {
-          console.log('ok, the key did not exist');
-          printToken(session);
-        } else printWritten(reply, flags.output, session);
-      }),
-    );
+    .action((key: string | undefined, flags: DeleteFlags) => {
+      if (key !== undefined && flags.prefix === undefined) return runDeleteKey(key, flags);
+      if (key === undefined && flags.prefix !== undefined)
+        return runDeletePrefix(flags.prefix, flags);
+      throw new UsageError('give a key or --prefix, and not both');
+    });
 }
 
-function addIncrement(kv: Command): void {
-  withTokenFlag(kv.command('incr <key> [delta]').description('add delta (default 1) to a counter'))
-    .option('--ttl <ms>', 'time until a new counter expires, in milliseconds')
+function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
+  return withClient(flags, async (client) => {
+    const session = tokenOf(flags);
+    const request = {
+      key: bytes(key),
+      ifRevision: optionalRevision(flags.ifRevision),
+      returnPrevious: flags.previous ?? false,
+    };
+    const reply = await client.delete(request, session);
+    if (flags.output === 'table' && reply.applied && !reply.existed) {
+      console.log('ok, the key did not exist');
+      printToken(session);
+    } else printWritten(reply, flags.output, session);
+  });
+}
+
+async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void> {
+  // An unset shell variable expands to an empty prefix.
+  if (prefix === '') throw new UsageError('--prefix must not be empty: it would delete every key');
+  if (flags.ifRevision !== undefined || flags.previous === true)
+    throw new UsageError('--if-revision and --previous apply to a single key, not to --prefix');
+  const session = tokenOf(flags);
+  let deleted = 0;
+  const onProgress = (count: number): void => {
+    deleted = count;
+  };
+  try {
+    await withClient(flags, (client) =>
+      deletePrefix(client, bytes(prefix), { ...session, onProgress }),
+    );
+  } catch (error) {
+    if (deleted > 0)
+      console.error(
+        `${deleted} keys were deleted before this error; repeat the command to continue`,
+      );
+    throw error;
+  }
+  if (flags.output === 'json') printJson({ deleted, ...tokenJson(session) });
+  else {
+    console.log(`ok, ${deleted} ${deleted === 1 ? 'key' : 'keys'} deleted`);
+    printToken(session);
+  }
+}
+
+export function incrementCommand(): Command {
+  return withTokenFlag(
+    new Command('incr')
+      .arguments('<key> [delta]')
+      .description('add delta (default 1) to a counter'),
+  )
+    .option(
+      '--ttl <duration>',
+      'time to live of a new counter, e.g. 60s (bare number: milliseconds)',
+    )
     .action((key: string, delta: string | undefined, flags: PutFlags) =>
       withClient(flags, async (client) => {
         const session = tokenOf(flags);
         const increment = {
           key: bytes(key),
           delta: parseInteger('delta', delta ?? '1', -intMax, intMax),
-          ttlMs: parseInteger('--ttl', flags.ttl ?? '0', 0, intMax),
+          ttlMs: parseTtlMs(flags),
         };
         const { value, revision } = await client.increment(increment, session);
         if (flags.output === 'json') {
@@ -234,10 +275,10 @@ function addIncrement(kv: Command): void {
     );
 }
 
-function addCas(kv: Command): void {
-  withClientFlags(
-    kv
-      .command('cas <key> <expected> <value>')
+export function casCommand(): Command {
+  return withClientFlags(
+    new Command('cas')
+      .arguments('<key> <expected> <value>')
       .description('write a key only if it holds the expected value'),
   ).action((key: string, expected: string, value: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
@@ -263,9 +304,9 @@ function addCas(kv: Command): void {
   );
 }
 
-function addScan(kv: Command): void {
-  addReadFlags(
-    kv.command('scan').description('print keys slot by slot, in key order within a slot'),
+export function scanCommand(): Command {
+  return addReadFlags(
+    new Command('scan').description('print keys slot by slot, in key order within a slot'),
   )
     .option('--prefix <text>', 'only keys with this prefix', '')
     .option('--slot <n>', 'only this slot')

@@ -39,6 +39,8 @@ const batchBytes = 512 * 1024;
 const batchesInFlight = 4;
 const newline = 0x0a;
 const tailBytes = 64 * 1024;
+/** Standard output is not opened again by its path: that fails for a socket or another user's pipe, and truncates a file. */
+const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']);
 
 export interface Item {
   readonly key: Uint8Array;
@@ -347,7 +349,9 @@ export function addLoadAndDump(kv: Command): void {
     .option('--after <key>', 'start after this key')
     .option('--resume', 'continue an interrupted dump after the last line of the file')
     .action((file: string | undefined, flags: DumpFlags) =>
-      withClient(flags, (client) => runDump(client, file === '-' ? undefined : file, flags)),
+      withClient(flags, (client) =>
+        runDump(client, stdoutNames.has(file ?? '-') ? undefined : file, flags),
+      ),
     );
 }
 

@@ -54,17 +54,15 @@ const idOf = (text: string): number => parseInteger('migration', text, 1, Number
 const shardOf = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
 
 export function migrationCommand(): Command {
-  const migration = new Command('migration')
-    .description('move slots between shards while clients read and write')
-    .addHelpText(
-      'after',
-      `
+  const migration = new Command('migration').addHelpText(
+    'after',
+    `
 Examples:
   quorate migration start --slots 0-99,200 --to 3 --wait     show a progress bar
   quorate migration list                                     list open and recent migrations
   quorate migration throttle 5 10MiB                         copy at most 10 MiB per second
   quorate cluster rebalance --dry-run                        plan equal shards`,
-    );
+  );
   addStart(migration);
   addLooks(migration);
   addControls(migration);

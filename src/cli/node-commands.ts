@@ -33,7 +33,7 @@ interface WaitFlags extends ClientFlags {
 const idOf = (text: string): number => parseInteger('node', text, 1, 0xffff_ffff);
 
 export function nodeCommand(): Command {
-  const node = new Command('node').description('manage the nodes of the cluster').addHelpText(
+  const node = new Command('node').addHelpText(
     'after',
     `
 Examples:

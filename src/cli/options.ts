@@ -3,6 +3,7 @@ import type { Command } from 'commander';
 import { QuorateClient, SessionToken, type ClientOptions } from '../client/index.js';
 import { ReadLevel } from '../../proto/messages.js';
 import { parseAddress } from '../config/address.js';
+import { parseDurationMs } from './duration.js';
 import { UsageError, type OutputForm } from './output.js';
 
 export const defaultEndpoint = '127.0.0.1:7400';
@@ -25,9 +26,9 @@ export function withClientFlags(command: Command): Command {
       variable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
     )
     .option(
-      '--timeout <ms>',
-      'time limit of an operation with its retries, in milliseconds, up to 45000',
-      '10000',
+      '--timeout <duration>',
+      'timeout of an operation including retries, up to 45s (bare number: milliseconds)',
+      '10s',
     )
     .option('--tls <directory>', 'folder made by `quorate cert` (or QUORATE_TLS; default: no TLS)')
     .option('--tls-name <name>', "the nodes' option --tls-name (or QUORATE_TLS_NAME)")
@@ -62,7 +63,7 @@ export async function withClient<T>(
   const client = new QuorateClient({
     batching,
     endpoints: endpointsOf(flags.endpoints),
-    timeoutMs: parseInteger('--timeout', flags.timeout, 1, 45_000),
+    timeoutMs: parseTimeoutMs(flags),
     ...accessOf(flags),
   });
   try {
@@ -70,6 +71,20 @@ export async function withClient<T>(
   } finally {
     client.close();
   }
+}
+
+export function parseTimeoutMs({ timeout }: ClientFlags): number {
+  return parseDurationMs('--timeout', timeout, { unit: 'ms', min: 1, max: 45_000 });
+}
+
+/** Parses `--max-staleness`. Returns 0, which selects the read level's default, if the flag is absent. */
+export function parseMaxStalenessMs(text: string | undefined): number {
+  if (text === undefined) return 0;
+  return parseDurationMs('--max-staleness', text, {
+    unit: 'ms',
+    min: 1,
+    max: Number.MAX_SAFE_INTEGER,
+  });
 }
 
 /** How a client connects, and what tells the nodes who calls. */

@@ -1,7 +1,8 @@
 /**
  * What the command line shows: tables for people, JSON for programs, and the exit codes.
  */
-import Table from 'cli-table3';
+import { createRequire } from 'node:module';
+import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
 import { KvError, messageOf } from '../errors.js';
 import { paint, visible, visibleInColour, visibleJson } from './terminal.js';
@@ -22,6 +23,8 @@ export class Unhealthy extends Error {
 }
 
 export function printTable(head: readonly string[], rows: readonly (readonly string[])[]): void {
+  // Loaded on first use, because most commands print no table and the import costs startup time.
+  const Table = createRequire(import.meta.url)('cli-table3') as typeof CliTable;
   const table = new Table({
     head: head.map((title) => paint.bold(title)),
     style: { head: [], border: [], compact: true },

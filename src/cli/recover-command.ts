@@ -9,9 +9,7 @@ type Recovery = typeof recovery;
 const load = (): Promise<Recovery> => import('./recovery.js');
 
 export function recoverCommand(): Command {
-  const recover = new Command('recover').description(
-    'restore groups that lost their majority for good, from one surviving replica',
-  );
+  const recover = new Command('recover');
   withDirectory(recover.command('list'))
     .description('list the replicas of a stopped node; plan reads the JSON output')
     .option('-o, --output <form>', 'output format: table or json', parseForm, 'table')

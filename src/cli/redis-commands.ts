@@ -7,6 +7,7 @@ import {
   accessOf,
   endpointsOf,
   parseInteger,
+  parseTimeoutMs,
   withClientFlags,
   type ClientFlags,
 } from './options.js';
@@ -27,16 +28,14 @@ interface ImportFlags extends ClientFlags {
 const portDistance = 21;
 
 export function redisCommand(): Command {
-  const redis = new Command('redis')
-    .description('copy data from Redis, Redis Cluster or LedisDB')
-    .addHelpText(
-      'after',
-      `
+  const redis = new Command('redis').addHelpText(
+    'after',
+    `
 Examples:
   quorate redis import redis://old:6379                copy what Quorate does not have
   quorate redis import redis://old:6379 --replace      copy what has changed since, too
   quorate redis import redis://old:6379 --verify-only  compare both sides`,
-    );
+  );
   withClientFlags(
     redis
       .command('import <url>')
@@ -58,7 +57,7 @@ async function importAll(url: string, flags: ImportFlags): Promise<void> {
   const deletes = flags.delete === true;
   if (verifyOnly && (replace || deletes))
     throw new UsageError('--verify-only changes nothing: leave out --replace and --delete');
-  const timeoutMs = parseInteger('--timeout', flags.timeout, 1, 45_000);
+  const timeoutMs = parseTimeoutMs(flags);
   const request = {
     source: serverOf(url, timeoutMs),
     target: targetOf(flags, timeoutMs),

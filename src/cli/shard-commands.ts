@@ -38,18 +38,16 @@ const idOf = (text: string): number => parseInteger('shard', text, 1, idMax);
 const nodeOf = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
 
 export function shardCommand(): Command {
-  const shard = new Command('shard')
-    .description('manage shards, their replicas and leaders')
-    .addHelpText(
-      'after',
-      `
+  const shard = new Command('shard').addHelpText(
+    'after',
+    `
 Examples:
   quorate shard show 3                          its replicas, leader and lag
   quorate shard transfer-leader 3 --to 2        prefer node 2 as its leader
   quorate shard add-replica 3 --node 5          add a replica; remove-replica removes one
   quorate shard split 3 --wait                  move half of its slots to a new shard
   quorate shard merge 3 --into 1,2 --wait       move its slots to others, then remove it`,
-    );
+  );
   addLooks(shard);
   addTransfer(shard);
   addReplicas(shard);

@@ -61,10 +61,7 @@ async function runLine(
   command: Command,
 ): Promise<void> {
   quiet(command);
-  const inherited =
-    words[0] === 'help'
-      ? []
-      : ['-e', flags.endpoints, '--timeout', flags.timeout, '-o', flags.output];
+  const inherited = words[0] === 'help' ? [] : formatClientFlags(flags);
   const [name, ...rest] = words;
   try {
     await command.parseAsync([String(name), ...inherited, ...rest], { from: 'user' });
@@ -72,6 +69,21 @@ async function runLine(
     // Commander has printed its own message (usage, help) already.
     if (!(error instanceof CommanderError)) reportError(error, flags.output);
   }
+}
+
+/** Returns the arguments that pass the shell's connection flags on to one of its commands. */
+function formatClientFlags(flags: ClientFlags): string[] {
+  const values = {
+    '--endpoints': flags.endpoints,
+    '--timeout': flags.timeout,
+    '--output': flags.output,
+    '--tls': flags.tls,
+    '--tls-name': flags.tlsName,
+    '--auth-token': flags.authToken,
+  };
+  return Object.entries(values).flatMap(([flag, value]) =>
+    value === undefined ? [] : [flag, value],
+  );
 }
 
 /** A wrong command must not end the shell. */

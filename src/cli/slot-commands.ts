@@ -13,18 +13,16 @@ interface ShowFlags extends ClientFlags {
 }
 
 export function slotCommand(): Command {
-  const slot = new Command('slot')
-    .description('inspect slots and their owners; pin busy keys')
-    .addHelpText(
-      'after',
-      `
+  const slot = new Command('slot').addHelpText(
+    'after',
+    `
 Examples:
   quorate slot show --key user:42        show slot, shard and leader of a key
   quorate slot map                       list all ranges
   quorate slot hot --limit 5             list the busiest slots
   quorate slot pin user:42 --shard 3     give a busy key its own slot in shard 3
   quorate slot pin --prefix '{user:42}' --shard 3`,
-    );
+  );
   withClientFlags(
     slot.command('map').description('list all slot ranges with shard, epoch and leader'),
   ).action((flags: ClientFlags) =>

@@ -3,7 +3,13 @@ import { Command } from 'commander';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { QuorateClient } from '../client/index.js';
 import { ExitCode, formatBytes, printJson, printTable } from './output.js';
-import { endpointsOf, withClient, withClientFlags, type ClientFlags } from './options.js';
+import {
+  endpointsOf,
+  parseTimeoutMs,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from './options.js';
 import { paint } from './terminal.js';
 import { messageOf } from '../errors.js';
 
@@ -110,11 +116,9 @@ export function isHealthy(answers: readonly NodeAnswer[]): boolean {
 }
 
 export function statusCommand(): Command {
-  return withClientFlags(
-    new Command('status').description('show the status of every node and its groups'),
-  ).action((flags: ClientFlags) =>
+  return withClientFlags(new Command('status')).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const answers = await askAll(client, endpointsOf(flags.endpoints), Number(flags.timeout));
+      const answers = await askAll(client, endpointsOf(flags.endpoints), parseTimeoutMs(flags));
       if (flags.output === 'json') printJson(answers);
       else printStatus(answers);
       const healthy = isHealthy(answers);

@@ -1,7 +1,8 @@
 /** What a terminal wants: no control characters of strangers, and its cursor back, however we end. */
 import { randomInt } from 'node:crypto';
+import { createRequire } from 'node:module';
 import { format } from 'node:util';
-import cliProgress from 'cli-progress';
+import type cliProgress from 'cli-progress';
 import pc from 'picocolors';
 
 /** Control characters but for tab and line ends; and those that turn the direction of text. */
@@ -85,10 +86,11 @@ export function startBar(
   options: cliProgress.Options,
   payload: object = {},
 ): cliProgress.SingleBar {
-  const bar = new cliProgress.SingleBar(
-    { hideCursor: true, ...options },
-    cliProgress.Presets.shades_classic,
-  );
+  // Loaded on first use, because most commands show no progress bar and the import costs startup time.
+  const { SingleBar, Presets } = createRequire(import.meta.url)(
+    'cli-progress',
+  ) as typeof cliProgress;
+  const bar = new SingleBar({ hideCursor: true, ...options }, Presets.shades_classic);
   if (bars.size === 0) process.once('exit', stopBars);
   // Who listens already ends in order, and by that at `exit`.
   if (process.listenerCount('SIGINT') === 0) onInterrupt();

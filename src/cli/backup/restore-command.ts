@@ -40,7 +40,7 @@ export async function restore(
     typeof tls === 'string'
       ? await withClient(flags, async (client) => {
           await createCluster(client, manifest, options);
-          return startNewRights(client, userOf(tls) ?? 'admin');
+          return startNewRights(client, userOf(tls) ?? 'admin', { evenWithTokens: true });
         })
       : undefined;
   // The token is shown at once, because a caller without a certificate needs it to continue an interrupted restore.

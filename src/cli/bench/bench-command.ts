@@ -4,6 +4,7 @@ import { ReadLevel } from '../../../proto/messages.js';
 import {
   parseInteger,
   parseLevel,
+  parseMaxStalenessMs,
   withClient,
   withClientFlags,
   type ClientFlags,
@@ -11,6 +12,7 @@ import {
 import { UsageError } from '../output.js';
 import type { BenchOptions, Phase } from './bench.js';
 import { recordsDefault, workloads, type Workload } from './workload.js';
+import { parseDurationMs } from '../duration.js';
 
 const recordsMax = 100_000_000;
 const secondsDefault = 10;
@@ -38,9 +40,7 @@ interface BenchFlags extends ClientFlags {
 }
 
 export function benchCommand(): Command {
-  return withClientFlags(
-    new Command('bench').description('measure a running cluster with the workloads of YCSB'),
-  )
+  return withClientFlags(new Command('bench'))
     .option('-w, --workload <letter>', 'a, b, c, d, e or f', 'a')
     .option(
       '--records <n>',
@@ -48,8 +48,8 @@ export function benchCommand(): Command {
     )
     .option('--operations <n>', 'stop after this many operations')
     .option(
-      '--time <seconds>',
-      `stop after this time (default without --operations: ${secondsDefault})`,
+      '--time <duration>',
+      `stop after this time, e.g. 5m (bare number: seconds; default without --operations: ${secondsDefault}s)`,
     )
     .option('--clients <n>', 'concurrent operations', '64')
     .option('--value-bytes <n>', 'size of each value', '1000')
@@ -59,8 +59,8 @@ export function benchCommand(): Command {
     )
     .option('--level <level>', 'read level: linearizable, lease, at-least or stale', 'linearizable')
     .option(
-      '--max-staleness <ms>',
-      'maximum age of a read (default: 5000 with stale, none with at-least)',
+      '--max-staleness <duration>',
+      'maximum age of a read (bare number: milliseconds; default: 5s with stale, none with at-least)',
     )
     .option(
       '--rate <n>',
@@ -96,20 +96,23 @@ function parseFlags(flags: BenchFlags): BenchOptions {
     valueBytes: parseInteger('--value-bytes', flags.valueBytes, 1, valueBytesMax),
     reads: {
       level,
-      maxStalenessMs: optional('--max-staleness', flags.maxStaleness, Number.MAX_SAFE_INTEGER) ?? 0,
+      maxStalenessMs: parseMaxStalenessMs(flags.maxStaleness),
     },
     prefix: flags.prefix,
     phases: parsePhases(flags.phases, flags.clean ?? false),
     drive: {
       clients: parseInteger('--clients', flags.clients, 1, clientsMax),
       operations: operations ?? Infinity,
-      seconds:
-        optional('--time', flags.time, 86_400) ??
-        (operations === undefined ? secondsDefault : Infinity),
+      seconds: parseSeconds(flags.time) ?? (operations === undefined ? secondsDefault : Infinity),
       ratePerSecond: optional('--rate', flags.rate, rateMax) ?? 0,
       sessions: level === ReadLevel.AT_LEAST,
     },
   };
+}
+
+function parseSeconds(text: string | undefined): number | undefined {
+  if (text === undefined) return undefined;
+  return parseDurationMs('--time', text, { unit: 's', min: 1, max: 86_400 }) / 1000;
 }
 
 function parseDistribution(text: string | undefined): Workload['keys'] | undefined {

@@ -4,6 +4,10 @@ import type { ChildProcess } from 'node:child_process';
 import { copyFileSync, existsSync, mkdirSync, readdirSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
+import { addToken } from '../../src/cli/auth-steps.js';
+import { BackupFolder } from '../../src/cli/backup/folder.js';
+import { createCluster } from '../../src/cli/backup/restore.js';
+import { FolderStore } from '../../src/cli/backup/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -27,6 +31,20 @@ describe('a cluster that is restored on nodes with TLS', function () {
     quorate.run([...args, '--tls', tls, '--auth-token', token]);
   const restore = ['backup', 'restore', backup, '--shards', '2', '--replicas', '3'];
 
+  /** Leaves the cluster as a restore does that is killed after creating the first token, before enabling permissions. */
+  async function interruptRestore(): Promise<void> {
+    const { endpoints } = cluster;
+    const client = new QuorateClient({ endpoints, tls, timeoutMs: 45_000 });
+    try {
+      const manifest = await new BackupFolder(new FolderStore(backup)).read();
+      await createCluster(client, manifest, { endpoints, shards: 2, replicas: 3 });
+      await client.changeCluster({ kind: 'setUser', name: 'admin', roles: [] });
+      await addToken(client, 'admin', 1);
+    } finally {
+      client.close();
+    }
+  }
+
   before(async () => {
     certificates = await Certificates.make();
     tls = join(certificates.directory, 'anonymous');
@@ -39,6 +57,7 @@ describe('a cluster that is restored on nodes with TLS', function () {
     for (const { node } of cluster.nodes)
       await cluster.waitFor('the node answers', 60_000, async () => !!(await cluster.status(node)));
     quorate = new QuorateCommand(cluster.endpoints);
+    await interruptRestore();
     restored = await quorate.run([...restore, '--tls', tls]);
     token = /^qt-\S+$/m.exec(restored.out)?.[0] ?? '';
   });
@@ -47,7 +66,7 @@ describe('a cluster that is restored on nodes with TLS', function () {
     certificates.remove();
   });
 
-  it('refuses anonymous clients on every node, and serves the first user', async () => {
+  it('denies anonymous clients on every node and serves the first user, even after an interrupted attempt', async () => {
     expect(restored.out, restored.err).to.match(/'admin' may do everything[^]*: 13 keys/);
     const { endpoints } = cluster;
     const anonymous = new QuorateClient({ endpoints, tls });

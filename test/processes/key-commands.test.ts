@@ -1,0 +1,54 @@
+/** Runs `quorate get`, `put` and `del` against three nodes with several shards. */
+import { expect } from 'chai';
+import { bytes, startCluster, text, type RunningCluster } from './fixture.js';
+import { QuorateCommand } from './quorate-command.js';
+
+describe('the top-level key commands', function () {
+  this.timeout(120_000);
+  let running: RunningCluster;
+  let quorate: QuorateCommand;
+
+  before(async () => {
+    running = await startCluster({ shards: 2 });
+    quorate = new QuorateCommand(running.cluster.endpoints);
+  });
+  after(() => running.stop());
+
+  it('write, read and delete a key, with durations and a session token', async () => {
+    const { token } = (await quorate.json('put a 1 --ttl 10m --session-token new')) as {
+      token: string;
+    };
+    const { kv } = await running.client.get({ key: bytes('a') });
+    expect((kv?.expiresAtMs ?? 0) - Date.now()).to.be.within(480_000, 610_000);
+    await quorate.expect(
+      ['get', 'a', '--session-token', token, '--timeout', '20s'],
+      0,
+      /^1\ntoken: /,
+    );
+    await quorate.expect('del a', 0, /^ok, revision/);
+    await quorate.expect('get a', 1, /no such key: a/);
+  });
+
+  it('delete all strings and collections with a prefix, but reject an empty prefix', async () => {
+    const { client } = running;
+    const keys = ['user', ...Array.from({ length: 2500 }, (_, n) => `user:${n}`)];
+    await client.batch(keys.map((key) => ({ put: { key: bytes(key), value: bytes('x') } })));
+    await client.command(bytes('user:hash'), ['HSET', 'user:hash', 'field', 'x']);
+    await quorate.expect(['del', '--prefix', ''], 2, /--prefix must not be empty/);
+    await quorate.expect('del user --prefix user:', 2, /a key or --prefix, and not both/);
+    await quorate.expect('del --prefix user:', 0, /^ok, 2501 keys deleted\n$/);
+    const remaining: (string | undefined)[] = [];
+    for await (const { kvs = [] } of client.scan({ prefix: bytes('user'), collections: true }))
+      remaining.push(...kvs.map(({ key }) => text(key)));
+    expect(remaining).to.deep.equal(['user']);
+  });
+
+  it('write a key that kv dump prints to /dev/stdout', async () => {
+    await quorate.expect('put dumped 1', 0, /^ok/);
+    await quorate.expect(
+      'kv dump /dev/stdout --prefix dumped',
+      0,
+      /^{"key":"dumped","value":"1"}\n$/,
+    );
+  });
+});
