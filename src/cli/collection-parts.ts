@@ -13,18 +13,11 @@ import {
   replacementOf,
   stepsOf,
   temporaryKey,
-  type CollectionType,
   type CommandWords,
 } from './collection-steps.js';
 import { UsageError } from './output.js';
 import { visible } from './terminal.js';
-
-export interface Part {
-  readonly type: CollectionType;
-  /** From 1 up. */
-  readonly number: number;
-  readonly isLast: boolean;
-}
+import { encodeWords, type CollectionType, type Part } from './backup/dump-item.js';
 
 interface PartItem {
   readonly key: Uint8Array;
@@ -139,16 +132,6 @@ export function checked(key: Uint8Array, reply: Uint8Array): Buffer {
 
 function nameOf(key: Uint8Array): string {
   return visible(Buffer.from(key).toString());
-}
-
-export function encodeWords(words: readonly Buffer[]): Buffer {
-  return Buffer.concat(
-    words.flatMap((word) => [
-      Buffer.from(`$${word.byteLength}${lineEnd}`),
-      word,
-      Buffer.from(lineEnd),
-    ]),
-  );
 }
 
 /** All words of a reply, whatever lists they are in. Throws UsageError for bytes that are none. */

@@ -3,8 +3,8 @@
  * see the old value until the new one is whole. The commands of a step belong in one transaction, which may be repeated.
  */
 import { slotOf } from '../slots/slot.js';
+import type { CollectionType } from './backup/dump-item.js';
 
-export type CollectionType = 'list' | 'hash' | 'set' | 'zset';
 export type CommandWords = readonly [name: string, ...words: (string | Buffer)[]];
 
 export const addCommands: Readonly<Record<CollectionType, string>> = {

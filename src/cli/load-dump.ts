@@ -25,7 +25,6 @@ import {
   isLarge,
   partsOf,
   PartWriter,
-  type Part,
 } from './collection-parts.js';
 import { DumpFile } from './dump-file.js';
 import { JsonFields, parseJson, textOf } from './json-input.js';
@@ -33,6 +32,7 @@ import { formatCount, textOrBase64, UsageError } from './output.js';
 import { withClient, withClientFlags, type ClientFlags } from './options.js';
 import { onInterrupt, startBar, visible } from './terminal.js';
 import { errorOfDetail } from '../wire/status.js';
+import type { Item, Part } from './backup/dump-item.js';
 
 const batchLength = 100;
 const batchBytes = 512 * 1024;
@@ -41,19 +41,6 @@ const newline = 0x0a;
 const tailBytes = 64 * 1024;
 /** Standard output is not opened again by its path: that fails for a socket or another user's pipe, and truncates a file. */
 const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']);
-
-export interface Item {
-  readonly key: Uint8Array;
-  readonly value: Uint8Array;
-  /** Name of a collection, whose `value` is what the command DUMP replies; absent: a string. */
-  readonly type?: string;
-  /** Place of some elements of a large collection, which are the `value`; absent: the item is whole. */
-  readonly part?: Part;
-  /** Milliseconds since 1970, by the cluster's time; absent or 0: never. */
-  readonly expiresAtMs?: number;
-  /** Milliseconds from when it is written; absent: as `expiresAtMs` says. */
-  readonly ttlMs?: number;
-}
 
 /** What a line may also have, as `kv scan -o json` prints it: a load gives each key a new revision. */
 const lineNames = [

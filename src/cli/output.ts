@@ -4,6 +4,7 @@
 import { createRequire } from 'node:module';
 import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
+import { Unhealthy, UsageError } from '../command-errors.js';
 import { KvError, messageOf } from '../errors.js';
 import { paint, visible, visibleInColour, visibleJson } from './terminal.js';
 
@@ -12,15 +13,7 @@ export const ExitCode = { ok: 0, error: 1, usage: 2, unhealthy: 3, unknownOutcom
 
 export type OutputForm = 'table' | 'json';
 
-/** A wrong argument: shown without a stack, exit code 2. */
-export class UsageError extends Error {
-  override readonly name = 'UsageError';
-}
-
-/** Something is not as it should be, without an error of ours: exit code 3. */
-export class Unhealthy extends Error {
-  override readonly name = 'Unhealthy';
-}
+export { Unhealthy, UsageError };
 
 export function printTable(head: readonly string[], rows: readonly (readonly string[])[]): void {
   // Loaded on first use, because most commands print no table and the import costs startup time.

@@ -7,7 +7,7 @@ import type { Call } from '../../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../../proto/backup-messages.js';
 import { KvError, messageOf } from '../../errors.js';
 import { rpc } from '../../wire/rpc.js';
-import { Unhealthy } from '../output.js';
+import { Unhealthy } from '../../command-errors.js';
 import { chooseSlots, missingSlots, type ChosenSlot, type ShardView } from './cut-slots.js';
 import type { Cut, SlotSource } from './slot-source.js';
 import { ViewReader } from './view-reader.js';

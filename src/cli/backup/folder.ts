@@ -7,7 +7,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import { messageOf } from '../../errors.js';
-import { Unhealthy, UsageError } from '../output.js';
+import { Unhealthy, UsageError } from '../../command-errors.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
 import { isPackName, packFolder } from './packs.js';
 import { finalName, type Store } from './store.js';

@@ -5,7 +5,7 @@
 import { createHash } from 'node:crypto';
 import { z } from 'zod';
 import { slotOf } from '../../slots/slot.js';
-import { Unhealthy, UsageError } from '../output.js';
+import { Unhealthy, UsageError } from '../../command-errors.js';
 
 const format = 1;
 

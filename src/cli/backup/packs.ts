@@ -10,7 +10,7 @@ import { createHash, randomBytes } from 'node:crypto';
 import { promisify } from 'node:util';
 import { constants, gunzip, gunzipSync, gzip, gzipSync } from 'node:zlib';
 import { KiB, MiB } from '../../bytes.js';
-import { Unhealthy } from '../output.js';
+import { Unhealthy } from '../../command-errors.js';
 import type { Pack, Place } from './manifest.js';
 import { inParallel } from './parallel.js';
 import type { Store } from './store.js';

@@ -7,7 +7,7 @@
  * 3. Look for running backups. They were announced before they chose or wrote a pack, and all packs stay for them.
  * 4. Read the manifests that have appeared, and remove those packs of step 1 that no manifest names.
  */
-import { Unhealthy } from '../output.js';
+import { Unhealthy } from '../../command-errors.js';
 import { manifestPath, markerPath, startTime, type BackupFolder, type Listing } from './folder.js';
 import type { Pack } from './manifest.js';
 import { hasPackHeader, isPackName, packFolder, requirePacks } from './packs.js';

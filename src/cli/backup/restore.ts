@@ -6,7 +6,7 @@
 import type { InitClusterRequest, TopologyReply } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount, type Slot } from '../../slots/slot.js';
-import { UsageError } from '../output.js';
+import { UsageError } from '../../command-errors.js';
 import type { BackupFolder } from './folder.js';
 import { groupBy, homeOf, type Manifest, type StoredSlot } from './manifest.js';
 import { inParallel } from './parallel.js';

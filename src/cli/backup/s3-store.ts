@@ -1,7 +1,7 @@
 /** Backups in a bucket of S3, or of a service with the same protocol. */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { UsageError } from '../output.js';
+import { UsageError } from '../../command-errors.js';
 import {
   errorCode,
   networkFailure,

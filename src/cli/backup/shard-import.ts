@@ -16,7 +16,7 @@ import {
   type SlotState,
 } from '../../shard/migration/slot-state.js';
 import type { Slot } from '../../slots/slot.js';
-import { Unhealthy, UsageError } from '../output.js';
+import { Unhealthy, UsageError } from '../../command-errors.js';
 import type { BackupFolder } from './folder.js';
 import type { Manifest, Place } from './manifest.js';
 import { PackReader } from './packs.js';

@@ -1,5 +1,5 @@
 /** Reads backups to find out whether they can be restored. */
-import { Unhealthy } from '../output.js';
+import { Unhealthy } from '../../command-errors.js';
 import type { BackupFolder } from './folder.js';
 import { groupBy, type Manifest, type StoredSlot } from './manifest.js';
 import { expandBlocks, packFolder, readCheckedPack, requirePacks } from './packs.js';

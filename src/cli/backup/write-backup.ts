@@ -2,7 +2,7 @@
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { messageOf } from '../../errors.js';
-import { Unhealthy, UsageError } from '../output.js';
+import { Unhealthy, UsageError } from '../../command-errors.js';
 import type { BackupFolder } from './folder.js';
 import {
   groupBy,
