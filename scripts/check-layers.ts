@@ -44,7 +44,7 @@ const rules: readonly Rule[] = [
   { from: 'src/cli/server-command.ts', may: ['src/main.ts'] },
   // Works on the files of nodes that do not run.
   {
-    from: 'src/cli/recovery.ts',
+    from: 'src/cli/cluster/recovery.ts',
     may: [
       'src/errors.ts',
       'src/cli',

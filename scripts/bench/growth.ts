@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KiB } from '../../src/bytes.js';
 import { KvError } from '../../src/errors.js';
-import { dump } from '../../src/cli/load-dump.js';
+import { dump } from '../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
 import { printTable } from '../../src/cli/output.js';
 import { QuorateClient } from '../../src/client/index.js';

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { codecOf } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
 import { createCa, createNode } from '../../src/auth/issue.js';
-import { startRights } from '../../src/cli/auth-steps.js';
+import { startRights } from '../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { RacedStore } from './raced-store.js';

@@ -1,14 +1,14 @@
 /** Bugs of the backup commands: what prune deletes, which backup is the latest, and what verify and restore check. */
 import { tests, type Mutant } from './mutant.js';
 
-const pruning = tests('cli/backup/prune');
-const reading = tests('cli/backup/reading');
+const pruning = tests('backup/prune');
+const reading = tests('backup/reading');
 
 export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-takes-any-file-for-a-pack',
     breaks: 'Prune deletes temporary files of other programs (D60)',
-    file: 'src/cli/backup/prune.ts',
+    file: 'src/backup/prune.ts',
     find: 'used.has(name) || !isPackName(finalName(name))',
     replace: 'used.has(name)',
     checks: [pruning],
@@ -16,7 +16,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-trusts-a-pack-name',
     breaks: 'Prune deletes the file of another program that is named after its SHA-256 (D60)',
-    file: 'src/cli/backup/packs.ts',
+    file: 'src/backup/packs.ts',
     find: '?.equals(gzipMagic) === true',
     replace: '?.equals(gzipMagic) !== undefined',
     checks: [pruning],
@@ -24,7 +24,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-trusts-a-shorter-listing',
     breaks: 'Prune continues after a listing that lacks a kept backup (D60)',
-    file: 'src/cli/backup/prune.ts',
+    file: 'src/backup/prune.ts',
     find: 'kept.find(({ name }) => !listing',
     replace: 'kept.slice(0, 0).find(({ name }) => !listing',
     checks: [pruning],
@@ -32,7 +32,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-ignores-new-manifests',
     breaks: 'Prune deletes the packs of a backup that its first listing lacked (D60)',
-    file: 'src/cli/backup/prune.ts',
+    file: 'src/backup/prune.ts',
     find: 'readBackups(folder, added)',
     replace: 'readBackups(folder, added.slice(0, 0))',
     checks: [pruning],
@@ -40,7 +40,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'prune-keeps-only-a-broken-backup',
     breaks: 'Prune deletes older backups although the latest one lacks a pack (D60)',
-    file: 'src/cli/backup/prune.ts',
+    file: 'src/backup/prune.ts',
     find: 'requirePacks(files, latest.packs);',
     replace: 'requirePacks(files, []);',
     checks: [pruning],
@@ -48,15 +48,15 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'partial-listing-accepted',
     breaks: 'A reply of S3 that is no complete page counts as the end of a listing (D60)',
-    file: 'src/cli/backup/s3-replies.ts',
+    file: 'src/backup/stores/s3-replies.ts',
     find: "isTruncated !== 'false' &&",
     replace: "isTruncated === 'true' &&",
-    checks: [tests('cli/backup/s3-faults', 'D60')],
+    checks: [tests('backup/s3-faults', 'D60')],
   },
   {
     name: 'copied-manifest-is-latest',
     breaks: 'A copy of an old manifest counts as the latest backup (D61)',
-    file: 'src/cli/backup/folder.ts',
+    file: 'src/backup/repository.ts',
     find: 'if (manifest.id === each) return manifest;',
     replace: "if (manifest.id !== '') return manifest;",
     checks: [pruning],
@@ -64,7 +64,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'backup-named-by-the-clock-alone',
     breaks: 'A new backup sorts before one from a clock that was ahead (D61)',
-    file: 'src/cli/backup/folder.ts',
+    file: 'src/backup/repository.ts',
     find: 'Math.max(nowMs, lastMs + 1)',
     replace: 'nowMs',
     checks: [pruning],
@@ -72,7 +72,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   ...(['sum', 'keys', 'bytes'] as const).map((field) => ({
     name: `verify-ignores-${field}`,
     breaks: `Verify accepts a slot that differs from the manifest in its ${field}`,
-    file: 'src/cli/backup/verify.ts',
+    file: 'src/backup/verify.ts',
     find: `content.${field} !== ${field}`,
     replace: `${field} < 0`,
     checks: [reading],
@@ -80,7 +80,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'verify-ignores-pack-hash',
     breaks: 'Verify and create accept a pack whose content does not match its name',
-    file: 'src/cli/backup/packs.ts',
+    file: 'src/backup/packs.ts',
     find: 'digest(bytes) !== sha256',
     replace: "digest(bytes) === ''",
     checks: [reading],
@@ -88,7 +88,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'create-ignores-pack-length',
     breaks: 'An incremental backup shares a pack that was cut short',
-    file: 'src/cli/backup/packs.ts',
+    file: 'src/backup/packs.ts',
     find: 'files.get(sha256) !== bytes',
     replace: '(files.get(sha256) ?? Infinity) > bytes',
     checks: [reading],
@@ -96,17 +96,17 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'manifest-checksum-ignored',
     breaks: 'A manifest that was changed is used',
-    file: 'src/cli/backup/manifest.ts',
+    file: 'src/backup/manifest.ts',
     find: 'digest(file.backup) !== file.sha256 || ',
     replace: '',
-    checks: [tests('cli/backup/files', 'name a flipped byte')],
+    checks: [tests('backup/files', 'name a flipped byte')],
   },
   ...(['sum', 'keys'] as const).map((field) => ({
     name: `restore-ignores-${field}`,
     breaks: `A restored slot serves although it differs from the manifest in its ${field}`,
-    file: 'src/cli/backup/shard-import.ts',
+    file: 'src/backup/shard-import.ts',
     find: `state.${field} === content.${field}`,
     replace: `state.${field} >= 0`,
-    checks: [tests('cli/backup/shard-import', 'ends before the slot serves')],
+    checks: [tests('backup/shard-import', 'ends before the slot serves')],
   })),
 ];

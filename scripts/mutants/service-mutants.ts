@@ -49,10 +49,10 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lost-moment-used',
     breaks: 'A backup is written although a shard did not keep its moment (D50)',
-    file: 'src/cli/backup/cut.ts',
+    file: 'src/backup/cut.ts',
     find: 'if (!reply.kept && !perShard)',
     replace: 'if (!reply.kept && perShard)',
-    checks: [tests('cli/backup/cut')],
+    checks: [tests('backup/cut')],
   },
   // ---- outcomes
   {

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { topologyReply } from '../../src/api/admin-service.js';
 import { noRights, type Rights } from '../../src/auth/rights.js';
-import { startNewRights, startRights } from '../../src/cli/auth-steps.js';
+import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
 import { changePermissions } from '../../src/meta/rights.js';
 import type { PermissionCommand } from '../../src/meta/rights-commands.js';
 import { emptyTopology } from '../../src/meta/topology.js';

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { ReplicaHashReply } from '../../proto/messages.js';
-import { Check } from '../../src/cli/cluster-check.js';
-import type { GroupOverview, NodeStatus } from '../../src/cli/cluster-overview.js';
+import { Check } from '../../src/cli/cluster/cluster-check.js';
+import type { GroupOverview, NodeStatus } from '../../src/cli/cluster/cluster-overview.js';
 
 /** Checks one replica that is pending for five polls, which is longer than the limit of 10 ms. */
 async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Promise<{

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { temporaryKey } from '../../src/cli/collection-steps.js';
+import { temporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { slotOf } from '../../src/slots/slot.js';
 
 describe('a temporary key', () => {

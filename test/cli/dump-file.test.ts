@@ -3,7 +3,7 @@ import { rejects } from 'node:assert/strict';
 import { chmodSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { DumpFile } from '../../src/cli/dump-file.js';
+import { DumpFile } from '../../src/cli/kv/dump-file.js';
 
 const nobodyUid = 65_534;
 

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { cutToWholeLines, formatLine } from '../../src/cli/load-dump.js';
+import { cutToWholeLines, formatLine } from '../../src/cli/kv/load-dump.js';
 
 describe('an interrupted dump', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-dump-'));

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { Readable } from 'node:stream';
-import { textOf } from '../../src/cli/json-input.js';
-import { formatLine, linesOf, parseLine } from '../../src/cli/load-dump.js';
+import { textOf } from '../../src/cli/kv/json-input.js';
+import { formatLine, linesOf, parseLine } from '../../src/cli/kv/load-dump.js';
 import { UsageError } from '../../src/cli/output.js';
-import { parseTxn } from '../../src/cli/txn-command.js';
+import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
-import { serverOf } from '../../src/cli/redis-commands.js';
+import { serverOf } from '../../src/cli/redis/redis-commands.js';
 import { Connection } from '../../src/cli/redis/connection.js';
 import { runImport } from '../../src/cli/redis/import-command.js';
 import { Store } from '../../src/cli/redis/store.js';

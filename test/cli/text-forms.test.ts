@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { formatLine, parseLine } from '../../src/cli/load-dump.js';
+import { formatLine, parseLine } from '../../src/cli/kv/load-dump.js';
 import { formatBytes, UsageError } from '../../src/cli/output.js';
-import { splitWords } from '../../src/cli/shell.js';
+import { splitWords } from '../../src/cli/kv/shell.js';
 
 describe('lines of load and dump', () => {
   it('preserve any bytes', () => {

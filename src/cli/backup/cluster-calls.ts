@@ -1,9 +1,9 @@
 /** The nodes of a cluster as `quorate backup create` calls them. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
-import { readOverview } from '../cluster-overview.js';
+import { readOverview } from '../cluster/cluster-overview.js';
 import { Unhealthy } from '../output.js';
-import type { ClusterCalls } from './cut.js';
+import type { ClusterCalls } from '../../backup/cut.js';
 
 export function clusterCalls(client: QuorateClient): ClusterCalls {
   return {

@@ -6,12 +6,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
-import { startNewRights, userOf, type MadeToken } from '../auth-steps.js';
+import { startNewRights, userOf, type MadeToken } from '../security/auth-steps.js';
 import { accessOf, endpointsOf, parseInteger, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
 import { startBar } from '../terminal.js';
-import { barOptions, folderAt, summaryOf } from './reports.js';
-import { createCluster, restoreBackup } from './restore.js';
+import { barOptions, folderAt, summaryOf } from './repository-commands.js';
+import { createCluster, restoreBackup } from '../../backup/restore.js';
 
 /** A change of permissions reaches each node within 2 s, and a node that fails is marked as down. */
 const waitMsMax = 60_000;

@@ -3,7 +3,7 @@ import { createReadStream, readFileSync, statSync } from 'node:fs';
 import type { SingleBar } from 'cli-progress';
 import type { QuorateClient } from '../../client/index.js';
 import { findUp } from '../../config/find-up.js';
-import { load, parseLine } from '../load-dump.js';
+import { load, parseLine } from '../kv/load-dump.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
 import { claimAll } from '../../testing/ports.js';
 import { Unhealthy } from '../output.js';

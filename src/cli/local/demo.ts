@@ -20,7 +20,7 @@ import {
   step,
 } from './demo-steps.js';
 import { LocalCluster, redisCommand } from '../../testing/local-cluster.js';
-import { askAll, printStatus } from '../status-command.js';
+import { askAll, printStatus } from '../cluster/status-command.js';
 import { reshard } from './reshard-demo.js';
 import { paint } from '../terminal.js';
 

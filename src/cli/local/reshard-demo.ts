@@ -16,7 +16,7 @@ import {
 } from './demo-steps.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
 import { formatCount, printTable, Unhealthy } from '../output.js';
-import { askAll, printStatus } from '../status-command.js';
+import { askAll, printStatus } from '../cluster/status-command.js';
 import { paint } from '../terminal.js';
 
 const newNodes = 2;

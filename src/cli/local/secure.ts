@@ -2,10 +2,10 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient } from '../../client/index.js';
-import { startRights } from '../auth-steps.js';
+import { startRights } from '../security/auth-steps.js';
 import { host } from '../../testing/ports.js';
 import { redisCommand, type LocalCluster } from '../../testing/local-cluster.js';
-import { shellQuote } from '../shell-quote.js';
+import { shellQuote } from '../../config/shell-quote.js';
 
 const user = 'admin';
 

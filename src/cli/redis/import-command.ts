@@ -11,7 +11,7 @@ import {
 import { onInterrupt } from '../terminal.js';
 import { Connection, type Server } from './connection.js';
 import { Import, type Group, type Tally, type Terms } from './import.js';
-import { countNoun, describeLeftBehind, findLeftBehind, type LeftBehind } from './left-behind.js';
+import { countNoun, describeLeftBehind, findLeftBehind, type LeftBehind } from './skipped-keys.js';
 import { Store } from './store.js';
 
 export interface ImportRequest extends Terms {

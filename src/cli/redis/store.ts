@@ -11,10 +11,10 @@ import {
   stepsOf,
   stepWordsMax,
   temporaryKey,
-} from '../collection-steps.js';
+} from '../kv/collection-steps.js';
 import { Refused, type Connection, type Reply, type Words } from './connection.js';
 import { dialectOf, pagesOf, type Dialect, type ValueType } from './dialects.js';
-import type { CollectionType } from '../backup/dump-item.js';
+import type { CollectionType } from '../../backup/dump-item.js';
 
 export interface Value {
   readonly type: ValueType;

@@ -3,8 +3,8 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { BackupFolder } from '../../../src/cli/backup/folder.js';
-import { FolderStore } from '../../../src/cli/backup/store.js';
+import { BackupFolder } from '../../../src/backup/repository.js';
+import { FolderStore } from '../../../src/backup/stores/store.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
 /** One backup of each format, and the keys and values that it has. */

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { BackupFolder } from '../../../src/cli/backup/folder.js';
-import { restoreBackup } from '../../../src/cli/backup/restore.js';
-import { FolderStore } from '../../../src/cli/backup/store.js';
+import { BackupFolder } from '../../../src/backup/repository.js';
+import { restoreBackup } from '../../../src/backup/restore.js';
+import { FolderStore } from '../../../src/backup/stores/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster } from '../support/fixture.js';

@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { cutToWholeLines, dump, load, parseLine } from '../../../src/cli/load-dump.js';
+import { cutToWholeLines, dump, load, parseLine } from '../../../src/cli/kv/load-dump.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';

@@ -5,8 +5,8 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { encodeWords, type Item } from '../../../src/cli/backup/dump-item.js';
-import { dump, formatLine, load, parseLine } from '../../../src/cli/load-dump.js';
+import { encodeWords, type Item } from '../../../src/backup/dump-item.js';
+import { dump, formatLine, load, parseLine } from '../../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { QuorateClient } from '../../../src/client/index.js';

@@ -3,7 +3,7 @@ import { appendFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { findUp } from '../../../src/config/find-up.js';
-import { dump, load } from '../../../src/cli/load-dump.js';
+import { dump, load } from '../../../src/cli/kv/load-dump.js';
 import { KvError, QuorateClient } from '../../../src/client/index.js';
 import {
   bytes,

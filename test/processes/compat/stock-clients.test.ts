@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect } from 'chai';
 import { createCa, createNode } from '../../../src/auth/issue.js';
-import { startRights } from '../../../src/cli/auth-steps.js';
+import { startRights } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { builds, type Command } from './stock-clients/build.js';

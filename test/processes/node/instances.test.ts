@@ -5,7 +5,7 @@ import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { startRights } from '../../../src/cli/auth-steps.js';
+import { startRights } from '../../../src/cli/security/auth-steps.js';
 import { makeCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text } from '../support/fixture.js';

@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { setTimeout } from 'node:timers/promises';
-import { temporaryKey } from '../../../src/cli/collection-steps.js';
+import { temporaryKey } from '../../../src/cli/kv/collection-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
-import { serverOf } from '../../../src/cli/redis-commands.js';
+import { serverOf } from '../../../src/cli/redis/redis-commands.js';
 import { Connection } from '../../../src/cli/redis/connection.js';
 import { Import } from '../../../src/cli/redis/import.js';
 import { Store } from '../../../src/cli/redis/store.js';

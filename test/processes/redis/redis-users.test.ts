@@ -3,7 +3,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { Redis } from 'ioredis';
-import { addToken } from '../../../src/cli/auth-steps.js';
+import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { enableRights, makeCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';

@@ -1,6 +1,6 @@
 import { Readable } from 'node:stream';
 import { expect } from 'chai';
-import { dump, load } from '../../../src/cli/load-dump.js';
+import { dump, load } from '../../../src/cli/kv/load-dump.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 import { bytes, text, withCluster, type Fixture } from '../support/fixture.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { QuorateClient } from '../../../src/client/index.js';
-import { addToken } from '../../../src/cli/auth-steps.js';
+import { addToken } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { Connections } from '../../../src/client/connections.js';
 import { callUnary } from '../../../src/client/unary-call.js';

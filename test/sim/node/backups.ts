@@ -3,8 +3,8 @@
  * and backups one after the other. A backup that has a write must have all earlier ones of its chain.
  */
 import { ByteReader } from '../../../src/bytes.js';
-import { takeCut, type ClusterCalls } from '../../../src/cli/backup/cut.js';
-import type { Cut } from '../../../src/cli/backup/slot-source.js';
+import { takeCut, type ClusterCalls } from '../../../src/backup/cut.js';
+import type { Cut } from '../../../src/backup/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/errors.js';
 import { KeyKind } from '../../../storage/index.js';

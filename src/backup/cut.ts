@@ -1,0 +1,222 @@
+/**
+ * Opens a cluster as it is at one moment, while it serves. Writes to all shards wait until each has opened its view. Then
+ * each confirms that it has led all along: so no write is missing that was acknowledged before another one, which a view
+ * has, was sent (proto/backup.proto, src/shard/backup-snapshot.ts).
+ */
+import type { Call } from '../../proto/definitions.js';
+import type { ReadViewReply, ReadViewRequest } from '../../proto/backup-messages.js';
+import { KvError, messageOf } from '../errors.js';
+import { rpc } from '../wire/rpc.js';
+import { Unhealthy } from '../command-errors.js';
+import { chooseSlots, missingSlots, type ChosenSlot, type ShardView } from './cut-slots.js';
+import type { Cut, SlotSource } from './slot-source.js';
+import { ViewReader } from './snapshot-reader.js';
+
+/** A cluster, and the time, as a backup needs them. */
+export interface ClusterCalls {
+  /** Asks the nodes anew: client address of each shard's leader. Rejects when a shard has none that can be reached. */
+  leaders(): Promise<{ readonly clusterId: string; readonly leaders: ReadonlyMap<number, string> }>;
+  /** One call to one node. Rejects with KvError. */
+  at<Q extends object, R extends object>(
+    address: string,
+    called: Call<Q, R>,
+    request: Q,
+    options: { readonly timeoutMs: number },
+  ): Promise<R>;
+  pause(ms: number): Promise<void>;
+  /** Returns what ends it. */
+  every(ms: number, run: () => void): () => void;
+  wallMs(): number;
+  /** From 0 to below 1. */
+  random(): number;
+}
+
+const triesMax = 3;
+const pauseMsMax = 1000;
+/** Writes to a shard wait for a second at most. */
+const openMs = 2000;
+const releaseMs = 10_000;
+const readMs = 30_000;
+const readTriesMax = 5;
+/** A view that is left alone for an hour ends. */
+const keepEveryMs = 60_000;
+
+const lasting: ReadonlySet<string> = new Set([
+  'KV_UNIMPLEMENTED',
+  'KV_FORBIDDEN',
+  'KV_UNAUTHENTICATED',
+  'KV_WRONG_CLUSTER',
+  'KV_DISK_FULL',
+]);
+
+interface OpenView extends ShardView {
+  readonly address: string;
+  readonly id: string;
+  readonly heldMs: number;
+}
+
+/**
+ * `perShard`: each shard at a moment of its own. Rejects with Unhealthy, and the remedy, when three attempts have failed.
+ */
+export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cut> {
+  const views: OpenView[] = [];
+  for (let tries = 1; ; tries++) {
+    let failure: Error = neverStill('slots have moved to a shard that is new', perShard);
+    let isReached = false;
+    try {
+      const { clusterId, leaders } = await calls.leaders();
+      isReached = true;
+      const takenMs = calls.wallMs();
+      views.push(...(await openViews(calls, leaders, perShard)));
+      const slots = chooseSlots(views);
+      const missing = missingSlots(views, slots ?? []);
+      if (slots !== undefined && missing <= 0)
+        return {
+          ...{ clusterId, takenMs, isConsistent: !perShard },
+          heldMs: Math.max(...views.map((view) => view.heldMs)),
+          ...contentOf(calls, views, slots),
+        };
+      if (slots !== undefined)
+        failure = new Unhealthy(
+          `${missing} slots are in no shard yet, because a restore has not ended: repeat the restore first`,
+        );
+    } catch (error) {
+      if (!(error instanceof KvError || error instanceof Unhealthy) || isLasting(error)) {
+        await closeViews(calls, views);
+        throw error instanceof KvError && error.code === 'KV_UNIMPLEMENTED' ? tooOld(error) : error;
+      }
+      failure = isReached ? neverStill(messageOf(error), perShard) : error;
+    }
+    // A slot that moved between two shards' own moments is in one of the older views, or in the next ones.
+    if (!perShard || tries === triesMax) await closeViews(calls, views.splice(0));
+    if (tries === triesMax) throw failure;
+    await calls.pause(pauseMsMax * calls.random());
+  }
+}
+
+/** Opens a view of every shard, or none. */
+async function openViews(
+  calls: ClusterCalls,
+  leaders: ReadonlyMap<number, string>,
+  perShard: boolean,
+): Promise<readonly OpenView[]> {
+  const opened = await Promise.allSettled(
+    Array.from(leaders, async ([shard, address]) => {
+      const request = { shardId: shard };
+      const { viewId } = await calls.at(address, rpc.openView, request, { timeoutMs: openMs });
+      return { shard, address, id: viewId };
+    }),
+  );
+  const views = opened.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
+  try {
+    valuesOf(opened);
+    const released = views.map(async (view) => {
+      const request = { viewId: view.id };
+      const { address } = view;
+      const reply = await calls.at(address, rpc.releaseView, request, { timeoutMs: releaseMs });
+      if (!reply.kept && !perShard)
+        throw new Unhealthy(
+          `shard ${view.shard} could not hold its writes until all shards had, or has a new leader`,
+        );
+      // A decoded message has fields that are 0 only in its prototype.
+      const { logTimeMs, slots, untouched, heldMs } = reply;
+      return { ...view, logTimeMs, slots, untouched, heldMs };
+    });
+    return valuesOf(await Promise.allSettled(released));
+  } catch (error) {
+    await closeViews(calls, views);
+    throw error;
+  }
+}
+
+function valuesOf<T>(results: readonly PromiseSettledResult<T>[]): readonly T[] {
+  return results.map((each) => {
+    if (each.status === 'rejected') throw each.reason;
+    return each.value;
+  });
+}
+
+/** A view that cannot be closed ends by itself. */
+async function closeViews(
+  calls: ClusterCalls,
+  views: readonly Pick<OpenView, 'address' | 'id'>[],
+): Promise<void> {
+  const timeoutMs = openMs;
+  await Promise.allSettled(
+    views.map(({ address, id }) => calls.at(address, rpc.closeView, { viewId: id }, { timeoutMs })),
+  );
+}
+
+function contentOf(
+  calls: ClusterCalls,
+  views: readonly OpenView[],
+  slots: readonly ChosenSlot<OpenView>[],
+): Pick<Cut, 'sources' | 'close'> {
+  const sources = views.flatMap((view) => {
+    const own = slots.filter((slot) => slot.view === view).map(({ saved }) => saved);
+    const numbers = own.map(({ slot }) => slot);
+    const reader = new ViewReader(numbers, (some, after) =>
+      read(calls, view, { slots: [...some], after }),
+    );
+    return own.map((saved): SlotSource => ({
+      saved,
+      pieces: () => reader.pieces(saved.slot),
+      skip: () => {
+        reader.skip(saved.slot);
+      },
+    }));
+  });
+  const stop = calls.every(keepEveryMs, () => {
+    for (const view of views)
+      // If it has ended, the next look at one of its slots says why.
+      read(calls, view, { slots: [], after: new Uint8Array() }).catch(() => undefined);
+  });
+  return {
+    sources: sources.sort((a, b) => a.saved.slot - b.saved.slot),
+    close: async () => {
+      stop();
+      await closeViews(calls, views);
+    },
+  };
+}
+
+/** Reads it again when the reply was lost. */
+async function read(
+  calls: ClusterCalls,
+  { address, id, shard }: OpenView,
+  request: Omit<ReadViewRequest, 'viewId'>,
+): Promise<ReadViewReply> {
+  for (let tries = 1; ; tries++)
+    try {
+      const whole = { ...request, viewId: id };
+      return await calls.at(address, rpc.readView, whole, { timeoutMs: readMs });
+    } catch (error) {
+      const hasEnded = error instanceof KvError && error.code === 'KV_INVALID';
+      if (hasEnded || isLasting(error) || tries === readTriesMax)
+        throw new Unhealthy(`shard ${shard} at ${address}: ${messageOf(error)}`, { cause: error });
+      await calls.pause(pauseMsMax * tries);
+    }
+}
+
+/** Another attempt would end in the same way. */
+function isLasting(error: unknown): boolean {
+  return error instanceof KvError && lasting.has(error.code);
+}
+
+function tooOld(cause: KvError): Unhealthy {
+  return new Unhealthy(
+    `a node runs a program that knows no backups (${cause.message}): install this program on every node; ` +
+      '`quorate cluster upgrade` is not needed for it',
+    { cause },
+  );
+}
+
+function neverStill(reason: string, perShard: boolean): Unhealthy {
+  const otherwise = perShard
+    ? ''
+    : ', run this command nearer to the nodes, or use --per-shard, which reads each shard at a moment of its own';
+  return new Unhealthy(
+    `the cluster could not be opened in ${triesMax} attempts, the last time because ${reason}: ` +
+      `try again when its leaders do not change (quorate cluster check)${otherwise}`,
+  );
+}

@@ -1,0 +1,116 @@
+/**
+ * Removes old backups by mark and sweep. It deletes only files that Quorate has written, and only after it has read every
+ * manifest (D60). Backups may be written meanwhile, so the order of the steps matters:
+ *
+ * 1. Read all manifests, list the packs, and choose the old backups. A failure up to here deletes nothing.
+ * 2. Remove the old manifests. A backup that begins from now on can share only packs of those that stay.
+ * 3. Look for running backups. They were announced before they chose or wrote a pack, and all packs stay for them.
+ * 4. Read the manifests that have appeared, and remove those packs of step 1 that no manifest names.
+ */
+import { Unhealthy } from '../command-errors.js';
+import {
+  manifestPath,
+  markerPath,
+  startTime,
+  type BackupFolder,
+  type Listing,
+} from './repository.js';
+import type { Pack } from './manifest.js';
+import { hasPackHeader, isPackName, packFolder, requirePacks } from './packs.js';
+import { finalName } from './stores/store.js';
+
+/** A backup that has not ended by then never will: its process was killed. */
+const runningMsMax = 24 * 60 * 60_000;
+
+export interface Pruned {
+  readonly backups: readonly string[];
+  readonly packs: number;
+  /** A backup that is being written, or was killed less than a day ago: until it ends, all packs stay. */
+  readonly running: string | undefined;
+}
+
+interface Backup {
+  readonly name: string;
+  readonly isCopy: boolean;
+  readonly packs: readonly Pack[];
+}
+
+/** Removes all but the last `keep` backups, and packs that no backup has. */
+export async function pruneBackups(folder: BackupFolder, keep: number): Promise<Pruned> {
+  const { store } = folder;
+  const first = await folder.list();
+  const all = await readBackups(folder, first.manifests);
+  const originals = all.filter(({ isCopy }) => !isCopy);
+  const latest = originals.at(-1);
+  if (latest === undefined) return { backups: [], packs: 0, running: undefined };
+  const old = originals.slice(0, -keep);
+  const kept = all.filter((backup) => !old.includes(backup));
+  const files = await store.list(packFolder);
+  // Older backups must not make way for one that cannot be restored.
+  requirePacks(files, latest.packs);
+  const unused = await findUnused(folder, [...files.keys()], { old, kept });
+
+  const backups = old.map(({ name }) => name);
+  for (const name of backups) {
+    await store.remove(manifestPath(name));
+    if (first.begun.includes(name)) await store.remove(markerPath(name));
+  }
+
+  const { begun, manifests } = await listAgain(folder, kept);
+  const recent = begun.filter((name) => Date.now() - startTime(name) < runningMsMax);
+  // Credentials that may not delete leave the marker beside a complete backup.
+  const running = recent.find((name) => !manifests.includes(name));
+  if (running !== undefined) return { backups, packs: 0, running };
+  for (const name of begun) if (!recent.includes(name)) await store.remove(markerPath(name));
+
+  const last = await listAgain(folder, kept);
+  const added = last.manifests.filter((name) => !kept.some((backup) => backup.name === name));
+  const shared = packNames(await readBackups(folder, added));
+  const removed = unused.filter((name) => !shared.has(name));
+  for (const name of removed) await store.remove(`${packFolder}/${name}`);
+  return { backups, packs: removed.length, running: undefined };
+}
+
+async function readBackups(
+  folder: BackupFolder,
+  names: readonly string[],
+): Promise<readonly Backup[]> {
+  const backups: Backup[] = [];
+  for (const name of names) {
+    const { id, packs } = await folder.readListed(name);
+    backups.push({ name, isCopy: id !== name, packs });
+  }
+  return backups;
+}
+
+function packNames(backups: readonly Backup[]): ReadonlySet<string> {
+  return new Set(backups.flatMap(({ packs }) => packs.map(({ sha256 }) => sha256)));
+}
+
+/** Selects the files of `data/` that are Quorate's, and that no kept backup names. */
+async function findUnused(
+  { store }: BackupFolder,
+  files: readonly string[],
+  { old, kept }: Readonly<Record<'old' | 'kept', readonly Backup[]>>,
+): Promise<readonly string[]> {
+  const [used, freed] = [packNames(kept), packNames(old)];
+  const unused: string[] = [];
+  for (const name of files) {
+    if (used.has(name) || !isPackName(finalName(name))) continue;
+    // Other programs name files by their SHA-256, too, so a file that no manifest names must look like a pack.
+    if (freed.has(name) || name !== finalName(name) || (await hasPackHeader(store, name)))
+      unused.push(name);
+  }
+  return unused;
+}
+
+/** Rejects if the listing lacks a backup that is known to exist, because it may lack others as well. */
+async function listAgain(folder: BackupFolder, kept: readonly Backup[]): Promise<Listing> {
+  const listing = await folder.list();
+  const lost = kept.find(({ name }) => !listing.manifests.includes(name));
+  if (lost === undefined) return listing;
+  throw new Unhealthy(
+    `${folder.store.name} has stopped listing backup ${lost.name}, so no data files were removed: repeat this command ` +
+      'when no other prune is running',
+  );
+}

@@ -1,0 +1,167 @@
+/** Keys and values of a backup in the form of a dump, which `quorate kv load` reads. */
+import { KeyKind } from '../../storage/index.js';
+import { slotOf } from '../slots/slot.js';
+import { birthOf, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
+import { sizeInHead } from '../shard/values/collections.js';
+import type { CollectionType } from '../shard/values/collection-type.js';
+import { birthBytes, decodeElement } from '../shard/values/element-codec.js';
+import { PackedReader } from '../shard/values/packed.js';
+import { Unhealthy } from '../command-errors.js';
+import { encodeWords, type Item } from './dump-item.js';
+import type { BackupFolder } from './repository.js';
+import { homeOf, type Manifest, type StoredSlot } from './manifest.js';
+import { PackReader } from './packs.js';
+import { recordsIn, type SavedRecord } from './records.js';
+
+/** An element's key has the hash of its name between birth and name. */
+const nameAt = birthBytes + 4;
+/** Elements of one line, unless a single one is larger. */
+const lineBytes = 512 * 1024;
+/** `kv load` writes a line in one transaction, whose number of operations is limited. */
+const lineElementsMax = 1000;
+
+/** Yields the keys that begin with `prefix`, slot by slot. Keys that had expired are left out. */
+export async function* savedItems(
+  folder: BackupFolder,
+  manifest: Manifest,
+  prefix: Uint8Array,
+): AsyncGenerator<Item> {
+  const slots = manifest.slots.filter((each) => mayHave(each, prefix));
+  const reader = new PackReader(folder.store, { packs: manifest.packs, slots });
+  for (const slot of slots) {
+    const items = new SlotItems(prefix, slot.logTimeMs);
+    for await (const block of reader.read(slot.places))
+      for (const record of recordsIn(block)) yield* items.take(record);
+    items.end();
+  }
+}
+
+/** All keys of a prefix with a whole tag are in one hash slot and its pins. */
+function mayHave(slot: StoredSlot, prefix: Uint8Array): boolean {
+  const hasTag = /^[^{]*\{[^}]+\}/.test(Buffer.from(prefix).toString('latin1'));
+  return !hasTag || homeOf(slot) === slotOf(prefix);
+}
+
+interface Head extends Pick<Item, 'key' | 'expiresAtMs'> {
+  readonly type: CollectionType;
+}
+
+/** Values come first, and then the elements of large collections, one collection after the other. */
+class SlotItems {
+  private readonly prefix: Uint8Array;
+  private readonly logTimeMs: number;
+  /** Collections by their birth, with the number of elements that are still to come. */
+  private readonly open = new Map<string, { readonly parts: Parts; left: number }>();
+
+  constructor(prefix: Uint8Array, logTimeMs: number) {
+    this.prefix = prefix;
+    this.logTimeMs = logTimeMs;
+  }
+
+  *take({ kind, key, stored }: SavedRecord): Generator<Item> {
+    if (kind === KeyKind.value) yield* this.takeValue(key, decodeValue(stored));
+    else if (kind === KeyKind.element) yield* this.takeElement(key, stored);
+  }
+
+  /** Throws Unhealthy for a collection whose elements are partly in another slot. */
+  end(): void {
+    for (const { parts } of this.open.values())
+      throw new Unhealthy(
+        `'${Buffer.from(parts.head.key).toString()}' was on its way to or from a pin at the moment of this backup, and ` +
+          'cannot be printed whole: use another backup, or restore this one into a new cluster',
+      );
+  }
+
+  private *takeValue(key: Uint8Array, value: StoredValue): Generator<Item> {
+    const { type, expiresAtMs, bytes } = value;
+    const isWanted = Buffer.from(key.subarray(0, this.prefix.byteLength)).equals(this.prefix);
+    if (!isWanted || (expiresAtMs > 0 && expiresAtMs <= this.logTimeMs)) return;
+    if (type === undefined) {
+      yield { key, value: bytes, expiresAtMs };
+      return;
+    }
+    const parts = new Parts({ key: Buffer.from(key), type, expiresAtMs });
+    const birth = birthOf(value);
+    if (birth !== undefined) {
+      this.open.set(nameOfBirth(birth), { parts, left: sizeInHead(bytes) });
+      return;
+    }
+    for (const reader = new PackedReader(bytes); !reader.isDone;) {
+      if (parts.isFull) yield parts.take(false);
+      parts.add(packedElement(type, reader));
+    }
+    yield parts.take(true);
+  }
+
+  private *takeElement(key: Uint8Array, stored: Uint8Array): Generator<Item> {
+    const birth = nameOfBirth(key);
+    const collection = this.open.get(birth);
+    // It is garbage, or not wanted.
+    if (collection === undefined) return;
+    const { parts } = collection;
+    if (parts.isFull) yield parts.take(false);
+    const { type, content } = decodeElement(stored);
+    const [name, value] = [Buffer.from(key.subarray(nameAt)), Buffer.from(content)];
+    parts.add(wordsOf[type](name, value));
+    if (--collection.left > 0) return;
+    this.open.delete(birth);
+    yield parts.take(true);
+  }
+}
+
+/** Lines of one collection. */
+class Parts {
+  readonly head: Head;
+  private number = 0;
+  private words: Buffer[] = [];
+  private bytes = 0;
+  private elements = 0;
+
+  constructor(head: Head) {
+    this.head = head;
+  }
+
+  get isFull(): boolean {
+    return this.bytes >= lineBytes || this.elements >= lineElementsMax;
+  }
+
+  add(words: readonly Buffer[]): void {
+    this.elements++;
+    this.words.push(...words);
+    for (const { byteLength } of words) this.bytes += byteLength;
+  }
+
+  take(isLast: boolean): Item {
+    const { type } = this.head;
+    const part = { type, number: ++this.number, isLast };
+    const value = encodeWords(this.words);
+    [this.words, this.bytes, this.elements] = [[], 0, 0];
+    return { ...this.head, value, part };
+  }
+}
+
+/** What a dump has of an element: the words of LRANGE, HSCAN, SSCAN and ZSCAN. */
+const wordsOf: Readonly<
+  Record<CollectionType, (name: Buffer, content: Buffer) => readonly Buffer[]>
+> = {
+  list: (_, value) => [value],
+  hash: (name, value) => [name, value],
+  set: (name) => [name],
+  zset: (name, score) => [name, scoreText(score.readDoubleBE())],
+};
+
+function packedElement(type: CollectionType, reader: PackedReader): readonly Buffer[] {
+  if (type === 'zset') {
+    const score = scoreText(reader.score());
+    return [reader.element(), score];
+  }
+  return type === 'hash' ? [reader.element(), reader.element()] : [reader.element()];
+}
+
+function scoreText(score: number): Buffer {
+  return Buffer.from(Number.isFinite(score) ? String(score) : score > 0 ? 'inf' : '-inf');
+}
+
+function nameOfBirth(key: Uint8Array): string {
+  return Buffer.from(key.subarray(0, birthBytes)).toString('latin1');
+}

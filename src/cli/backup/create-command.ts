@@ -1,0 +1,83 @@
+/** `quorate backup create`: writes a backup of a cluster that serves. */
+import type { QuorateClient } from '../../client/index.js';
+import { parseBytes, withClient, type ClientFlags } from '../options.js';
+import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
+import { startBar } from '../terminal.js';
+import { clusterCalls } from './cluster-calls.js';
+import { takeCut } from '../../backup/cut.js';
+import { writeMetrics } from '../../backup/metrics-file.js';
+import { barOptions, folderAt, summaryOf } from './repository-commands.js';
+import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
+
+export interface CreateFlags extends ClientFlags {
+  readonly since?: string;
+  readonly rate?: string;
+  readonly perShard?: boolean;
+  readonly metricsFile?: string;
+}
+
+export async function create(path: string, flags: CreateFlags): Promise<void> {
+  const { since, rate, perShard = false, metricsFile } = flags;
+  const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
+  if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte a second');
+  const folder = await folderAt(path);
+  let heldMs = 0;
+  const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
+    const cut = await takeCut(clusterCalls(client), perShard);
+    heldMs = cut.heldMs;
+    const bar = process.stderr.isTTY ? startBar(cut.sources.length, barOptions) : undefined;
+    try {
+      const onProgress = ({ slots }: { readonly slots: number }): void => {
+        bar?.update(slots);
+      };
+      return await writeBackup(folder, cut, { since, bytesPerSecond, onProgress, signal });
+    } finally {
+      bar?.stop();
+      await cut.close();
+    }
+  };
+  const { manifest, copied } = await withCleanStop((signal) =>
+    withClient(flags, (client) => write(client, signal)),
+  );
+  const summary = summaryOf(manifest);
+  if (metricsFile !== undefined) await writeMetrics(metricsFile, summary);
+  if (flags.output === 'json') {
+    printJson({ ...summary, slots: manifest.slots.length, slotsCopied: copied.length, heldMs });
+    return;
+  }
+  const { backup, clusterId, keys, bytes } = summary;
+  console.log(
+    `backup ${backup} of cluster '${clusterId}' is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}; ` +
+      `${formatCount(copied.length)} of ${formatCount(manifest.slots.length)} slots were copied; writes waited for ` +
+      `${heldMs} ms`,
+  );
+}
+
+/**
+ * Turns SIGINT and SIGTERM into an abort, so that the backup removes its marker and closes its views. The process then
+ * ends by that signal, as its parent expects. A second signal ends it at once.
+ */
+async function withCleanStop<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  const controller = new AbortController();
+  let received: NodeJS.Signals | undefined;
+  const stopListening = (): void => {
+    process.off('SIGINT', onSignal).off('SIGTERM', onSignal);
+  };
+  const onSignal = (name: NodeJS.Signals): void => {
+    received = name;
+    stopListening();
+    controller.abort(new Error(`the backup was given up after ${name}`));
+  };
+  process.on('SIGINT', onSignal).on('SIGTERM', onSignal);
+  try {
+    return await work(controller.signal);
+  } catch (error) {
+    if (received !== undefined) {
+      reportError(error);
+      process.kill(process.pid, received);
+    }
+    throw error;
+  } finally {
+    stopListening();
+  }
+}

@@ -1,0 +1,252 @@
+/**
+ * `quorate cluster check`: are all replicas of every group equal? Each group logs a command, which all
+ * its replicas meet at the same index; there each takes the hash of its state. So they can be compared
+ * while writes go on.
+ */
+import { createHash } from 'node:crypto';
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { QuorateClient } from '../../client/index.js';
+import { KvError } from '../../errors.js';
+import {
+  readOverview,
+  type GroupOverview,
+  type NodeStatus,
+  type Overview,
+} from './cluster-overview.js';
+import type { ClientFlags } from '../options.js';
+import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
+import { paint } from '../terminal.js';
+
+/** Groups that are hashed at one time: each costs every replica a pass over its data. */
+const atOnceMax = 4;
+const pollMs = 50;
+const progressEveryMs = 500;
+const noProgress =
+  'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
+/** A replica that comes past the index by a snapshot has no hash of it: then there is another one. */
+const roundsMax = 3;
+
+interface ReplicaVerdict {
+  readonly node: number;
+  /** Empty when there is none: `error` says why. */
+  readonly hash: string;
+  readonly keys: number;
+  readonly error: string;
+}
+
+interface GroupVerdict {
+  readonly id: number;
+  readonly name: string;
+  /** 0: no leader took the command. */
+  readonly index: number;
+  readonly error: string;
+  readonly replicas: readonly ReplicaVerdict[];
+}
+
+export interface CheckFlags extends ClientFlags {
+  /** Seconds for which a replica may make no progress. */
+  readonly within: string;
+}
+
+export async function clusterCheck(
+  client: QuorateClient,
+  flags: CheckFlags,
+  withinMs: number,
+): Promise<void> {
+  const overview = await readOverview(client);
+  const verdicts = await withProgress(new Check(client, overview, withinMs));
+  const problems = [...verdicts.flatMap(problemsOf), ...unfinished(overview)];
+  const warnings = withoutRedis(overview);
+  if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
+  if (flags.output === 'json') {
+    const { clusterId, version } = overview.topology;
+    const ok = problems.length === 0;
+    const hash = combined(verdicts);
+    printJson({ ok, clusterId, mapVersion: version, hash, problems, warnings, groups: verdicts });
+    return;
+  }
+  for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
+  for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
+  console.log(lastLine(overview, verdicts, problems.length === 0));
+}
+
+/** Runs the check, and shows on a terminal how far it is. In a pipe or a log that would be noise. */
+async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
+  if (!process.stderr.isTTY) return check.all();
+  const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
+  const timer = setInterval(() => show(check.progress), progressEveryMs);
+  try {
+    return await check.all();
+  } finally {
+    clearInterval(timer);
+    show('');
+  }
+}
+
+/** Until its operation has ended, the replica that is replaced counts as one of its node. */
+function unfinished({ topology }: Overview): readonly string[] {
+  return topology.operations
+    .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
+    .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
+}
+
+/** Warns when some nodes have a port for clients of Redis Cluster, and others have none. */
+function withoutRedis({ nodes }: Overview): readonly string[] {
+  const answering = nodes.filter(({ reply }) => reply !== undefined);
+  const without = answering.filter(({ reply }) => !reply?.redisAddress);
+  if (without.length === 0 || without.length === answering.length) return [];
+  return without.map(
+    ({ node }) =>
+      `node ${node.nodeId} has no port for Redis clients, and others have: each command for what it leads ` +
+      'takes a detour; give it a free --redis-address, or set off on all nodes',
+  );
+}
+
+export class Check {
+  private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
+  private readonly overview: Pick<Overview, 'groups' | 'nodes'>;
+  private readonly withinMs: number;
+  private readonly verdicts: GroupVerdict[] = [];
+  private hashedBytes = 0;
+
+  /** `withinMs` limits only the time in which a replica neither applies nor hashes anything. */
+  constructor(client: Check['client'], overview: Check['overview'], withinMs: number) {
+    this.client = client;
+    this.overview = overview;
+    this.withinMs = withinMs;
+  }
+
+  get progress(): string {
+    const groups = `${this.verdicts.length} of ${counted(this.overview.groups.length, 'group')}`;
+    return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
+  }
+
+  async all(): Promise<readonly GroupVerdict[]> {
+    const waiting = [...this.overview.groups];
+    const { verdicts } = this;
+    const work = async (): Promise<void> => {
+      for (let group = waiting.shift(); group !== undefined; group = waiting.shift())
+        verdicts.push(await this.group(group));
+    };
+    await Promise.all(Array.from({ length: atOnceMax }, work));
+    return verdicts.sort((a, b) => a.id - b.id);
+  }
+
+  private async group(group: GroupOverview): Promise<GroupVerdict> {
+    const { id, name } = group;
+    let verdict: GroupVerdict = { id, name, index: 0, error: '', replicas: [] };
+    for (let round = 0; round < roundsMax; round++) {
+      try {
+        const { index } = await this.client.takeHash({ groupId: id });
+        const members = group.leader?.status.voters ?? group.nodes;
+        const replicas = await Promise.all(members.map((node) => this.replica(id, index, node)));
+        verdict = { id, name, index, error: '', replicas };
+      } catch (error) {
+        const why = group.leader === undefined ? 'no leader: ' : '';
+        return { ...verdict, error: `${why}${textOf(error)}` };
+      }
+      const isWorthAnother = verdict.replicas.some(
+        ({ node, error }) => error !== '' && this.nodeOf(node)?.reply !== undefined,
+      );
+      if (!isWorthAnother || verdict.replicas.some(({ error }) => error === noProgress)) break;
+    }
+    return verdict;
+  }
+
+  private nodeOf(id: number): NodeStatus | undefined {
+    return this.overview.nodes.find(({ node }) => node.nodeId === id);
+  }
+
+  private async replica(groupId: number, atIndex: number, node: number): Promise<ReplicaVerdict> {
+    const none = { node, hash: '', keys: 0 };
+    const found = this.nodeOf(node);
+    if (found?.reply === undefined)
+      return { ...none, error: found?.error ?? 'was removed from the cluster' };
+    let seen = { appliedIndex: 0, hashedBytes: 0, atMs: performance.now() };
+    try {
+      for (;;) {
+        const address = found.node.clientAddress;
+        const reply = await this.client.replicaHash(address, { groupId, atIndex });
+        if (!reply.pending) return { node, hash: reply.hash, keys: reply.keys, error: '' };
+        const { appliedIndex, hashedBytes = 0 } = reply;
+        if (appliedIndex > seen.appliedIndex || hashedBytes > seen.hashedBytes) {
+          this.hashedBytes += hashedBytes - seen.hashedBytes;
+          seen = { appliedIndex, hashedBytes, atMs: performance.now() };
+        } else if (performance.now() - seen.atMs > this.withinMs)
+          return { ...none, error: noProgress };
+        await sleep(pollMs);
+      }
+    } catch (error) {
+      return { ...none, error: textOf(error) };
+    }
+  }
+}
+
+function problemsOf({ name, index, error, replicas }: GroupVerdict): readonly string[] {
+  if (error !== '') return [`${name} could not be checked: ${error}`];
+  const missing = replicas
+    .filter((replica) => replica.error !== '')
+    .map((replica) => `${name} on node ${replica.node} was not compared: ${replica.error}`);
+  const hashed = replicas.filter(({ hash }) => hash !== '');
+  if (new Set(hashed.map(({ hash }) => hash)).size <= 1) return missing;
+  const each = hashed.map(
+    ({ node, hash, keys }) => `node ${node} ${short(hash)} (${formatCount(keys)} keys)`,
+  );
+  return [`${name} DIFFERS at index ${index}: ${each.join(', ')}`, ...missing];
+}
+
+/** What a person pastes. */
+function lastLine(
+  { topology, groups }: Overview,
+  verdicts: readonly GroupVerdict[],
+  whole: boolean,
+): string {
+  const shards = verdicts.filter(({ id }) => id > 0);
+  const replicas = shards.flatMap((verdict) => verdict.replicas);
+  // A group that took no command has named no replicas.
+  const all = shards.reduce(
+    (sum, { id, replicas: named }) =>
+      sum + (named.length || (groups.find((group) => group.id === id)?.nodes.length ?? 0)),
+    0,
+  );
+  const compared = replicas.filter(({ hash }) => hash !== '').length;
+  const keys = shards.reduce((sum, shard) => sum + (shard.replicas[0]?.keys ?? 0), 0);
+  const differing = verdicts
+    .filter(isDiffering)
+    .map(({ name, index }) => `${name} at index ${index}`);
+  const at = `at map version ${topology.version}`;
+  if (differing.length > 0)
+    return paint.red(
+      `DIFFERENT: ${differing.join(', ')}, of ${counted(shards.length, 'shard')} ${at}`,
+    );
+  const counts = `${counted(shards.length, 'shard')}, ${compared} of ${all} replicas`;
+  if (!whole) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
+  return (
+    `${paint.green('ok')}: ${counted(shards.length, 'shard')}, ${counted(replicas.length, 'replica')}, ` +
+    `${counted(keys, 'key')}, hash ${short(combined(verdicts))} ${at}`
+  );
+}
+
+function isDiffering({ replicas }: GroupVerdict): boolean {
+  return new Set(replicas.map(({ hash }) => hash).filter((hash) => hash !== '')).size > 1;
+}
+
+/** One hash for all groups. */
+function combined(verdicts: readonly GroupVerdict[]): string {
+  const hash = createHash('sha256');
+  for (const { id, replicas } of verdicts) hash.update(`${id} ${replicas[0]?.hash ?? ''}\n`);
+  return hash.digest('hex');
+}
+
+/** '1 key', '1,234 keys'. */
+function counted(count: number, what: string): string {
+  return `${formatCount(count)} ${what}${count === 1 ? '' : 's'}`;
+}
+
+function short(hash: string): string {
+  return hash.slice(0, 16);
+}
+
+function textOf(error: unknown): string {
+  return error instanceof KvError ? `${error.message} [${error.code}]` : String(error);
+}

@@ -1,0 +1,255 @@
+/** `quorate cluster ...`: making a cluster, and looking at it as a whole. */
+import { Command } from 'commander';
+import type { TopologyReply } from '../../../proto/messages.js';
+import type { QuorateClient } from '../../client/index.js';
+import { startNewRights, userOf, type MadeToken } from '../security/auth-steps.js';
+import { clusterCheck, type CheckFlags } from './cluster-check.js';
+import { slotsOf, topologyOf } from './cluster-overview.js';
+import { rebalance, type RebalanceFlags } from '../resharding/cluster-rebalance.js';
+import { clusterStatus, clusterVersion } from './cluster-status.js';
+import { upgrade, type UpgradeFlags } from './cluster-upgrade.js';
+import { change } from './metadata-change.js';
+import {
+  accessOf,
+  parseInteger,
+  parseNumber,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from '../options.js';
+import { printJson, printTable, UsageError } from '../output.js';
+import { parseDurationMs } from '../duration.js';
+
+interface InitFlags extends ClientFlags {
+  readonly shards: string;
+  readonly replicas: string;
+}
+
+interface ChangeFlags extends ClientFlags {
+  readonly ifVersion: string;
+}
+
+export function clusterCommand(): Command {
+  const cluster = new Command('cluster').addHelpText(
+    'after',
+    `
+Examples:
+  quorate cluster init --shards 8 --replicas 3     create it, once the first nodes run
+  quorate cluster status                           check its health; exit code 3 if unhealthy
+  quorate cluster check                            compare all replicas
+  quorate cluster upgrade --dry-run                check that all nodes run the new program
+  quorate cluster rebalance --dry-run              show which slots would move
+  quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute`,
+  );
+  addInit(cluster);
+  addStatus(cluster);
+  addCheck(cluster);
+  addUpgrade(cluster);
+  addRebalance(cluster);
+  addSettings(cluster);
+  addChange(cluster);
+  return cluster;
+}
+
+function addInit(cluster: Command): void {
+  withClientFlags(
+    cluster.command('init').description('create a cluster from the first nodes (once)'),
+  )
+    .option('--shards <n>', 'number of shards, 1 to 1024', '8')
+    .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
+    .addHelpText(
+      'after',
+      `
+Repeating the same init changes nothing. A different one is refused (exit code 1). If all nodes have TLS, users
+need rights from the start: the first user may do everything, and its token is printed once.`,
+    )
+    .action((flags: InitFlags) =>
+      withClient(flags, async (client) => {
+        const topology = await client.initCluster({
+          shards: parseInteger('--shards', flags.shards, 1, 1024),
+          replicas: parseInteger('--replicas', flags.replicas, 1, 7),
+        });
+        const { tls } = accessOf(flags);
+        const first =
+          typeof tls === 'string'
+            ? await startNewRights(client, userOf(tls) ?? 'admin')
+            : undefined;
+        if (flags.output === 'json') printJson({ ...topology, ...(first && { first }) });
+        else printTopology(topology);
+        if (first !== undefined && flags.output === 'table') printFirst(first);
+      }),
+    );
+}
+
+function addStatus(cluster: Command): void {
+  withClientFlags(
+    cluster
+      .command('status')
+      .alias('show')
+      .description('show nodes, shards, running operations and problems'),
+  )
+    .addHelpText(
+      'after',
+      `
+replicas: voters with complete data, of the replicas that the shard should have.
+lag: committed entries that the slowest replica has not applied yet.
+Exit code 3 if a node is down or does not answer, or if a shard has no leader or lacks a replica.`,
+    )
+    .action((flags: ClientFlags) => withClient(flags, (client) => clusterStatus(client, flags)));
+  withClientFlags(
+    cluster
+      .command('version')
+      .description('show map version, cluster level, and the program version of each node'),
+  ).action((flags: ClientFlags) => withClient(flags, (client) => clusterVersion(client, flags)));
+}
+
+function addCheck(cluster: Command): void {
+  withClientFlags(
+    cluster.command('check').description('compare the replicas of every group, also under load'),
+  )
+    .option(
+      '--within <duration>',
+      'timeout for a replica that makes no progress, 1s to 1h (bare number: seconds)',
+      '60s',
+    )
+    .addHelpText(
+      'after',
+      `
+Each group logs a command that makes its replicas hash their state, so all hashes are taken
+at the same index. Each node reads all its data once. The last line sums up the result.
+Exit code 3 if replicas differ or one could not be compared.`,
+    )
+    .action((flags: CheckFlags) => {
+      const withinMs = parseDurationMs('--within', flags.within, { unit: 's', min: 1, max: 3600 });
+      return withClient(flags, (client) => clusterCheck(client, flags, withinMs));
+    });
+}
+
+function addUpgrade(cluster: Command): void {
+  withClientFlags(
+    cluster
+      .command('upgrade')
+      .description('enable the features of a new version once every node runs it'),
+  )
+    .option('--dry-run', 'list the nodes that prevent the upgrade; change nothing')
+    .addHelpText(
+      'after',
+      `
+Raises the cluster level. Before that, you can return each node to the previous program; afterwards
+you cannot. Exit code 3 if nodes prevent the upgrade.`,
+    )
+    .action((flags: UpgradeFlags) => withClient(flags, (client) => upgrade(client, flags)));
+}
+
+function addRebalance(cluster: Command): void {
+  withClientFlags(
+    cluster.command('rebalance').description('move slots until every shard has its share'),
+  )
+    .option(
+      '--weights <list>',
+      'weights of shards, e.g. 1=100,2=50; a shard with weight 0 gets no slots',
+    )
+    .option('--threshold <percent>', 'allowed difference of a shard from its share, 0 to 100', '2')
+    .option('--dry-run', 'show the plan; change nothing')
+    .option('--wait', 'show the progress until all slots have moved')
+    .addHelpText(
+      'after',
+      `
+The default weight of a shard is the average weight of its nodes. As few slots as possible move,
+by ordinary migrations: see quorate migration list, pause, cancel.`,
+    )
+    .action((flags: RebalanceFlags) => withClient(flags, (client) => rebalance(client, flags)));
+}
+
+function addSettings(cluster: Command): void {
+  withClientFlags(
+    cluster
+      .command('settings [name] [value]')
+      .alias('set')
+      .description('list the settings of the cluster, or change one'),
+  ).action((name: string | undefined, value: string | undefined, flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      if (value === undefined) await listSettings(client, flags, name);
+      else {
+        const command = { kind: 'setSetting', name, value: parseSettingValue(name ?? '', value) };
+        await change(client, flags, command);
+      }
+    }),
+  );
+}
+
+/** A setting whose name ends in `Ms` also takes a duration. The cluster checks the range of every setting. */
+function parseSettingValue(name: string, text: string): number {
+  if (!name.endsWith('Ms') || Number.isFinite(Number(text))) return parseNumber('value', text);
+  return parseDurationMs('value', text, { unit: 'ms', min: 0, max: Number.MAX_SAFE_INTEGER });
+}
+
+async function listSettings(
+  client: QuorateClient,
+  flags: ClientFlags,
+  name: string | undefined,
+): Promise<void> {
+  const { settings } = await topologyOf(client);
+  const shown = settings.filter((setting) => name === undefined || setting.name === name);
+  if (shown.length === 0)
+    throw new UsageError(
+      `unknown setting '${name ?? ''}': use one of ${settings.map((each) => each.name).join(', ')}`,
+    );
+  if (flags.output === 'json') {
+    printJson(shown);
+    return;
+  }
+  printTable(
+    ['setting', 'value', 'from', 'to', 'default', 'meaning'],
+    shown.map((setting) => [
+      setting.name,
+      String(setting.value),
+      String(setting.min),
+      String(setting.max),
+      String(setting.first),
+      setting.meaning,
+    ]),
+  );
+}
+
+function addChange(cluster: Command): void {
+  withClientFlags(
+    cluster
+      .command('change <json>')
+      .description('send one command, as JSON, to the metadata group'),
+  )
+    .option('--if-version <n>', 'only at this map version; 0: any', '0')
+    .action((json: string, flags: ChangeFlags) => {
+      const ifVersion = parseInteger('--if-version', flags.ifVersion, 0, Number.MAX_SAFE_INTEGER);
+      return withClient(flags, (client) => change(client, flags, parseCommand(json), ifVersion));
+    });
+}
+
+function parseCommand(json: string): object {
+  let parsed: unknown;
+  try {
+    parsed = JSON.parse(json);
+  } catch (error) {
+    throw new UsageError(`the command is not JSON: ${error instanceof Error ? error.message : ''}`);
+  }
+  if (typeof parsed === 'object' && parsed !== null) return parsed;
+  throw new UsageError('the command must be a JSON object, e.g. {"kind": "drain", "node": 3}');
+}
+
+function printFirst({ user, token }: MadeToken): void {
+  console.log(
+    `\nUsers need rights (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
+  );
+}
+
+function printTopology(topology: TopologyReply): void {
+  printTable(
+    ['shard', 'nodes', 'slots'],
+    topology.shards.map(({ shardId, nodes }) => [
+      String(shardId),
+      nodes.join(' '),
+      slotsOf(topology, shardId),
+    ]),
+  );
+  console.log(`\ncluster '${topology.clusterId}', map version ${topology.version}`);
+}

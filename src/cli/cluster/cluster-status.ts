@@ -1,0 +1,189 @@
+/** `quorate cluster status|version`: the whole cluster on one screen. */
+import type { QuorateClient } from '../../client/index.js';
+import { decodeClusterLevel } from '../../config/level.js';
+import { slotsOf, readOverview, type GroupOverview, type Overview } from './cluster-overview.js';
+import { isOpen, movedText, progressOf } from '../resharding/migration-progress.js';
+import type { ClientFlags } from '../options.js';
+import { ExitCode, formatAge, formatBytes, formatCount, printJson, printTable } from '../output.js';
+import { paint } from '../terminal.js';
+
+/** With more shards than these, those that are well are only counted. */
+const shardsShownMax = 32;
+
+export async function clusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
+  const overview = await readOverview(client);
+  if (flags.output === 'json') printJson(jsonOf(overview));
+  else printStatus(overview);
+  if (overview.problems.length > 0) process.exitCode = ExitCode.unhealthy;
+}
+
+export async function clusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
+  const { topology, nodes } = await readOverview(client);
+  const { clusterId, version } = topology;
+  const level = decodeClusterLevel(topology.level);
+  if (nodes.some(({ reply }) => reply === undefined)) process.exitCode = ExitCode.unhealthy;
+  const programs = nodes.map(({ node, reply }) => ({
+    node: node.nodeId,
+    version: reply?.version ?? null,
+    level: reply === undefined ? null : decodeClusterLevel(reply.level),
+    uptimeMs: reply?.uptimeMs ?? null,
+  }));
+  if (flags.output === 'json') {
+    printJson({ clusterId, mapVersion: version, level, nodes: programs });
+    return;
+  }
+  console.log(`cluster '${clusterId}', map version ${version}\ncluster level ${level}\n`);
+  printTable(
+    ['node', 'program', 'max level', 'uptime', 'address'],
+    nodes.map(({ node, reply, error }) => [
+      String(node.nodeId),
+      reply?.version ?? paint.red(error),
+      reply === undefined ? '' : String(decodeClusterLevel(reply.level)),
+      reply === undefined ? '' : formatAge(reply.uptimeMs),
+      node.clientAddress,
+    ]),
+  );
+  const versions = new Set(programs.map((each) => each.version).filter((each) => each !== null));
+  if (versions.size > 1)
+    console.log(
+      paint.yellow(`\nthe nodes run ${versions.size} different versions: finish the upgrade`),
+    );
+  else if (programs.every((each) => each.level !== null && each.level > level))
+    console.log(
+      paint.yellow(
+        '\nall nodes support a higher cluster level: raise it with quorate cluster upgrade',
+      ),
+    );
+}
+
+function printStatus(overview: Overview): void {
+  const { topology, nodes, problems, warnings } = overview;
+  printNodes(overview);
+  console.log('');
+  printGroups(overview);
+  printOperations(overview);
+  printMigrations(overview);
+  const answering = nodes.filter(({ reply }) => reply !== undefined).length;
+  const whole = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
+  console.log('');
+  for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
+  for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
+  console.log(
+    `cluster '${topology.clusterId}', map version ${topology.version}: ` +
+      `${answering} of ${nodes.length} nodes answer, ` +
+      `${whole} of ${topology.shards.length} shards complete; ` +
+      (problems.length === 0 ? paint.green('healthy') : paint.red('not healthy')),
+  );
+}
+
+function printNodes({ nodes, groups }: Overview): void {
+  printTable(
+    ['node', 'state', 'clients', 'program', 'replicas', 'leads', 'memory', 'disk free'],
+    nodes.map(({ node, reply }) => [
+      String(node.nodeId),
+      reply === undefined ? paint.red('no answer') : stateText(node.state),
+      node.clientAddress,
+      reply?.version ?? '',
+      String(groups.filter((group) => group.nodes.includes(node.nodeId)).length),
+      String(groups.filter(({ leader }) => leader?.node === node.nodeId).length),
+      reply === undefined ? '' : formatBytes(reply.rssBytes),
+      reply === undefined ? '' : formatBytes(reply.diskFreeBytes),
+    ]),
+  );
+}
+
+function printGroups(overview: Overview): void {
+  const { groups, topology } = overview;
+  const shown =
+    groups.length <= shardsShownMax
+      ? groups
+      : groups.filter(({ id, problem }) => id === 0 || problem !== '').slice(0, shardsShownMax);
+  printTable(
+    ['group', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys'],
+    shown.map((group) => groupRow(group, slotsOf(topology, group.id))),
+  );
+  const hidden = groups.length - shown.length;
+  if (hidden > 0) console.log(`and ${hidden} more shards (quorate shard list)`);
+}
+
+/** group, slots, leader, nodes, replicas that are there, entries behind, keys. */
+export function groupRow(group: GroupOverview, slots: string): string[] {
+  const { id, name, leader, nodes, present, replication, problem } = group;
+  const there = `${present.length} of ${replication}`;
+  return [
+    name,
+    id === 0 ? '' : slots === '' ? 'none' : slots,
+    leader === undefined ? paint.red('none') : `node ${leader.node}`,
+    nodes.join(' '),
+    problem === '' ? there : paint.red(there),
+    leader === undefined ? '' : formatCount(behind(group)),
+    leader === undefined || id === 0 ? '' : formatCount(leader.status.keys),
+  ];
+}
+
+/** Entries that the slowest replica has still to apply. */
+function behind({ leader, replicas }: GroupOverview): number {
+  const commit = leader?.status.commitIndex ?? 0;
+  return Math.max(0, ...[...replicas.values()].map(({ appliedIndex }) => commit - appliedIndex));
+}
+
+function printOperations({ topology }: Overview): void {
+  const running = topology.operations.filter(({ state }) => state === 'running');
+  if (running.length === 0) return;
+  console.log('');
+  printTable(
+    ['operation', 'what', 'for', 'progress'],
+    running.map(({ operationId, what, sinceMs, progress }) => [
+      String(operationId),
+      what,
+      formatAge(Date.now() - sinceMs),
+      progress,
+    ]),
+  );
+}
+
+function printMigrations({ topology }: Overview): void {
+  const open = topology.migrations.filter(isOpen);
+  if (open.length === 0) return;
+  const states = [...new Set(open.map(({ state }) => state))].map((state) => {
+    const count = open.filter((each) => each.state === state).length;
+    return `${count} ${state}`;
+  });
+  const moved = movedText(progressOf(open));
+  console.log(`\nmigrations: ${states.join(', ')}; ${moved} slots moved (quorate migration list)`);
+}
+
+export function stateText(state: string): string {
+  return state === 'up' ? paint.green(state) : paint.yellow(state);
+}
+
+function jsonOf({ topology, nodes, groups, problems, warnings }: Overview): object {
+  const { clusterId, version, operations } = topology;
+  return {
+    clusterId,
+    mapVersion: version,
+    healthy: problems.length === 0,
+    problems,
+    warnings,
+    nodes: nodes.map(({ node, reply, error }) => ({
+      node: node.nodeId,
+      state: node.state,
+      clientAddress: node.clientAddress,
+      version: reply?.version ?? null,
+      error,
+    })),
+    groups: groups.map((group) => ({
+      id: group.id,
+      slots: slotsOf(topology, group.id),
+      leader: group.leader?.node ?? null,
+      nodes: group.nodes,
+      present: group.present,
+      replication: group.replication,
+      behind: behind(group),
+      keys: group.leader?.status.keys ?? null,
+      problem: group.problem,
+    })),
+    operations: operations.filter(({ state }) => state === 'running'),
+    migrations: topology.migrations.filter(isOpen),
+  };
+}

@@ -1,0 +1,34 @@
+/** `quorate recover ...`: groups that lost their majority for good. */
+import { Command } from 'commander';
+import { parseForm } from '../options.js';
+import type * as recovery from './recovery.js';
+
+type Recovery = typeof recovery;
+
+/** Server code: other commands need not wait for it. */
+const load = (): Promise<Recovery> => import('./recovery.js');
+
+export function recoverCommand(): Command {
+  const recover = new Command('recover');
+  withDirectory(recover.command('list'))
+    .description('list the replicas of a stopped node; plan reads the JSON output')
+    .option('-o, --output <form>', 'output format: table or json', parseForm, 'table')
+    .action(async (...given: Parameters<Recovery['list']>) => (await load()).list(...given));
+  recover
+    .command('plan <listings...>')
+    .description('choose the survivor of each group from the lists of all surviving nodes')
+    .option('--force', 'include groups that still have a majority, and overrule it')
+    .option('--give-up-unusable', 'include groups whose newest log is in an unusable replica')
+    .action(async (...given: Parameters<Recovery['plan']>) => (await load()).plan(...given));
+  withDirectory(recover.command('apply'))
+    .description("apply this node's part of a plan")
+    .requiredOption('--plan <file>', 'output of recover plan')
+    .option('--dry-run', 'show what would be done; change nothing')
+    .option('--yes', 'accept the loss of data')
+    .action(async (...given: Parameters<Recovery['apply']>) => (await load()).apply(...given));
+  return recover;
+}
+
+function withDirectory(command: Command): Command {
+  return command.requiredOption('--data-directory <directory>', 'data directory of a stopped node');
+}

@@ -1,0 +1,196 @@
+/** What `quorate recover ...` does with the data directories of nodes that do not run. */
+import { randomInt } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { z } from 'zod';
+import { Identity } from '../../config/identity.js';
+import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
+import type { StoppedNode } from '../../group/stopped-node.js';
+import { Unhealthy, UsageError, printJson, printTable, type OutputForm } from '../output.js';
+import { messageOf } from '../../errors.js';
+
+const formatVersion = 1;
+
+const count = z.number().int().nonnegative();
+const listingSchema = z.strictObject({
+  version: z.literal(formatVersion),
+  clusterId: z.string(),
+  nodeId: count,
+  replicas: z.array(
+    z.strictObject({
+      group: count,
+      replica: count,
+      node: count,
+      generation: count,
+      term: count,
+      lastIndex: count,
+      lastTerm: count,
+      commitIndex: count,
+      appliedIndex: count,
+      majorities: z.array(z.array(count)),
+      members: z.array(z.strictObject({ replica: count, node: count })),
+      usable: z.boolean(),
+      reason: z.string(),
+    }),
+  ),
+});
+const planSchema = z.strictObject({
+  version: z.literal(formatVersion),
+  clusterId: z.string(),
+  recoveries: z.array(
+    z.strictObject({
+      group: count,
+      replica: count,
+      node: count,
+      generation: count,
+      lastIndex: count,
+      lastTerm: count,
+      lost: z.array(count),
+    }),
+  ),
+});
+
+const risk = [
+  'WARNING: this gives up all data that only the lost nodes had. Acknowledged writes may be lost, and',
+  'failed writes may take effect. Linearizability does not hold across the recovery: later reads may',
+  'miss what earlier reads returned. Never start the lost nodes where they cannot reach the recovered',
+  'ones: a majority of the lost nodes would serve the old state.',
+].join('\n');
+
+async function withStopped<T>(
+  directory: string,
+  run: (node: StoppedNode, identity: ReturnType<typeof Identity.read>) => Promise<T>,
+): Promise<T> {
+  const identity = Identity.read(directory);
+  const { StoppedNode: Stopped } = await import('../../group/stopped-node.js');
+  const node = await Stopped.open(directory, identity.nodeId);
+  try {
+    return await run(node, identity);
+  } finally {
+    await node.close();
+  }
+}
+
+export async function list(flags: {
+  readonly dataDirectory: string;
+  readonly output: OutputForm;
+}): Promise<void> {
+  await withStopped(flags.dataDirectory, async (node, { clusterId, nodeId }) => {
+    const replicas = await node.list();
+    if (flags.output === 'json') {
+      printJson({ version: formatVersion, clusterId, nodeId, replicas });
+      return;
+    }
+    printTable(
+      ['group', 'replica', 'gen', 'term', 'last', 'commit', 'applied', 'members', ''],
+      replicas.map((each) => [
+        nameOf(each.group),
+        String(each.replica),
+        String(each.generation),
+        String(each.term),
+        `${each.lastIndex} (term ${each.lastTerm})`,
+        String(each.commitIndex),
+        String(each.appliedIndex),
+        each.members.map((member) => `${member.replica}@${member.node}`).join(' '),
+        each.usable ? '' : `not usable: ${each.reason}`,
+      ]),
+    );
+  });
+}
+
+export async function plan(
+  files: readonly string[],
+  flags: { readonly force?: boolean; readonly giveUpUnusable?: boolean },
+): Promise<void> {
+  const listings = files.map((file) => read(file, listingSchema));
+  const [clusterId, ...others] = new Set(listings.map((each) => each.clusterId));
+  if (clusterId === undefined || others.length > 0)
+    throw new UsageError(
+      `the lists come from different clusters: ${[clusterId, ...others].join()}`,
+    );
+  if (new Set(listings.map(({ nodeId }) => nodeId)).size < listings.length)
+    throw new UsageError('two lists come from the same node');
+  const { freshGeneration, planRecovery, randomBound } =
+    await import('../../group/recovery-plan.js');
+  const { force = false, giveUpUnusable = false } = flags;
+  const generation = freshGeneration(Date.now(), randomInt(randomBound));
+  const { recoveries, alive, hopeless, passedOver } = planRecovery(
+    listings.flatMap(({ replicas }) => replicas),
+    { force, giveUpUnusable, generation },
+  );
+  printJson({ version: formatVersion, clusterId, recoveries });
+  for (const each of recoveries) console.error(sentenceOf(each));
+  if (alive.length > 0)
+    console.error(`${alive.map(nameOf).join(', ')}: a majority survives, nothing to recover`);
+  for (const each of passedOver) console.error(warningOf(each));
+  if (hopeless.length > 0)
+    throw new Unhealthy(`${hopeless.map(nameOf).join(', ')}: no listed replica is usable`);
+  if (passedOver.length > 0 && !giveUpUnusable)
+    throw new Unhealthy(
+      'not in the plan: groups whose newest log is in an unusable replica. Repair that replica if you can, ' +
+        'e.g. from a copy of its directory; otherwise plan again with --give-up-unusable',
+    );
+}
+
+export async function apply(flags: {
+  readonly dataDirectory: string;
+  readonly plan: string;
+  readonly dryRun?: boolean;
+  readonly yes?: boolean;
+}): Promise<void> {
+  const { dryRun = false, yes = false } = flags;
+  const { clusterId, recoveries } = read(flags.plan, planSchema);
+  console.error(risk);
+  if (!yes && !dryRun)
+    throw new UsageError(
+      'nothing was changed: repeat with --yes to accept the loss, or with --dry-run',
+    );
+  await withStopped(flags.dataDirectory, async (node, identity) => {
+    if (identity.clusterId !== clusterId)
+      throw new UsageError(
+        `this is cluster '${identity.clusterId}', the plan is for '${clusterId}'`,
+      );
+    const own = recoveries.filter((each) => each.node === identity.nodeId);
+    // All of them are looked at before the first is changed.
+    for (const each of own) await node.recover(each, true);
+    for (const each of own) {
+      const verdict = await node.recover(each, dryRun);
+      console.log(`${dryRun ? 'would be: ' : ''}${verdict}: ${sentenceOf(each)}`);
+    }
+    if (own.length === 0) console.log('the plan changes nothing on this node: start it');
+  });
+}
+
+function sentenceOf({
+  group,
+  replica,
+  node,
+  generation,
+  lastIndex,
+  lost,
+}: PlannedRecovery): string {
+  const without = lost.length === 0 ? '' : `, without node ${lost.join(', ')}`;
+  return (
+    `${nameOf(group)} continues from replica ${replica} of node ${node} up to entry ${lastIndex}, ` +
+    `in generation ${generation}${without}`
+  );
+}
+
+function warningOf({ group, replica, node, lastIndex, lastTerm, reason }: ReplicaListing): string {
+  return (
+    `WARNING: ${nameOf(group)}: replica ${replica} of node ${node} has the newest log (up to entry ` +
+    `${lastIndex} of term ${lastTerm}) but is unusable: ${reason}. Data that only it has would be lost`
+  );
+}
+
+function nameOf(group: number): string {
+  return group === 0 ? 'metadata' : `shard ${group}`;
+}
+
+function read<T>(file: string, schema: z.ZodType<T>): T {
+  try {
+    return schema.parse(JSON.parse(readFileSync(file, 'utf8')));
+  } catch (error) {
+    const reason = messageOf(error);
+    throw new UsageError(`${file} is not valid: ${reason}`);
+  }
+}

@@ -1,0 +1,353 @@
+/** Defines the basic key-value commands. `get`, `put` and `del` exist both at the top level and under `quorate kv`. */
+import { readFileSync } from 'node:fs';
+import { Command } from 'commander';
+import type { KeyValueMessage } from '../../../proto/messages.js';
+import type { SessionToken } from '../../client/index.js';
+import { ExitCode, kvJson, printJson, printTable, showBytes, UsageError } from '../output.js';
+import { deletePrefix } from './delete-prefix.js';
+import { parseDurationMs } from '../duration.js';
+import {
+  parseInteger,
+  parseLevel,
+  parseMaxStalenessMs,
+  parseToken,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from '../options.js';
+import { visible } from '../terminal.js';
+
+const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
+const intMax = Number.MAX_SAFE_INTEGER;
+
+interface TokenFlags extends ClientFlags {
+  readonly sessionToken?: string;
+  readonly token?: string;
+}
+
+/** What the client takes as options of a call. */
+interface UnderToken {
+  readonly token?: SessionToken;
+}
+
+interface PutFlags extends TokenFlags {
+  readonly ttl?: string;
+  readonly ifAbsent?: boolean;
+  readonly ifRevision?: string;
+  readonly previous?: boolean;
+  readonly file?: string;
+}
+
+interface DeleteFlags extends TokenFlags {
+  readonly prefix?: string;
+  readonly ifRevision?: string;
+  readonly previous?: boolean;
+}
+
+interface ReadFlags extends TokenFlags {
+  readonly level?: string;
+  readonly maxStaleness?: string;
+}
+
+interface GetFlags extends ReadFlags {
+  readonly raw?: boolean;
+}
+
+interface ScanFlags extends ReadFlags {
+  readonly prefix: string;
+  readonly slot?: string;
+  readonly limit: string;
+  readonly keysOnly?: boolean;
+}
+
+function addReadFlags(command: Command): Command {
+  return withTokenFlag(command)
+    .option(
+      '--level <level>',
+      'read level: linearizable, lease, at-least or stale (default: at-least with a session token, else linearizable)',
+    )
+    .option(
+      '--max-staleness <duration>',
+      'maximum age of the data (bare number: milliseconds; default: 5s with stale, none with at-least)',
+    );
+}
+
+function withTokenFlag(command: Command): Command {
+  return withClientFlags(command)
+    .option(
+      '--session-token <text>',
+      "session token from an earlier reply, or 'new'; the next token is printed",
+    )
+    .option('--token <text>', 'alias of --session-token');
+}
+
+function readOf({ level, maxStaleness }: ReadFlags): { level?: number; maxStalenessMs: number } {
+  const maxStalenessMs = parseMaxStalenessMs(maxStaleness);
+  return level === undefined ? { maxStalenessMs } : { level: parseLevel(level), maxStalenessMs };
+}
+
+function tokenOf(flags: TokenFlags): UnderToken {
+  if (flags.sessionToken !== undefined && flags.token !== undefined)
+    throw new UsageError('--token is an alias of --session-token: use only one');
+  const token = parseToken(flags.sessionToken ?? flags.token);
+  return token === undefined ? {} : { token };
+}
+
+function tokenJson({ token }: UnderToken): Record<string, string> {
+  return token === undefined ? {} : { token: token.toString() };
+}
+
+/** Not where a script looks for the value. */
+function printToken({ token }: UnderToken): void {
+  if (token !== undefined) console.error(`token: ${token.toString()}`);
+}
+
+export function getCommand(): Command {
+  return addReadFlags(new Command('get').arguments('<key>').description('print the value of a key'))
+    .option('--raw', 'print only the bytes of the value, without a newline')
+    .action((key: string, flags: GetFlags) =>
+      withClient(flags, async (client) => {
+        if (flags.raw === true && flags.output === 'json')
+          throw new UsageError('--raw and -o json exclude each other: use one');
+        const session = tokenOf(flags);
+        const { kv: found } = await client.get({ key: bytes(key), ...readOf(flags) }, session);
+        if (flags.output === 'json') {
+          printJson({ ...(found ? kvJson(found) : { key, found: false }), ...tokenJson(session) });
+        } else {
+          if (found && flags.raw === true) process.stdout.write(found.value);
+          else if (found) console.log(showBytes(found.value));
+          else console.error(`no such key: ${key}`);
+          printToken(session);
+        }
+        if (!found) process.exitCode = ExitCode.error;
+      }),
+    );
+}
+
+export function putCommand(): Command {
+  return withTokenFlag(new Command('put').arguments('<key> [value]').description('write a key'))
+    .option('--ttl <duration>', 'time to live, e.g. 60s or 5m (bare number: milliseconds)')
+    .option('--if-absent', 'only if the key does not exist')
+    .option('--if-revision <n>', 'only if the key has this revision')
+    .option('--previous', 'print the previous value')
+    .option('--file <path>', 'read the value from a file, or from standard input (-)')
+    .action((key: string, value: string | undefined, flags: PutFlags) =>
+      withClient(flags, async (client) => {
+        if ((value === undefined) === (flags.file === undefined)) {
+          throw new UsageError('give a value or --file, and not both');
+        }
+        const session = tokenOf(flags);
+        const put = {
+          key: bytes(key),
+          value:
+            flags.file === undefined
+              ? bytes(value ?? '')
+              : readFileSync(flags.file === '-' ? 0 : flags.file),
+          ttlMs: parseTtlMs(flags),
+          ifAbsent: flags.ifAbsent ?? false,
+          ifRevision: optionalRevision(flags.ifRevision),
+          returnPrevious: flags.previous ?? false,
+        };
+        printWritten(await client.put(put, session), flags.output, session);
+      }),
+    );
+}
+
+function parseTtlMs({ ttl = '0' }: PutFlags): number {
+  return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
+}
+
+function optionalRevision(text: string | undefined): number | null {
+  return text === undefined ? null : parseInteger('--if-revision', text, 0, intMax);
+}
+
+interface Written {
+  readonly applied: boolean;
+  readonly revision: number;
+  readonly previous?: KeyValueMessage | null | undefined;
+}
+
+function printWritten(
+  { applied, revision, previous }: Written,
+  form: string,
+  session: UnderToken,
+): void {
+  if (form === 'json') {
+    const before = previous ? { previous: kvJson(previous) } : {};
+    printJson({ applied, revision, ...before, ...tokenJson(session) });
+  } else if (applied) {
+    console.log(`ok, revision ${revision}`);
+    if (previous)
+      console.log(`previous: ${showBytes(previous.value)} (revision ${previous.revision})`);
+  } else {
+    console.error(
+      `not applied: the key has revision ${revision}${revision === 0 ? ' (no such key)' : ''}`,
+    );
+  }
+  if (form === 'table') printToken(session);
+  if (!applied) process.exitCode = ExitCode.error;
+}
+
+export function deleteCommand(): Command {
+  return withTokenFlag(new Command('del').argument('[key]'))
+    .description('delete a key, or all keys with a prefix')
+    .option('--prefix <text>', 'delete all keys with this non-empty prefix; not atomic')
+    .option('--if-revision <n>', 'only if the key has this revision')
+    .option('--previous', 'print the previous value')
+    .action((key: string | undefined, flags: DeleteFlags) => {
+      if (key !== undefined && flags.prefix === undefined) return runDeleteKey(key, flags);
+      if (key === undefined && flags.prefix !== undefined)
+        return runDeletePrefix(flags.prefix, flags);
+      throw new UsageError('give a key or --prefix, and not both');
+    });
+}
+
+function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
+  return withClient(flags, async (client) => {
+    const session = tokenOf(flags);
+    const request = {
+      key: bytes(key),
+      ifRevision: optionalRevision(flags.ifRevision),
+      returnPrevious: flags.previous ?? false,
+    };
+    const reply = await client.delete(request, session);
+    if (flags.output === 'table' && reply.applied && !reply.existed) {
+      console.log('ok, the key did not exist');
+      printToken(session);
+    } else printWritten(reply, flags.output, session);
+  });
+}
+
+async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void> {
+  // An unset shell variable expands to an empty prefix.
+  if (prefix === '') throw new UsageError('--prefix must not be empty: it would delete every key');
+  if (flags.ifRevision !== undefined || flags.previous === true)
+    throw new UsageError('--if-revision and --previous apply to a single key, not to --prefix');
+  const session = tokenOf(flags);
+  let deleted = 0;
+  const onProgress = (count: number): void => {
+    deleted = count;
+  };
+  try {
+    await withClient(flags, (client) =>
+      deletePrefix(client, bytes(prefix), { ...session, onProgress }),
+    );
+  } catch (error) {
+    if (deleted > 0)
+      console.error(
+        `${deleted} keys were deleted before this error; repeat the command to continue`,
+      );
+    throw error;
+  }
+  if (flags.output === 'json') printJson({ deleted, ...tokenJson(session) });
+  else {
+    console.log(`ok, ${deleted} ${deleted === 1 ? 'key' : 'keys'} deleted`);
+    printToken(session);
+  }
+}
+
+export function incrementCommand(): Command {
+  return withTokenFlag(
+    new Command('incr')
+      .arguments('<key> [delta]')
+      .description('add delta (default 1) to a counter'),
+  )
+    .option(
+      '--ttl <duration>',
+      'time to live of a new counter, e.g. 60s (bare number: milliseconds)',
+    )
+    .action((key: string, delta: string | undefined, flags: PutFlags) =>
+      withClient(flags, async (client) => {
+        const session = tokenOf(flags);
+        const increment = {
+          key: bytes(key),
+          delta: parseInteger('delta', delta ?? '1', -intMax, intMax),
+          ttlMs: parseTtlMs(flags),
+        };
+        const { value, revision } = await client.increment(increment, session);
+        if (flags.output === 'json') {
+          printJson({ value, revision, ...tokenJson(session) });
+          return;
+        }
+        console.log(String(value));
+        printToken(session);
+      }),
+    );
+}
+
+export function casCommand(): Command {
+  return withClientFlags(
+    new Command('cas')
+      .arguments('<key> <expected> <value>')
+      .description('write a key only if it holds the expected value'),
+  ).action((key: string, expected: string, value: string, flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      const reply = await client.txn({
+        compare: [{ key: bytes(key), value: bytes(expected) }],
+        then: [{ put: { key: bytes(key), value: bytes(value) } }],
+        else: [{ get: { key: bytes(key) } }],
+      });
+      const found = reply.results?.[0]?.get?.kv;
+      if (flags.output === 'json') {
+        printJson({
+          applied: reply.succeeded,
+          revision: reply.revision,
+          ...(found ? { found: kvJson(found) } : {}),
+        });
+      } else if (reply.succeeded) console.log(`ok, revision ${reply.revision}`);
+      else
+        console.error(
+          `not applied: the key ${found ? `holds ${showBytes(found.value)}` : 'does not exist'}`,
+        );
+      if (!reply.succeeded) process.exitCode = ExitCode.error;
+    }),
+  );
+}
+
+export function scanCommand(): Command {
+  return addReadFlags(
+    new Command('scan').description('print keys slot by slot, in key order within a slot'),
+  )
+    .option('--prefix <text>', 'only keys with this prefix', '')
+    .option('--slot <n>', 'only this slot')
+    .option('--limit <n>', 'maximum number of keys', '100')
+    .option('--keys-only', 'print no values')
+    .action((flags: ScanFlags) =>
+      withClient(flags, async (client) => {
+        const rows: KeyValueMessage[] = [];
+        let found = 0;
+        const limit = parseInteger('--limit', flags.limit, 1, intMax - 1);
+        const session = tokenOf(flags);
+        const scan = {
+          prefix: bytes(flags.prefix),
+          slot: flags.slot === undefined ? null : parseInteger('--slot', flags.slot, 0, 16_383),
+          // One more than is shown tells whether there are more.
+          limit: limit + 1,
+          ...readOf(flags),
+          keysOnly: flags.keysOnly ?? false,
+        };
+        for await (const page of client.scan(scan, session)) {
+          const shown = (page.kvs ?? []).slice(0, limit - found);
+          found += page.kvs?.length ?? 0;
+          if (flags.output === 'json') for (const kv of shown) printJson(kvJson(kv));
+          else rows.push(...shown);
+        }
+        if (flags.output === 'table') printRows(rows, flags.keysOnly ?? false);
+        if (found > limit) console.error(`more keys exist: raise --limit (${limit})`);
+        printToken(session);
+      }),
+    );
+}
+
+function printRows(rows: readonly KeyValueMessage[], keysOnly: boolean): void {
+  const oneLine = (bytes: Uint8Array): string => visible(showBytes(bytes)).replaceAll('\n', '\\n');
+  const short = (line: string): string => (line.length > 60 ? `${line.slice(0, 57)}...` : line);
+  printTable(
+    keysOnly ? ['key', 'revision'] : ['key', 'revision', 'value'],
+    rows.map((kv) => {
+      const head = [oneLine(kv.key), String(kv.revision)];
+      return keysOnly ? head : [...head, short(oneLine(kv.value))];
+    }),
+  );
+  console.log(`${rows.length} keys`);
+}

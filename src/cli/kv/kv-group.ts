@@ -1,0 +1,31 @@
+/** Defines `quorate kv`, which has one subcommand for each operation of the KV service. */
+import { Command } from 'commander';
+import {
+  casCommand,
+  deleteCommand,
+  getCommand,
+  incrementCommand,
+  putCommand,
+  scanCommand,
+} from './kv-commands.js';
+import { addLoadAndDump } from './load-dump.js';
+import { withClientFlags, type ClientFlags } from '../options.js';
+import { runShell } from './shell.js';
+import { addTxn } from './txn-command.js';
+
+export function kvCommand(): Command {
+  const kv = new Command('kv')
+    .description('read and write keys')
+    .addCommand(getCommand())
+    .addCommand(putCommand())
+    .addCommand(deleteCommand())
+    .addCommand(incrementCommand())
+    .addCommand(casCommand());
+  addTxn(kv);
+  kv.addCommand(scanCommand());
+  addLoadAndDump(kv);
+  withClientFlags(
+    kv.command('shell').description('open an interactive prompt for these commands'),
+  ).action((flags: ClientFlags) => runShell(flags, kvCommand));
+  return kv;
+}

@@ -1,0 +1,485 @@
+/**
+ * `quorate kv load` and `dump`: JSON lines in and out, with progress, to be gone on with by key.
+ *
+ * A line is {"key": ..., "value": ...} with text, or {"key_base64": ..., "value_base64": ...}, and
+ * "expires_at_ms" when the key expires. A collection of Redis clients has a "type" and a "dump_base64" in place of
+ * its value, or several lines if it is large: each has a "part", "elements_base64", and "more" unless it is the last one.
+ */
+import {
+  closeSync,
+  createReadStream,
+  existsSync,
+  ftruncateSync,
+  openSync,
+  readSync,
+  statSync,
+} from 'node:fs';
+import { once } from 'node:events';
+import type { Readable } from 'node:stream';
+import type { Command } from 'commander';
+import type { KeyValueMessage, OperationMessage } from '../../../proto/messages.js';
+import type { QuorateClient } from '../../client/index.js';
+import { checked, isCollectionType, isLarge, partsOf, PartWriter } from './collection-parts.js';
+import { DumpFile } from './dump-file.js';
+import { JsonFields, parseJson, textOf } from './json-input.js';
+import { formatCount, textOrBase64, UsageError } from '../output.js';
+import { withClient, withClientFlags, type ClientFlags } from '../options.js';
+import { onInterrupt, startBar, visible } from '../terminal.js';
+import { errorOfDetail } from '../../wire/status.js';
+import type { Item, Part } from '../../backup/dump-item.js';
+
+const batchLength = 100;
+const batchBytes = 512 * 1024;
+const batchesInFlight = 4;
+const newline = 0x0a;
+const tailBytes = 64 * 1024;
+/** Standard output is not opened again by its path: that fails for a socket or another user's pipe, and truncates a file. */
+const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']);
+
+/** What a line may also have, as `kv scan -o json` prints it: a load gives each key a new revision. */
+const lineNames = [
+  ...['key', 'key_base64', 'value', 'value_base64'],
+  ...['expires_at_ms', 'ttl_ms', 'revision', 'type', 'dump_base64'],
+  ...['part', 'elements_base64', 'more'],
+];
+
+/** One line of a dump. Throws UsageError that names the line. */
+export function parseLine(line: string, number: number): Item {
+  const where = `line ${number}`;
+  if (line.trimStart().startsWith('['))
+    throw new UsageError(
+      `${where} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
+    );
+  const fields = new JsonFields(parseJson(line, where), where, lineNames);
+  const item = { key: fields.bytes('key'), ...contentIn(fields, where) };
+  const expiresAtMs = fields.integer('expires_at_ms', 1);
+  const ttlMs = fields.integer('ttl_ms', 1);
+  if (expiresAtMs !== undefined && ttlMs !== undefined)
+    throw new UsageError(`${where} has both "expires_at_ms" and "ttl_ms": use one`);
+  if (ttlMs !== undefined) return { ...item, ttlMs };
+  return expiresAtMs === undefined ? item : { ...item, expiresAtMs };
+}
+
+function contentIn(fields: JsonFields, where: string): Omit<Item, 'key'> {
+  if (!fields.has('type')) return { value: fields.bytes('value') };
+  const type = Buffer.from(fields.bytes('type')).toString();
+  const number = fields.integer('part', 1);
+  if (number === undefined) return { value: fields.bytes('dump'), type };
+  if (!isCollectionType(type) || fields.has('ttl_ms'))
+    throw new UsageError(`${where} is a part: it needs the type of a collection, and no "ttl_ms"`);
+  const part = { type, number, isLast: fields.boolean('more') !== true };
+  return { value: fields.bytes('elements'), type, part };
+}
+
+/** One line for an item, without the newline. */
+export function formatLine({ key, value, type, part, expiresAtMs = 0 }: Item): string {
+  return JSON.stringify({
+    ...textOrBase64('key', key),
+    ...(type === undefined ? textOrBase64('value', value) : { type, ...contentOf(value, part) }),
+    ...(expiresAtMs > 0 ? { expires_at_ms: expiresAtMs } : {}),
+  });
+}
+
+function contentOf(value: Uint8Array, part: Part | undefined): object {
+  const coded = Buffer.from(value).toString('base64');
+  if (part === undefined) return { dump_base64: coded };
+  return { part: part.number, ...(part.isLast ? {} : { more: true }), elements_base64: coded };
+}
+
+/** Tells whether nothing more follows for its key. */
+function isEnd({ part }: Item): boolean {
+  return part?.isLast !== false;
+}
+
+/** Lines end with a newline and nothing else: `node:readline` ends them at U+2028, too, from Node 24 on. */
+export async function* linesOf(input: Readable): AsyncGenerator<Buffer> {
+  let begun: Buffer[] = [];
+  for await (const piece of input as AsyncIterable<Buffer>) {
+    let from = 0;
+    for (let end = piece.indexOf(newline); end >= 0; end = piece.indexOf(newline, from)) {
+      yield Buffer.concat([...begun, piece.subarray(from, end)]);
+      begun = [];
+      from = end + 1;
+    }
+    begun.push(piece.subarray(from));
+  }
+  const last = Buffer.concat(begun);
+  if (last.length > 0) yield last;
+}
+
+export interface LoadProgress {
+  /** Records written so far, all of them acknowledged. */
+  readonly records: number;
+  /** Records that were left out, because their time has passed. */
+  readonly expired: number;
+  readonly bytesRead: number;
+  /** Everything up to and including this key's line is written. */
+  readonly lastKey: Uint8Array | undefined;
+}
+
+export interface LoadOptions {
+  /** Skip lines up to and including the one with this key. */
+  readonly after?: Uint8Array | undefined;
+  readonly onProgress?: (progress: LoadProgress) => void;
+}
+
+/** Writes every line; several batches in flight, acknowledged in order. Rejects at the first failure. */
+export async function load(
+  client: QuorateClient,
+  input: Readable,
+  options: LoadOptions = {},
+): Promise<LoadProgress> {
+  let progress: LoadProgress = { records: 0, expired: 0, bytesRead: 0, lastKey: undefined };
+  const flying: Promise<void>[] = [];
+  const writer = new Writer(client);
+  const fly = (items: readonly Item[], bytesRead: number): void => {
+    const before = flying.at(-1) ?? Promise.resolve();
+    const written = writer.write(items);
+    flying.push(
+      Promise.all([before, written]).then(([, count]) => {
+        progress = {
+          records: progress.records + count,
+          expired: progress.expired + items.filter(isEnd).length - count,
+          bytesRead,
+          lastKey: items.findLast(isEnd)?.key ?? progress.lastKey,
+        };
+        options.onProgress?.(progress);
+      }),
+    );
+  };
+  try {
+    for await (const { items, bytesRead } of batches(input, options.after)) {
+      fly(items, bytesRead);
+      if (flying.length >= batchesInFlight) await flying.shift();
+    }
+    await Promise.all(flying);
+  } finally {
+    // A line that is wrong loses nothing of those before it, and what is told of them is true.
+    await Promise.allSettled(flying);
+  }
+  return progress;
+}
+
+async function* batches(
+  input: Readable,
+  after: Uint8Array | undefined,
+): AsyncGenerator<{ items: readonly Item[]; bytesRead: number }> {
+  let items: Item[] = [];
+  let bytes = 0;
+  let bytesRead = 0;
+  let number = 0;
+  let skipping = after !== undefined;
+  for await (const line of linesOf(input)) {
+    number += 1;
+    bytesRead += line.length + 1;
+    const text = textOf(line, `line ${number}`);
+    if (text.trim() === '') continue;
+    const item = parseLine(text, number);
+    if (skipping) {
+      skipping = Buffer.compare(item.key, after ?? item.key) !== 0 || !isEnd(item);
+      continue;
+    }
+    const size = item.key.byteLength + item.value.byteLength;
+    if (items.length >= batchLength || (items.length > 0 && bytes + size > batchBytes)) {
+      yield { items, bytesRead };
+      items = [];
+      bytes = 0;
+    }
+    items.push(item);
+    bytes += size;
+  }
+  if (skipping) throw new UsageError('--after: no line has this key; nothing was loaded');
+  if (items.length > 0) yield { items, bytesRead };
+}
+
+/** Writes batches; what has a moment of expiry gets the rest of its time. */
+class Writer {
+  private readonly client: QuorateClient;
+  private readonly parts: PartWriter;
+  /** The cluster's time less this process's; asked for once. */
+  private offset: Promise<number> | undefined;
+
+  constructor(client: QuorateClient) {
+    this.client = client;
+    this.parts = new PartWriter(client);
+  }
+
+  /**
+   * Resolves with how many keys were written: all but those that have expired. Operations that failed for a
+   * passing reason are sent once more each, then it fails.
+   */
+  async write(items: readonly Item[]): Promise<number> {
+    const parts = items.flatMap(({ part, ...item }) =>
+      part === undefined ? [] : [this.parts.write({ ...item, part })],
+    );
+    const whole = items.filter(({ part }) => part === undefined);
+    const [count, ends] = await Promise.all([this.writeWhole(whole), Promise.all(parts)]);
+    return count + ends.filter((isWritten) => isWritten).length;
+  }
+
+  private async writeWhole(items: readonly Item[]): Promise<number> {
+    const expiring = items.find(({ expiresAtMs = 0 }) => expiresAtMs > 0);
+    const now = expiring === undefined ? 0 : await this.nowMs(expiring.key);
+    const alive = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }) => {
+      if (expiresAtMs === 0) return [{ ...item, ttlMs }];
+      const restMs = Math.floor(expiresAtMs - now);
+      return restMs <= 0 ? [] : [{ ...item, ttlMs: restMs }];
+    });
+    const collections = alive.filter(({ type }) => type !== undefined);
+    await Promise.all(collections.map((each) => this.restore(each)));
+    const puts = alive.filter(({ type }) => type === undefined);
+    const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
+    for (const [at, result] of results.entries()) {
+      if (!result.error) continue;
+      const put = puts[at];
+      const error = errorOfDetail(result.error);
+      if (put === undefined || error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID')
+        throw error;
+      // A put of the same value may be repeated whatever became of the first one.
+      await this.client.put(put);
+    }
+    return alive.length;
+  }
+
+  private async restore({ key, value, ttlMs = 0 }: Item): Promise<void> {
+    const words = ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
+    const reply = Buffer.from(await this.client.command(key, words)).toString();
+    if (!reply.startsWith('+'))
+      throw new UsageError(`${visible(Buffer.from(key).toString())}: ${reply.slice(1).trim()}`);
+  }
+
+  private async nowMs(key: Uint8Array): Promise<number> {
+    this.offset ??= this.client.readLogTime(key).then((timeMs) => timeMs - performance.now());
+    return (await this.offset) + performance.now();
+  }
+}
+
+/** Where lines go: a file, or standard output. Resolves when it can take more. */
+type WriteText = (text: string) => Promise<void>;
+
+export interface DumpOptions {
+  readonly prefix: Uint8Array;
+  readonly afterKey?: Uint8Array | undefined;
+  readonly onProgress?: (records: number) => void;
+}
+
+/** Writes every key and value as a line. Each page is one consistent view; pages are not one view. */
+export async function dump(
+  client: QuorateClient,
+  write: WriteText,
+  options: DumpOptions,
+): Promise<number> {
+  let records = 0;
+  const afterKey = options.afterKey === undefined ? {} : { afterKey: options.afterKey };
+  const request = { prefix: options.prefix, collections: true, ...afterKey };
+  for await (const page of client.scan(request)) {
+    let lines = '';
+    for (const items of await Promise.all((page.kvs ?? []).map((kv) => itemsOf(client, kv))))
+      for await (const item of items) {
+        lines += `${formatLine(item)}
+`;
+        if (isEnd(item)) records += 1;
+        if (lines.length < batchBytes) continue;
+        await write(lines);
+        lines = '';
+      }
+    if (lines !== '') await write(lines);
+    options.onProgress?.(records);
+  }
+  return records;
+}
+
+/** A scan names collections, and their contents are read one by one. None: it has gone meanwhile. */
+async function itemsOf(
+  client: QuorateClient,
+  kv: KeyValueMessage,
+): Promise<readonly Item[] | AsyncGenerator<Item>> {
+  const { key, value, type, expiresAtMs } = kv;
+  if (!type) return [{ key, value, expiresAtMs }];
+  if (isCollectionType(type) && (await isLarge(client, key))) return partsOf(client, kv, type);
+  const reply = checked(key, await client.command(key, ['DUMP', key]));
+  if (reply.toString('latin1', 0, 3) === '$-1') return [];
+  const begin = reply.indexOf(newline) + 1;
+  return [{ key, type, expiresAtMs, value: reply.subarray(begin, -2) }];
+}
+
+interface LoadFlags extends ClientFlags {
+  readonly after?: string;
+}
+
+interface DumpFlags extends ClientFlags {
+  readonly prefix: string;
+  readonly after?: string;
+  readonly resume?: boolean;
+}
+
+export function addLoadAndDump(kv: Command): void {
+  withClientFlags(
+    kv.command('load [file]').description('write JSON lines from a file or standard input (-)'),
+  )
+    .option('--after <key>', 'start after the line with this key')
+    .action((file: string | undefined, flags: LoadFlags) =>
+      withClient(flags, (client) => runLoad(client, file === '-' ? undefined : file, flags)),
+    );
+  withClientFlags(
+    kv
+      .command('dump [file]')
+      .description('write all keys and values as JSON lines to a file or standard output (-)'),
+  )
+    .option('--prefix <text>', 'only keys with this prefix', '')
+    .option('--after <key>', 'start after this key')
+    .option('--resume', 'continue an interrupted dump after the last line of the file')
+    .action((file: string | undefined, flags: DumpFlags) =>
+      withClient(flags, (client) =>
+        runDump(client, stdoutNames.has(file ?? '-') ? undefined : file, flags),
+      ),
+    );
+}
+
+/** A key as --after takes it: as text, or `base64:...` as it is shown when it is none. */
+function keyOf(text: string): Uint8Array {
+  const [, coded] = /^base64:([A-Za-z0-9+/]+=*)$/.exec(text) ?? [];
+  return coded === undefined ? Buffer.from(text, 'utf8') : Buffer.from(coded, 'base64');
+}
+
+/** As a shell reads it, and `keyOf`. */
+function afterWord(key: Uint8Array): string {
+  const text = Buffer.from(key).toString('utf8');
+  const isText = Buffer.from(text, 'utf8').equals(key) && visible(text) === text;
+  return isText
+    ? `'${text.replaceAll("'", "'\\''")}'`
+    : `base64:${Buffer.from(key).toString('base64')}`;
+}
+
+const barOptions = {
+  format: '{bar} {percentage}% | {records} records | {value}/{total} bytes | {duration_formatted}',
+  stream: process.stderr,
+};
+
+async function runLoad(
+  client: QuorateClient,
+  file: string | undefined,
+  flags: LoadFlags,
+): Promise<void> {
+  if (file !== undefined && !existsSync(file)) throw new UsageError(`no such file: ${file}`);
+  if (file !== undefined && statSync(file).isDirectory())
+    throw new UsageError(`${file} is a directory: name a file`);
+  const input = file === undefined ? process.stdin : createReadStream(file);
+  // On a terminal only: in a pipe or a log it would be noise.
+  const bar =
+    file === undefined || !process.stderr.isTTY
+      ? undefined
+      : startBar(statSync(file).size, barOptions, { records: 0 });
+  let last: LoadProgress | undefined;
+  const tellHowFar = (): void => {
+    bar?.stop();
+    if (last?.lastKey === undefined) return;
+    const records = last.records + last.expired;
+    console.error(
+      `${records} records were loaded; continue with --after ${afterWord(last.lastKey)}`,
+    );
+  };
+  const release = onInterrupt(tellHowFar);
+  try {
+    const { records, expired } = await load(client, input, {
+      after: flags.after === undefined ? undefined : keyOf(flags.after),
+      onProgress: (progress) => {
+        last = progress;
+        bar?.update(progress.bytesRead, { records: progress.records });
+      },
+    });
+    bar?.update(bar.getTotal(), { records });
+    bar?.stop();
+    console.log(`${records} records loaded`);
+    if (expired > 0) console.error(`${formatCount(expired)} expired records were skipped`);
+  } catch (error) {
+    tellHowFar();
+    throw error;
+  } finally {
+    release();
+  }
+}
+
+/**
+ * Where an interrupted dump ended: the key of its last whole line, undefined without one. A line
+ * that was being written when it ended is cut off, and so are the parts of a collection that is not complete.
+ */
+export function cutToWholeLines(file: string): Uint8Array | undefined {
+  const descriptor = openSync(file, 'r+');
+  try {
+    for (let { size } = statSync(file); ;) {
+      const { begin, end, item } = lastLine(descriptor, size);
+      const isWhole = item === undefined || isEnd(item);
+      size = isWhole ? end : begin;
+      if (!isWhole) continue;
+      ftruncateSync(descriptor, size);
+      return item?.key;
+    }
+  } finally {
+    closeSync(descriptor);
+  }
+}
+
+/** The last whole line among the first `size` bytes, and where it begins and ends; without one both are 0. */
+function lastLine(
+  descriptor: number,
+  size: number,
+): { readonly begin: number; readonly end: number; readonly item?: Item } {
+  // From the end backwards until a whole line is in sight; a line is at most a few MiB.
+  for (let length = Math.min(size, tailBytes); ; length = Math.min(size, length * 2)) {
+    const tail = Buffer.alloc(length);
+    readSync(descriptor, tail, 0, length, size - length);
+    const end = tail.lastIndexOf(newline);
+    const begin = end < 1 ? -1 : tail.lastIndexOf(newline, end - 1);
+    if (length < size && begin < 0) continue;
+    if (end < 0) return { begin: 0, end: 0 };
+    const item = parseLine(tail.toString('utf8', begin + 1, end), 0);
+    return { begin: size - length + begin + 1, end: size - length + end + 1, item };
+  }
+}
+
+async function runDump(
+  client: QuorateClient,
+  file: string | undefined,
+  flags: DumpFlags,
+): Promise<void> {
+  const prefix = Buffer.from(flags.prefix, 'utf8');
+  const after = flags.after === undefined ? undefined : keyOf(flags.after);
+  if (file === undefined) {
+    if (flags.resume === true)
+      throw new UsageError('--resume needs the file of the interrupted dump');
+    const write: WriteText = async (text) => {
+      if (!process.stdout.write(text)) await once(process.stdout, 'drain');
+    };
+    await dump(client, write, { prefix, afterKey: after });
+    return;
+  }
+  const target = new DumpFile(file);
+  const interrupted = flags.resume === true ? target.findInterrupted() : undefined;
+  const afterKey = (interrupted === undefined ? undefined : cutToWholeLines(interrupted)) ?? after;
+  const output = await target.open(interrupted);
+  const shown = process.stderr.isTTY;
+  const tellIncomplete = (): void => {
+    const remedy = target.isResumable ? `: --resume continues ${target.partialPath}` : '';
+    console.error(`${shown ? '\n' : ''}the dump is incomplete${remedy}`);
+  };
+  const release = onInterrupt(tellIncomplete);
+  try {
+    const records = await dump(client, (text) => output.appendFile(text), {
+      prefix,
+      afterKey,
+      onProgress: (count) => {
+        if (shown) process.stderr.write(`\r${count} records`);
+      },
+    });
+    await target.commit(output);
+    if (shown) process.stderr.write('\r');
+    console.error(`${records} records dumped to ${file}`);
+  } catch (error) {
+    tellIncomplete();
+    throw error;
+  } finally {
+    release();
+    await output.close();
+  }
+}

@@ -1,0 +1,112 @@
+/** `quorate kv txn`: a transaction as JSON. */
+import { readFileSync } from 'node:fs';
+import type { Command } from 'commander';
+import type { OperationMessage, OperationResultMessage } from '../../../proto/messages.js';
+import type { QuorateClient } from '../../client/index.js';
+import { JsonFields, parseJson, textOf } from './json-input.js';
+import { withClient, withClientFlags, type ClientFlags } from '../options.js';
+import { ExitCode, kvJson, printJson, UsageError } from '../output.js';
+
+type Txn = Parameters<QuorateClient['txn']>[0];
+
+const txnHelp = `
+The transaction is JSON, from the argument or from standard input ("-"):
+  {"compare": [{"key": "a{x}", "revision": 3}, {"key": "b{x}", "exists": false}, {"key": "c{x}", "value": "v"}],
+   "then":    [{"put": {"key": "a{x}", "value": "1"}}, {"delete": {"key": "c{x}"}}, {"increment": {"key": "n{x}", "delta": 2}}],
+   "else":    [{"get": {"key": "a{x}"}}]}
+"put" also takes ttl_ms, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
+For other bytes than text use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
+
+export function addTxn(kv: Command): void {
+  withClientFlags(
+    kv
+      .command('txn <json>')
+      .description('run one of two lists of operations, depending on comparisons'),
+  )
+    .addHelpText('after', txnHelp)
+    .action((json: string, flags: ClientFlags) =>
+      withClient(flags, async (client) => {
+        const text = json === '-' ? textOf(readFileSync(0), 'the transaction') : json;
+        const reply = await client.txn(parseTxn(text));
+        const results = (reply.results ?? []).map(resultJson);
+        printJson({ succeeded: reply.succeeded, revision: reply.revision, results });
+        if (!reply.succeeded) process.exitCode = ExitCode.error;
+      }),
+    );
+}
+
+function resultJson(result: OperationResultMessage): Record<string, unknown> {
+  if (result.get) return { get: result.get.kv ? kvJson(result.get.kv) : null };
+  if (result.put) return { put: { applied: result.put.applied, revision: result.put.revision } };
+  if (result.delete)
+    return { delete: { applied: result.delete.applied, existed: result.delete.existed } };
+  return { increment: { value: result.increment?.value } };
+}
+
+/** Throws UsageError that names what is wrong. */
+export function parseTxn(text: string): Txn {
+  try {
+    const parsed = parseJson(text, 'the transaction');
+    const fields = new JsonFields(parsed, 'the transaction', ['compare', 'then', 'else']);
+    return {
+      compare: fields.list('compare').map(parseCompare),
+      then: fields.list('then').map((each) => parseOperation(each, 'then')),
+      else: fields.list('else').map((each) => parseOperation(each, 'else')),
+    };
+  } catch (error) {
+    throw error instanceof UsageError ? new UsageError(`${error.message}\n${txnHelp}`) : error;
+  }
+}
+
+const keyNames = ['key', 'key_base64'];
+const valueNames = ['value', 'value_base64'];
+
+function parseCompare(compare: unknown): NonNullable<Txn['compare']>[number] {
+  const known = [...keyNames, 'exists', 'revision', ...valueNames];
+  const fields = new JsonFields(compare, '"compare"', known);
+  const condition = {
+    exists: fields.boolean('exists') ?? null,
+    revision: fields.integer('revision', 0) ?? null,
+    value: fields.optionalBytes('value') ?? null,
+  };
+  if (Object.values(condition).filter((given) => given !== null).length !== 1)
+    throw new UsageError('"compare" needs one of exists, revision and value for each key');
+  return { key: fields.bytes('key'), ...condition };
+}
+
+function parseOperation(operation: unknown, list: string): OperationMessage {
+  const kinds = ['get', 'put', 'delete', 'increment'] as const;
+  const outer = new JsonFields(operation, `an operation of "${list}"`, kinds);
+  const [kind, second] = kinds.filter((name) => outer.has(name));
+  if (kind === undefined || second !== undefined)
+    throw new UsageError(`an operation of "${list}" must be one of ${kinds.join(', ')}`);
+  const fieldsOf = (...known: readonly string[]): JsonFields =>
+    outer.inner(kind, [...keyNames, ...known]);
+  switch (kind) {
+    case 'get':
+      return { get: { key: fieldsOf().bytes('key') } };
+    case 'put': {
+      const fields = fieldsOf(...valueNames, 'ttl_ms', 'if_absent', 'if_revision');
+      return {
+        put: {
+          key: fields.bytes('key'),
+          value: fields.bytes('value'),
+          ttlMs: fields.integer('ttl_ms', 0) ?? 0,
+          ifAbsent: fields.boolean('if_absent') ?? false,
+          ifRevision: fields.integer('if_revision', 0) ?? null,
+        },
+      };
+    }
+    case 'delete': {
+      const fields = fieldsOf('if_revision');
+      const ifRevision = fields.integer('if_revision', 0) ?? null;
+      return { delete: { key: fields.bytes('key'), ifRevision } };
+    }
+    case 'increment': {
+      const fields = fieldsOf('delta', 'ttl_ms');
+      const delta = fields.integer('delta', -Number.MAX_SAFE_INTEGER) ?? 1;
+      const ttlMs = fields.integer('ttl_ms', 0) ?? 0;
+      return { increment: { key: fields.bytes('key'), delta, ttlMs } };
+    }
+  }
+}

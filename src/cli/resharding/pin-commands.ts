@@ -1,0 +1,201 @@
+/** `quorate slot pin|unpin`: a busy key, or keys with a prefix, as a slot of their own. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import type { Command } from 'commander';
+import type { MigrationInfo, PinInfo, TopologyReply } from '../../../proto/messages.js';
+import { KvError, type QuorateClient } from '../../client/index.js';
+import { slotCount } from '../../slots/slot.js';
+import { carryOut } from '../cluster/metadata-change.js';
+import { isOpen } from './migration-progress.js';
+import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
+import {
+  formatBytes,
+  formatCount,
+  printTable,
+  showBytes,
+  Unhealthy,
+  UsageError,
+} from '../output.js';
+
+const pollMs = 200;
+/** Time in ms for which the asked node may not know a new pin yet. */
+const unheardMs = 10_000;
+
+interface PinFlags extends ClientFlags {
+  readonly prefix?: string;
+  readonly shard: string;
+  readonly wait?: boolean;
+}
+
+type UnpinFlags = Omit<PinFlags, 'shard'>;
+
+export function addPins(slot: Command): void {
+  withClientFlags(
+    slot
+      .command('pin [key]')
+      .description('give a busy key, or all keys with a prefix, a slot of their own'),
+  )
+    .option(
+      '--prefix <prefix>',
+      "pin all keys with this prefix instead of one key; it must contain a whole '{tag}'",
+    )
+    .requiredOption('--shard <id>', 'target shard')
+    .option('--wait', 'wait until the target shard has the keys')
+    .addHelpText(
+      'after',
+      `
+The new slot gets a number from ${slotCount} up and can migrate like any other. A transaction cannot
+include keys of other slots. With --wait the exit code is 3 if the keys could not be moved.`,
+    )
+    .action((key: string | undefined, flags: PinFlags) => {
+      const named = keysOf(key, flags.prefix);
+      const shard = parseInteger('--shard', flags.shard, 1, 0xffff_ffff);
+      return withClient(flags, async (client) => {
+        const { pin } = await carryOut(client, flags, { kind: 'pinKeys', ...named, shard });
+        if (flags.wait === true) await settled(client, pin, (each) => isThere(each, shard));
+      });
+    });
+  withClientFlags(slot.command('unpin [key]').description('return pinned keys to their hash slot'))
+    .option('--prefix <prefix>', 'pinned prefix, instead of a key')
+    .option('--wait', 'wait until the hash slot has the keys')
+    .action((key: string | undefined, flags: UnpinFlags) => {
+      const named = keysOf(key, flags.prefix);
+      return withClient(flags, async (client) => {
+        const { pin } = await carryOut(client, flags, { kind: 'unpinKeys', ...named });
+        if (flags.wait === true) await settled(client, pin, (each) => each === undefined);
+      });
+    });
+}
+
+function keysOf(
+  key: string | undefined,
+  prefix: string | undefined,
+): { readonly key: string; readonly isPrefix: boolean } {
+  const named = key ?? prefix;
+  if (named === undefined || (key !== undefined && prefix !== undefined))
+    throw new UsageError(
+      'name a key or a prefix, e.g. quorate slot pin user:42, or --prefix {user:42}',
+    );
+  const bytes = Buffer.from(named, 'utf8');
+  return { key: bytes.toString('base64'), isPrefix: prefix !== undefined };
+}
+
+function isThere(pin: PinInfo | undefined, shard: number): boolean {
+  return pin?.state === 'pinned' && pin.shardId === shard;
+}
+
+/** Rejects (exit code 3) when nothing is under way any more that would lead there. */
+async function settled(
+  client: QuorateClient,
+  slot: number | undefined,
+  isDone: (pin: PinInfo | undefined) => boolean,
+): Promise<void> {
+  const untilMs = Date.now() + unheardMs;
+  for (;;) {
+    const topology = await client.topology();
+    const pin = topology.pins.find((each) => each.slot === slot);
+    if (isDone(pin)) return;
+    const problem = problemOf(topology, pin);
+    if (problem !== undefined && (pin !== undefined || Date.now() > untilMs))
+      throw new Unhealthy(problem);
+    await sleep(pollMs);
+  }
+}
+
+function problemOf(
+  { slots, migrations }: TopologyReply,
+  pin: PinInfo | undefined,
+): string | undefined {
+  if (pin === undefined) return 'the pin no longer exists: it was unpinned meanwhile';
+  const { slot, state, shardId, hashSlot } = pin;
+  const home = slots.find(({ first, last }) => hashSlot >= first && hashSlot <= last);
+  // Its shard is at work on it, or a migration is.
+  if (state === 'pinning' || (state === 'unpinning' && shardId === home?.shardId)) return undefined;
+  const ofPin = migrations.filter((each) => holds(each, slot));
+  if (ofPin.some(isOpen)) return undefined;
+  const why = ofPin.at(-1)?.reason ?? '';
+  return (
+    `pin ${slot} stays with shard ${shardId}${why === '' ? '' : `: ${why}`}; ` +
+    (state === 'pinned'
+      ? `move it with quorate migration start --slots ${slot} --to N`
+      : 'repeat quorate slot unpin')
+  );
+}
+
+function holds({ slots }: MigrationInfo, slot: number): boolean {
+  return slots.some(({ first, last }) => slot >= first && slot <= last);
+}
+
+/** A pin as it is shown, with the content that the leader of its shard reports; null: no report. */
+export interface ShownPin {
+  readonly slot: number;
+  readonly key: string;
+  readonly prefix: boolean;
+  readonly hashSlot: number;
+  readonly shard: number;
+  readonly epoch: number;
+  readonly state: string;
+  readonly keys: number | null;
+  readonly bytes: number | null;
+}
+
+export async function shownPins(
+  client: QuorateClient,
+  pins: readonly PinInfo[],
+): Promise<readonly ShownPin[]> {
+  const held = new Map<number, { readonly keys: number; readonly bytes: number }>();
+  for (const shardId of new Set(pins.map((pin) => pin.shardId))) {
+    const slots = await slotsOf(client, shardId);
+    for (const { slot, keys, bytes } of slots) held.set(slot, { keys, bytes });
+  }
+  return pins.map(({ slot, key, prefix, hashSlot, shardId, epoch, state }) => {
+    const { keys = null, bytes = null } = held.get(slot) ?? {};
+    return {
+      slot,
+      key: showBytes(key),
+      prefix,
+      hashSlot,
+      shard: shardId,
+      epoch,
+      state,
+      keys,
+      bytes,
+    };
+  });
+}
+
+/** Gets the reports of the shards' leaders; a shard without a leader now has none. */
+async function slotsOf(
+  client: QuorateClient,
+  shardId: number,
+): Promise<readonly { readonly slot: number; readonly keys: number; readonly bytes: number }[]> {
+  try {
+    return (await client.shardFigures({ shardId, withSlots: true }, { timeoutMs: 2000 })).slots;
+  } catch (error) {
+    if (error instanceof KvError) return [];
+    throw error;
+  }
+}
+
+export function printPins(pins: readonly ShownPin[]): void {
+  printTable(
+    ['pin', 'keys that', 'hash slot', 'shard', 'epoch', 'state', 'keys', 'bytes'],
+    pins.map(({ slot, key, prefix, hashSlot, shard, epoch, state, keys, bytes }) => [
+      String(slot),
+      `${prefix ? 'begin with' : 'are'} ${key}`,
+      String(hashSlot),
+      String(shard),
+      String(epoch),
+      state,
+      keys === null ? '?' : formatCount(keys),
+      bytes === null ? '?' : formatBytes(bytes),
+    ]),
+  );
+}
+
+/** The pin that a key belongs to. */
+export function pinOfKey({ pins }: TopologyReply, key: Uint8Array): PinInfo | undefined {
+  return pins.find(({ key: pinned, prefix }) => {
+    const part = prefix ? key.subarray(0, pinned.byteLength) : key;
+    return Buffer.compare(part, pinned) === 0;
+  });
+}

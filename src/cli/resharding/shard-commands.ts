@@ -1,0 +1,185 @@
+/** `quorate shard ...`: the shards of a cluster, their replicas and leaders. */
+import { Command } from 'commander';
+import type { QuorateClient } from '../../client/index.js';
+import {
+  shardIn,
+  slotsOf,
+  readOverview,
+  topologyOf,
+  type GroupOverview,
+  type Overview,
+} from '../cluster/cluster-overview.js';
+import { groupRow } from '../cluster/cluster-status.js';
+import { change } from '../cluster/metadata-change.js';
+import {
+  parseInteger,
+  parseNumber,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from '../options.js';
+import { ExitCode, formatCount, printJson, printTable } from '../output.js';
+import { addReshaping } from './split-merge.js';
+
+interface NodeFlags extends ClientFlags {
+  readonly node: string;
+}
+
+interface TransferFlags extends ClientFlags {
+  readonly to?: string;
+}
+
+interface CreateFlags extends ClientFlags {
+  readonly replicas: string;
+}
+
+const idMax = 0xffff_ffff;
+const idOf = (text: string): number => parseInteger('shard', text, 1, idMax);
+const nodeOf = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
+
+export function shardCommand(): Command {
+  const shard = new Command('shard').addHelpText(
+    'after',
+    `
+Examples:
+  quorate shard show 3                          its replicas, leader and lag
+  quorate shard transfer-leader 3 --to 2        prefer node 2 as its leader
+  quorate shard add-replica 3 --node 5          add a replica; remove-replica removes one
+  quorate shard split 3 --wait                  move half of its slots to a new shard
+  quorate shard merge 3 --into 1,2 --wait       move its slots to others, then remove it`,
+  );
+  addLooks(shard);
+  addTransfer(shard);
+  addReplicas(shard);
+  addReshaping(shard);
+  return shard;
+}
+
+function addLooks(shard: Command): void {
+  withClientFlags(
+    shard.command('list').description('list all shards: slots, leader, replicas, keys'),
+  ).action((flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      const overview = await readOverview(client);
+      const groups = overview.groups.slice(1);
+      if (groups.some(({ problem }) => problem !== '')) process.exitCode = ExitCode.unhealthy;
+      if (flags.output === 'json') printJson(groups.map((group) => jsonOf(overview, group)));
+      else
+        printTable(
+          ['shard', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys'],
+          groups.map((group) => [
+            String(group.id),
+            ...groupRow(group, slotsOf(overview.topology, group.id)).slice(1),
+          ]),
+        );
+    }),
+  );
+  withClientFlags(
+    shard.command('show <shard>').description('show the slots and replicas of a shard'),
+  ).action((id: string, flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      show(await readOverview(client), idOf(id), flags.output);
+    }),
+  );
+}
+
+function show(overview: Overview, id: number, form: string): void {
+  shardIn(overview, id);
+  const group = overview.groups.find((each) => each.id === id);
+  if (group === undefined) return;
+  if (group.problem !== '') process.exitCode = ExitCode.unhealthy;
+  if (form === 'json') {
+    printJson(jsonOf(overview, group));
+    return;
+  }
+  const slots = slotsOf(overview.topology, id);
+  console.log(`shard ${id}, slots ${slots === '' ? 'none' : slots}\n`);
+  const nodes = [...new Set([...group.nodes, ...group.replicas.keys()])].sort((a, b) => a - b);
+  printTable(
+    ['node', 'replica', 'role', 'term', 'last', 'commit', 'applied', 'keys'],
+    nodes.map((node) => replicaRow(group, node)),
+  );
+  console.log(group.problem === '' ? '\nall replicas are complete' : `\n! ${group.problem}`);
+}
+
+function replicaRow({ replicas, leader }: GroupOverview, node: number): string[] {
+  const status = replicas.get(node);
+  if (status === undefined) return [String(node), '', 'missing, or no answer', '', '', '', '', ''];
+  const { term, lastIndex, commitIndex, appliedIndex, keys } = status;
+  const isLearner = leader?.status.learners.includes(node) === true;
+  return [
+    String(node),
+    String(status.replicaId),
+    status.restoring ? 'restoring' : isLearner ? 'learner' : status.role,
+    String(term),
+    ...[lastIndex, commitIndex, appliedIndex].map(String),
+    formatCount(keys),
+  ];
+}
+
+function jsonOf({ topology }: Overview, group: GroupOverview): object {
+  return {
+    id: group.id,
+    slots: topology.slots.filter(({ shardId }) => shardId === group.id),
+    leader: group.leader?.node ?? null,
+    nodes: group.nodes,
+    present: group.present,
+    replication: group.replication,
+    problem: group.problem,
+    replicas: [...group.replicas].map(([node, status]) => ({ node, status })),
+  };
+}
+
+function addTransfer(shard: Command): void {
+  withClientFlags(
+    shard
+      .command('transfer-leader <shard>')
+      .description('make another replica the leader, and prefer it from then on'),
+  )
+    .option('--to <node>', 'new leader (default: most up-to-date replica)')
+    .addHelpText('after', '\nLeadership returns to that node whenever it can lead.')
+    .action((id: string, flags: TransferFlags) =>
+      withClient(flags, (client) => transfer(client, idOf(id), flags)),
+    );
+}
+
+async function transfer(client: QuorateClient, id: number, flags: TransferFlags): Promise<void> {
+  const topology = await topologyOf(client);
+  const { nodes, replicas } = shardIn({ topology }, id);
+  const to = flags.to === undefined ? 0 : nodeOf('--to', flags.to);
+  // First what stays: the shard would hand leadership back to the one that was named before.
+  if (to > 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: to });
+  const toReplica = to > 0 ? (replicas[nodes.indexOf(to)] ?? 0) : 0;
+  const { leaderNode } = await client.transferLeader({ groupId: id, toReplica });
+  if (to === 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: leaderNode });
+  if (flags.output === 'json') printJson({ shard: id, leader: leaderNode });
+  else console.log(`ok, node ${leaderNode} leads shard ${id}`);
+}
+
+function addReplicas(shard: Command): void {
+  withClientFlags(
+    shard.command('create').description('add a shard, empty until slots are migrated to it'),
+  )
+    .requiredOption('--replicas <n>', 'number of replicas, 1 to 7, each on a different host')
+    .action((flags: CreateFlags) =>
+      withClient(flags, async (client) => {
+        const replication = parseNumber('--replicas', flags.replicas);
+        await change(client, flags, { kind: 'createShard', replication });
+      }),
+    );
+  for (const [name, kind, description] of [
+    ['add-replica', 'addReplica', 'add a replica on a node that has none of this shard'],
+    ['remove-replica', 'removeReplica', 'remove the replica on a node'],
+  ] as const)
+    withClientFlags(shard.command(`${name} <shard>`).description(description))
+      .requiredOption('--node <id>', 'the node')
+      .action((id: string, flags: NodeFlags) =>
+        withClient(flags, async (client) => {
+          await change(client, flags, {
+            kind,
+            shard: idOf(id),
+            node: nodeOf('--node', flags.node),
+          });
+        }),
+      );
+}

@@ -1,0 +1,76 @@
+/** `quorate shard split|merge|remove`: more shards, fewer shards. */
+import type { Command } from 'commander';
+import type { QuorateClient } from '../../client/index.js';
+import { carryOut, change, follow } from '../cluster/metadata-change.js';
+import { followMigrations } from './migration-progress.js';
+import {
+  parseInteger,
+  parseNumber,
+  withClient,
+  withClientFlags,
+  type ClientFlags,
+} from '../options.js';
+
+interface SplitFlags extends ClientFlags {
+  readonly into: string;
+  readonly replicas?: string;
+  readonly wait?: boolean;
+}
+
+interface MergeFlags extends ClientFlags {
+  readonly into: string;
+  readonly wait?: boolean;
+}
+
+const idOf = (text: string): number => parseInteger('shard', text, 1, 0xffff_ffff);
+
+export function addReshaping(shard: Command): void {
+  withClientFlags(
+    shard.command('split <shard>').description('move equal shares of its slots to new shards'),
+  )
+    .option('--into <n>', 'number of shards after the split, including this one, 2 to 64', '2')
+    .option('--replicas <n>', 'replicas of each new shard (default: as many as this shard has)')
+    .option('--wait', 'show the progress until the slots have moved')
+    .action((id: string, flags: SplitFlags) => {
+      const command = {
+        kind: 'splitShard',
+        shard: idOf(id),
+        into: parseNumber('--into', flags.into),
+        ...(flags.replicas === undefined
+          ? {}
+          : { replication: parseNumber('--replicas', flags.replicas) }),
+      };
+      return withClient(flags, (client) => reshape(client, flags, command));
+    });
+  withClientFlags(
+    shard
+      .command('merge <shard>')
+      .description('move all its slots to other shards, then remove it'),
+  )
+    .requiredOption('--into <shards>', 'shards that get equal shares of the slots, e.g. 2,3')
+    .option('--wait', 'show the progress until the shard is removed')
+    .action((id: string, flags: MergeFlags) => {
+      const into = flags.into
+        .split(',')
+        .map((text) => parseInteger('--into', text, 1, 0xffff_ffff));
+      const command = { kind: 'mergeShard', shard: idOf(id), into };
+      return withClient(flags, (client) => reshape(client, flags, command));
+    });
+  withClientFlags(
+    shard.command('remove <shard>').description('remove a shard that has no slots'),
+  ).action((id: string, flags: ClientFlags) =>
+    withClient(flags, (client) => change(client, flags, { kind: 'removeShard', shard: idOf(id) })),
+  );
+}
+
+async function reshape(
+  client: QuorateClient,
+  flags: ClientFlags & { readonly wait?: boolean },
+  command: object,
+): Promise<void> {
+  const issued = await carryOut(client, flags, command);
+  if (flags.wait !== true) return;
+  const { migrations = [] } = issued;
+  if (migrations.length > 0) await followMigrations(client, flags, migrations);
+  await follow(client, flags, issued);
+}

@@ -1,0 +1,216 @@
+/** `quorate auth ...`: users, what they may do, and the tokens by which the cluster knows them. */
+import { Command } from 'commander';
+import { Access } from '../../auth/access.js';
+import type { Rights, Role } from '../../auth/rights.js';
+import type { QuorateClient } from '../../client/index.js';
+import { messageOf } from '../../errors.js';
+import { addToken, nodesWithoutTls } from './auth-steps.js';
+import { change } from '../cluster/metadata-change.js';
+import { withClient, withClientFlags, type ClientFlags } from '../options.js';
+import { printJson, printTable, showBytes, Unhealthy, UsageError } from '../output.js';
+import { dayMs, parseDurationMs } from '../duration.js';
+
+interface RoleFlags extends ClientFlags {
+  readonly read?: readonly string[];
+  readonly write?: readonly string[];
+  readonly backup?: boolean;
+  readonly operate?: boolean;
+}
+
+interface UserFlags extends ClientFlags {
+  readonly role: readonly string[];
+}
+
+interface TokenFlags extends ClientFlags {
+  readonly days: string;
+}
+
+export function authCommand(): Command {
+  const auth = new Command('auth').addHelpText(
+    'after',
+    `
+Examples:
+  quorate auth role set shop --read shop/ --write shop/cart/
+  quorate auth user add ann --role shop
+  quorate auth token add ann --days 90      prints the token, once
+  quorate auth test ann write shop/cart/7
+  quorate auth enable`,
+  );
+  addSwitches(auth);
+  addRoles(auth.command('role').description('manage roles: what users may do'));
+  addUsers(auth.command('user').description('manage users'));
+  addTokens(auth.command('token').description('manage tokens'));
+  addTest(auth);
+  return auth;
+}
+
+function addSwitches(auth: Command): void {
+  withClientFlags(
+    auth.command('enable').description('check the rights of all users from now on'),
+  ).action((flags: ClientFlags) =>
+    withClient(flags, async (client) => {
+      checkOperator(await client.rights());
+      await checkTls(client);
+      await change(client, flags, { kind: 'enableRights', enabled: true });
+    }),
+  );
+  withClientFlags(
+    auth.command('disable').description('let everyone who reaches a node do everything'),
+  ).action((flags: ClientFlags) =>
+    withClient(flags, (client) => change(client, flags, { kind: 'enableRights', enabled: false })),
+  );
+  withClientFlags(auth.command('list').description('show roles, users and tokens')).action(
+    (flags: ClientFlags) =>
+      withClient(flags, async (client) => {
+        const rights = await client.rights();
+        if (flags.output === 'json') printJson(rights);
+        else printRights(rights);
+      }),
+  );
+}
+
+/** Without one, only the folder of a node would help later. */
+function checkOperator(rights: Rights): void {
+  if (rights.users.some(({ name }) => new Access(name, rights, () => undefined).has('operate')))
+    return;
+  throw new Unhealthy(
+    'no user could change the cluster any more: give yourself a role with --operate (quorate auth role set, ' +
+      'quorate auth user add) and a token (quorate auth token add), then enable rights',
+  );
+}
+
+async function checkTls(client: QuorateClient): Promise<void> {
+  const plain = await nodesWithoutTls(client);
+  if (plain.length > 0)
+    throw new Unhealthy(
+      `connections without TLS are open at node ${plain.join(', ')}: start each node with --tls DIR ` +
+        'and --tls-mode require, then enable rights',
+    );
+}
+
+function addRoles(role: Command): void {
+  withClientFlags(
+    role.command('set <name>').description('create a role, or replace what it allows'),
+  )
+    .option('--read <prefix...>', "may read keys with these prefixes ('': all keys)")
+    .option('--write <prefix...>', "may write keys with these prefixes ('': all keys)")
+    .option('--backup', 'may make backups of everything')
+    .option('--operate', 'may change the cluster, with its users and rights')
+    .action((name: string, flags: RoleFlags) => {
+      const { read = [], write = [], backup = false, operate = false } = flags;
+      const role = { name, read: read.map(base64), write: write.map(base64), backup, operate };
+      return withClient(flags, (client) => change(client, flags, { kind: 'setRole', ...role }));
+    });
+  withClientFlags(
+    role.command('remove <name>').description('remove a role that no user has'),
+  ).action((name: string, flags: ClientFlags) =>
+    withClient(flags, (client) => change(client, flags, { kind: 'removeRole', name })),
+  );
+}
+
+function addUsers(user: Command): void {
+  withClientFlags(user.command('add <name>').description('add a user, or replace its roles'))
+    .requiredOption('--role <name...>', 'what the user may do')
+    .action((name: string, flags: UserFlags) =>
+      withClient(flags, (client) =>
+        change(client, flags, { kind: 'setUser', name, roles: flags.role }),
+      ),
+    );
+  withClientFlags(
+    user.command('remove <name>').description('remove a user with all its tokens'),
+  ).action((name: string, flags: ClientFlags) =>
+    withClient(flags, (client) => change(client, flags, { kind: 'removeUser', name })),
+  );
+}
+
+function addTokens(token: Command): void {
+  withClientFlags(
+    token.command('add <user>').description('make a token and print it: it is shown only once'),
+  )
+    .option(
+      '--days <duration>',
+      'lifetime, e.g. 90d or 12h (bare number: days); 0 never expires',
+      '365',
+    )
+    .action((user: string, flags: TokenFlags) => {
+      const days =
+        parseDurationMs('--days', flags.days, { unit: 'd', min: 0, max: 36_500 }) / dayMs;
+      return withClient(flags, async (client) => {
+        const made = await addToken(client, user, days);
+        if (flags.output === 'json') printJson(made);
+        else console.log(made.token);
+      });
+    });
+  withClientFlags(token.command('revoke <id>').description('end a token, also on open connections'))
+    .addHelpText('after', '\nThe id is the part between the first two dashes: qt-ID-...')
+    .action((text: string, flags: ClientFlags) => {
+      // Who has a leaked token at hand may give it whole.
+      const [, id = text] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
+      return withClient(flags, (client) => change(client, flags, { kind: 'removeToken', id }));
+    });
+}
+
+function addTest(auth: Command): void {
+  withClientFlags(
+    auth
+      .command('test <user> <right> [key]')
+      .description('tell whether a user may read or write a key, backup or operate'),
+  )
+    .addHelpText('after', '\nExit code 3 if not.')
+    .action((user: string, right: string, key: string | undefined, flags: ClientFlags) =>
+      withClient(flags, async (client) => {
+        const rights = await client.rights();
+        if (!rights.users.some(({ name }) => name === user))
+          throw new Unhealthy(`there is no user '${user}': see quorate auth list`);
+        const access = new Access(user, rights, () => undefined);
+        checkRight(access, right, key);
+        const allowed = `user '${user}' may ${[right, key].filter(Boolean).join(' ')}`;
+        if (flags.output === 'json') printJson({ user, right, key, allowed: true });
+        else console.log(rights.enabled ? allowed : `${allowed}; rights are off: everyone may`);
+      }),
+    );
+}
+
+/** Throws with the text that the user would get. */
+function checkRight(access: Access, right: string, key: string | undefined): void {
+  const isOfKey = right === 'read' || right === 'write';
+  const isOther = right === 'backup' || right === 'operate';
+  if (!(isOfKey ? key !== undefined : isOther && key === undefined))
+    throw new UsageError('name a right: read KEY, write KEY, backup or operate');
+  try {
+    if (isOfKey) access.needKey(right, Buffer.from(key ?? ''));
+    else if (isOther) access.need(right);
+  } catch (error) {
+    throw new Unhealthy(messageOf(error));
+  }
+}
+
+function printRights({ enabled, roles, users, tokens }: Rights): void {
+  console.log(`rights are ${enabled ? 'on' : 'off: everyone may do everything'}`);
+  const others = ({ backup, operate }: Role): string =>
+    [backup ? 'backup' : '', operate ? 'operate' : ''].filter(Boolean).join(', ');
+  printTable(
+    ['role', 'read', 'write', 'may also'],
+    roles.map((role) => [role.name, shown(role.read), shown(role.write), others(role)]),
+  );
+  printTable(
+    ['user', 'roles'],
+    users.map(({ name, roles: has }) => [name, has.join(', ')]),
+  );
+  printTable(
+    ['token', 'user', 'expires'],
+    tokens.map(({ id, user, expiresAtMs }) => [
+      id,
+      user,
+      expiresAtMs === 0 ? 'never' : new Date(expiresAtMs).toISOString().slice(0, 10),
+    ]),
+  );
+}
+
+const base64 = (text: string): string => Buffer.from(text).toString('base64');
+
+function shown(prefixes: readonly string[]): string {
+  return prefixes
+    .map((prefix) => (prefix === '' ? '(all keys)' : showBytes(Buffer.from(prefix, 'base64'))))
+    .join(', ');
+}

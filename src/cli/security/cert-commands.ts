@@ -1,0 +1,205 @@
+/** `quorate cert ...`: makes the certificates of a cluster and of its users, and shows them. */
+import { X509Certificate } from 'node:crypto';
+import { existsSync, readFileSync } from 'node:fs';
+import { isIP } from 'node:net';
+import { dirname, join } from 'node:path';
+import { Command } from 'commander';
+import { findFirstToExpire, splitPem } from '../../auth/chain.js';
+import type * as issue from '../../auth/issue.js';
+import { parseForm } from '../options.js';
+import {
+  formatAge,
+  printJson,
+  printTable,
+  Unhealthy,
+  UsageError,
+  type OutputForm,
+} from '../output.js';
+import { shellQuote } from '../../config/shell-quote.js';
+import { dayMs, parseDurationMs } from '../duration.js';
+
+interface IssueFlags {
+  readonly days: string;
+  readonly force?: boolean;
+}
+
+interface SignedFlags extends IssueFlags {
+  readonly ca: string;
+}
+
+interface NodeFlags extends SignedFlags {
+  readonly tlsName: string;
+  readonly host?: string;
+}
+
+const daysMax = 36_500;
+/** As the cluster's users are called, too. */
+const userName = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$/;
+const hostName =
+  /^(?=.{1,253}$)[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$/i;
+
+/** Other commands need not wait for the packages that make certificates. */
+const load = (): Promise<typeof issue> => import('../../auth/issue.js');
+
+export function certCommand(): Command {
+  const cert = new Command('cert').addHelpText(
+    'after',
+    `
+Examples:
+  quorate cert ca              make a CA in the folder quorate-ca
+  quorate cert node node-1     make the folder node-1 for \`quorate server --tls node-1\`
+  quorate cert user ann        make the folder ann for \`quorate status --tls ann\`
+  quorate cert show node-1     show whose certificate it is, and when it ends`,
+  );
+  withIssueFlags(cert.command('ca [directory]'), '3650')
+    .description('make a CA, which signs all certificates of a cluster (default: quorate-ca)')
+    .action(makeCa);
+  withIssueFlags(cert.command('node [directory]'), '365')
+    .description('make the certificate of a node (default: node)')
+    .option('--ca <directory>', 'folder of the CA', 'quorate-ca')
+    .option('--tls-name <name>', "the nodes' option --tls-name", 'node.quorate')
+    .option('--host <names>', 'DNS names and IP addresses for clients that check these')
+    .action(makeNode);
+  withIssueFlags(cert.command('user <name> [directory]'), '365')
+    .description('make the certificate of a user (default: a folder of that name)')
+    .option('--ca <directory>', 'folder of the CA', 'quorate-ca')
+    .action(makeUser);
+  cert
+    .command('show <directory>')
+    .description('show the identity, issuer and end of a certificate')
+    .option('-o, --output <form>', 'output format: table or json', parseForm, 'table')
+    .action(show);
+  return cert;
+}
+
+function withIssueFlags(command: Command, days: string): Command {
+  return command
+    .option('--days <duration>', 'validity period, e.g. 90d or 36h (bare number: days)', days)
+    .option('--force', 'replace files that exist');
+}
+
+async function makeCa(directory = 'quorate-ca', flags: IssueFlags): Promise<void> {
+  const asked = issued(directory, flags);
+  await (await load()).createCa(asked);
+  tell(directory, 'ca.crt', 'ca.key');
+  const ca = directory === 'quorate-ca' ? '' : ` --ca ${shellQuote(directory)}`;
+  console.log(`next: quorate cert node node-1${ca}   for each node
+      quorate cert user ann${ca}      for each user
+Keep ${join(directory, 'ca.key')} secret and away from the nodes: with it anyone can become a node.`);
+}
+
+async function makeNode(directory = 'node', flags: NodeFlags): Promise<void> {
+  const { ca, tlsName } = flags;
+  const hosts = flags.host?.split(',').map((name) => name.trim()) ?? [];
+  for (const name of hosts)
+    if (isIP(name) === 0) checkName('--host', name, hostName, 'DNS names or IP addresses');
+  checkName('--tls-name', tlsName, hostName, 'a DNS name');
+  await (await load()).createNode({ ...issued(directory, flags), ca, tlsName, hosts });
+  tell(directory, 'tls.crt', 'tls.key, ca.crt');
+  const named = tlsName === 'node.quorate' ? '' : ` --tls-name ${tlsName}`;
+  console.log(
+    `next: copy ${directory} to the node's machine, and start the node with --tls ${shellQuote(directory)}${named}`,
+  );
+}
+
+async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]): Promise<void> {
+  const [directory = name, flags] = rest;
+  checkName(
+    'the name',
+    name,
+    userName,
+    'up to 63 letters (a to z), digits, dashes and underscores',
+  );
+  await (await load()).createUser({ ...issued(directory, flags), ca: flags.ca, name });
+  tell(directory, 'tls.crt', 'tls.key, ca.crt');
+  console.log(
+    `next: give ${directory} to ${name}, who calls quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
+  );
+}
+
+function issued(directory: string, { days, force = false }: IssueFlags): issue.Issued {
+  const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: daysMax });
+  return { directory, force, days: validityMs / dayMs };
+}
+
+function checkName(what: string, name: string, pattern: RegExp, rule: string): void {
+  if (!pattern.test(name)) throw new UsageError(`${what} must be ${rule}, got '${name}'`);
+}
+
+function tell(directory: string, certificate: string, others: string): void {
+  const { identity, ends } = factsOf(join(directory, certificate));
+  console.log(`made ${join(directory, certificate)} for ${identity}, valid until ${dayOf(ends)}`);
+  console.log(`     and beside it ${others}`);
+}
+
+interface Facts {
+  readonly identity: string;
+  readonly issuer: string;
+  /** The earliest expiry in the chain. */
+  readonly ends: Date;
+  /** The CA that expires then; undefined: the certificate itself. */
+  readonly limitedBy: string | undefined;
+}
+
+function factsOf(path: string): Facts {
+  const [own, ...chain] = read(path);
+  const caPath = join(dirname(path), 'ca.crt');
+  const trusted = caPath !== path && existsSync(caPath) ? read(caPath) : [];
+  const expiry = findFirstToExpire(own, chain, trusted);
+  const { subject, subjectAltName, issuer } = own;
+  const names = subjectAltName?.replaceAll(/(DNS|IP Address):/g, '');
+  return {
+    identity: names ?? subject.replace('CN=', ''),
+    issuer: issuer.replace('CN=', ''),
+    ends: new Date(expiry.atMs),
+    limitedBy: expiry.ca,
+  };
+}
+
+function read(path: string): [X509Certificate, ...X509Certificate[]] {
+  try {
+    const bytes = readFileSync(path);
+    // A file without a PEM block may be in DER.
+    const [first = bytes, ...rest] = splitPem(bytes.toString());
+    return [new X509Certificate(first), ...rest.map((block) => new X509Certificate(block))];
+  } catch (cause) {
+    throw new Error(`${path} is no certificate: copy or make it again`, { cause });
+  }
+}
+
+function show(directory: string, { output }: { readonly output: OutputForm }): void {
+  const path = ['tls.crt', 'ca.crt']
+    .map((name) => join(directory, name))
+    .find((each) => existsSync(each));
+  if (path === undefined)
+    throw new Error(
+      `${directory} has neither tls.crt nor ca.crt: name a folder made by \`quorate cert\``,
+    );
+  const { identity, issuer, ends, limitedBy } = factsOf(path);
+  const leftMs = ends.getTime() - Date.now();
+  if (output === 'json')
+    printJson({
+      identity,
+      issuer,
+      ends: ends.toISOString(),
+      ...(limitedBy !== undefined && { limitedBy }),
+    });
+  else {
+    printTable(
+      ['identity', 'issuer', 'ends', 'left'],
+      [[identity, issuer, dayOf(ends), leftMs < 0 ? 'expired' : formatAge(leftMs)]],
+    );
+    if (limitedBy !== undefined)
+      console.log(`the CA '${limitedBy}' expires on that day, before the certificate itself`);
+  }
+  if (leftMs < 0)
+    throw new Unhealthy(
+      limitedBy === undefined
+        ? `${path} expired on ${dayOf(ends)}: make a new one with \`quorate cert\` --force`
+        : `the CA '${limitedBy}' of ${path} expired on ${dayOf(ends)}: renew the CA and the certificate`,
+    );
+}
+
+function dayOf(date: Date): string {
+  return date.toISOString().slice(0, 10);
+}

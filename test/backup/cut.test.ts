@@ -1,0 +1,186 @@
+import { expect } from 'chai';
+import type { SlotInView } from '../../proto/backup-messages.js';
+import { takeCut, type ClusterCalls } from '../../src/backup/cut.js';
+import { chooseSlots, type ShardView } from '../../src/backup/cut-slots.js';
+import { Unhealthy } from '../../src/cli/output.js';
+import { KvError, type ErrorCode } from '../../src/errors.js';
+
+type State = Partial<SlotInView>;
+
+/** Views of the shards 1, 2 and so on, with these states of one slot. */
+function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[] {
+  return states.map((slots, n) => ({
+    shard: n + 1,
+    logTimeMs: 1000 + n,
+    untouched: 0,
+    slots: slots.map((state) => ({
+      ...{ slot: 5, epoch: 0, owned: false, handedTo: 0, change: 0, sum: 0, pins: [], ...state },
+    })),
+  }));
+}
+
+/** Shard from which each slot is read. */
+function chosen(views: readonly ShardView[]): Readonly<Record<number, number>> | undefined {
+  const slots = chooseSlots(views)?.map(({ saved, view }) => [saved.slot, view.shard]);
+  return slots && (Object.fromEntries(slots) as Record<number, number>);
+}
+
+describe('the view from which a slot is read', () => {
+  const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
+  const cases: readonly (readonly [string, readonly ShardView[], object | undefined])[] = [
+    ['is that of its owner', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
+    [
+      'is that of the new owner, once it has taken the slot',
+      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
+      { 5: 2 },
+    ],
+    [
+      'is that of the old owner until then',
+      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
+      { 5: 1 },
+    ],
+    ['is missing when the new owner has no view', viewsOf([{ epoch: 2, handedTo: 2 }]), undefined],
+    ['is missing when the old owner has no data any more', viewsOf([{ epoch: 2 }]), undefined],
+    ['is not needed for a slot that was never written', viewsOf([{ epoch: 0 }]), {}],
+    [
+      'may be another one for a pin than for its hash slot',
+      viewsOf(
+        [
+          { epoch: 1, owned: true, pins },
+          { slot: 16_384, epoch: 2 },
+        ],
+        [{ slot: 16_384, epoch: 2, owned: true }],
+      ),
+      { 5: 1, 16_384: 2 },
+    ],
+    [
+      'is not looked for when the hash slot has no such pin any more',
+      viewsOf([
+        { epoch: 1, owned: true },
+        { slot: 16_384, epoch: 1 },
+      ]),
+      { 5: 1 },
+    ],
+  ];
+  for (const [name, views, expected] of cases)
+    it(name, () => {
+      expect(chosen(views)).to.deep.equal(expected);
+    });
+});
+
+interface Answers {
+  readonly kept?: readonly boolean[];
+  readonly failure?: ErrorCode;
+  /** Empty slots of each shard. */
+  readonly untouched?: number;
+}
+
+/** Two shards. `kept`: what each attempt is told of the second one. */
+class FakeCluster implements ClusterCalls {
+  readonly open = new Set<string>();
+  attempts = 0;
+  private readonly answers: Answers;
+
+  constructor(answers: Answers) {
+    this.answers = answers;
+  }
+
+  leaders(): ReturnType<ClusterCalls['leaders']> {
+    this.attempts++;
+    return Promise.resolve({
+      clusterId: 'c',
+      leaders: new Map([
+        [1, 'a'],
+        [2, 'b'],
+      ]),
+    });
+  }
+
+  at: ClusterCalls['at'] = async (address, called, request) => {
+    const reply = await Promise.resolve(this.answer(address, called.path, request));
+    return called.reply.decode(called.reply.encode(reply as never));
+  };
+
+  pause = (): Promise<void> => Promise.resolve();
+  every = () => (): void => undefined;
+  wallMs = (): number => 7;
+  random = (): number => 0;
+
+  private answer(address: string, path: string, request: object): object {
+    const { kept = [], failure, untouched = address === 'a' ? 16_384 : 0 } = this.answers;
+    const { viewId = '' } = request as { viewId?: string };
+    if (path.endsWith('/Open')) {
+      if (address === 'b' && failure !== undefined)
+        throw new KvError('as the test wants', { code: failure, outcome: 'notApplied' });
+      this.open.add(`${address}${this.attempts}`);
+      return { viewId: `${address}${this.attempts}` };
+    }
+    if (path.endsWith('/Close')) this.open.delete(viewId);
+    const isKept = address === 'a' || kept[this.attempts - 1] !== false;
+    return path.endsWith('/Release')
+      ? { kept: isKept, logTimeMs: 1, slots: [], untouched, heldMs: 5 }
+      : {};
+  }
+}
+
+async function failureOf(cluster: FakeCluster, perShard = false): Promise<string> {
+  try {
+    await takeCut(cluster, perShard);
+    return '';
+  } catch (error) {
+    return String(error);
+  }
+}
+
+describe('one moment for all shards', () => {
+  it('is tried again until every shard has kept it, and leaves no view open', async () => {
+    const cluster = new FakeCluster({ kept: [false, false, true] });
+    const cut = await takeCut(cluster);
+    expect([cut.isConsistent, cut.takenMs, cut.heldMs]).to.deep.equal([true, 7, 5]);
+    expect(cluster.attempts).to.equal(3);
+    expect([...cluster.open]).to.deep.equal(['a3', 'b3']);
+    await cut.close();
+    expect(cluster.open.size).to.equal(0);
+  });
+
+  it('is given up after three attempts, and needs not be kept with --per-shard', async () => {
+    const cluster = new FakeCluster({ kept: [false, false, false] });
+    expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not hold.*--per-shard/);
+    expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
+    const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
+    expect(cut.isConsistent).to.equal(false);
+  });
+
+  it('cannot be had without nodes, and the error says just that', async () => {
+    const cluster = new FakeCluster({});
+    cluster.leaders = () => Promise.reject(new Unhealthy('no node listens there'));
+    expect(await failureOf(cluster)).to.equal('Unhealthy: no node listens there');
+  });
+
+  it('cannot be had while a restore has not brought all slots', async () => {
+    const cluster = new FakeCluster({ untouched: 8190 });
+    for (const perShard of [false, true])
+      expect(await failureOf(cluster, perShard)).to.match(/4 slots are in no shard yet.*restore/);
+    expect(cluster.open.size).to.equal(0);
+  });
+
+  it('leaves no view of an earlier attempt open when the last one is refused', async () => {
+    const cluster = new FakeCluster({ untouched: 8190 });
+    const ask = cluster.leaders.bind(cluster);
+    const refusal = new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
+    cluster.leaders = () => (cluster.attempts === 2 ? Promise.reject(refusal) : ask());
+    expect(await failureOf(cluster, true)).to.match(/revoked/);
+    expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 2]);
+  });
+
+  for (const [code, attempts, message] of [
+    ['KV_UNAVAILABLE', 3, /in 3 attempts.*as the test wants/],
+    ['KV_UNIMPLEMENTED', 1, /knows no backups.*install this program on every node/],
+    ['KV_FORBIDDEN', 1, /^KvError KV_FORBIDDEN/],
+  ] as const)
+    it(`cannot be had when a node answers ${code}`, async () => {
+      const cluster = new FakeCluster({ failure: code });
+      expect(await failureOf(cluster)).to.match(message);
+      expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, attempts]);
+    });
+});

@@ -1,0 +1,237 @@
+import { expect } from 'chai';
+import fc from 'fast-check';
+import { randomBytes } from 'node:crypto';
+import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { BackupFolder } from '../../src/backup/repository.js';
+import { PackReader } from '../../src/backup/packs.js';
+import { FolderStore } from '../../src/backup/stores/store.js';
+import { pruneBackups } from '../../src/backup/prune.js';
+import { checkBackup } from '../../src/backup/verify.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { KeyKind } from '../../storage/index.js';
+import { bytesOf, madeCut, text, type MadeSlot } from './support/fake-cut.js';
+
+const slotOfKey = { a: 15495, b: 3300 } as const;
+const small: readonly MadeSlot[] = [
+  { slot: slotOfKey.a, pieces: [[text('a', '1')]] },
+  { slot: slotOfKey.b, pieces: [[text('b', '2')]] },
+];
+
+describe('the files of backups', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
+  let count = 0;
+  const newFolder = (): BackupFolder =>
+    new BackupFolder(new FolderStore(join(directory, String(count++))));
+  after(() => {
+    rmSync(directory, { recursive: true });
+  });
+  const contentOf = async (folder: BackupFolder): Promise<ReadonlyMap<number, Buffer>> => {
+    const manifest = await folder.read();
+    const reader = new PackReader(folder.store, manifest);
+    const found = new Map<number, Buffer>();
+    for (const { slot, places } of manifest.slots) {
+      const blocks: Buffer[] = [];
+      for await (const block of reader.read(places)) blocks.push(block);
+      found.set(slot, Buffer.concat(blocks));
+    }
+    return found;
+  };
+  /** The message of the error; fails if there is none. */
+  const failure = async (work: Promise<unknown>): Promise<string> => {
+    const reason: unknown = await work.then(
+      () => undefined,
+      (error: unknown) => error,
+    );
+    expect(reason).to.be.instanceOf(Error);
+    return String(reason);
+  };
+
+  it('give back what was written, whatever the sizes', async () => {
+    const record = fc.record({
+      kind: fc.constantFrom(KeyKind.value, KeyKind.element, KeyKind.garbage),
+      key: fc.uint8Array({ minLength: 1, maxLength: 20 }),
+      change: fc.nat(),
+      stored: fc.oneof(
+        fc.uint8Array({ maxLength: 100 }),
+        fc.integer({ min: 0, max: 5000 }).map((length) => randomBytes(length)),
+      ),
+    });
+    const pieces = fc.array(fc.array(record, { maxLength: 5 }), { maxLength: 4 });
+    const sizes = { packBytesMax: 3000, blockBytes: 500 };
+    const slots = fc.uniqueArray(fc.record({ slot: fc.nat(16383), pieces }), {
+      maxLength: 8,
+      selector: ({ slot }) => slot,
+    });
+    await fc.assert(
+      fc.asyncProperty(slots, async (made) => {
+        const folder = newFolder();
+        await writeBackup(folder, madeCut(made), { sizes });
+        const wanted = new Map(
+          made.map((each) => [each.slot, Buffer.concat(each.pieces.map(bytesOf))]),
+        );
+        const found = await contentOf(folder);
+        expect(found.size).to.equal(wanted.size);
+        for (const [slot, bytes] of wanted) expect(found.get(slot)?.equals(bytes)).to.equal(true);
+        await checkBackup(folder, await folder.read());
+      }),
+      { numRuns: 50 },
+    );
+  });
+
+  it('divide a slot that is larger than a pack', async () => {
+    const folder = newFolder();
+    const value = randomBytes(1000);
+    const sizes = { packBytesMax: 8000, blockBytes: 500 };
+    const pieces = Array.from({ length: 10 }, (_, n) => [text(`{a}${n}`, value)]);
+    const { manifest } = await writeBackup(folder, madeCut([{ slot: slotOfKey.a, pieces }]), {
+      sizes,
+    });
+    expect(manifest.packs.length).to.equal(2);
+    expect(manifest.slots[0]?.places.length).to.equal(2);
+    expect(manifest.slots[0]?.keys).to.equal(10);
+  });
+
+  it('share what has not changed since an earlier backup', async () => {
+    const folder = newFolder();
+    await writeBackup(folder, madeCut(small));
+    const [a, b] = small as [MadeSlot, MadeSlot];
+    const changed = { ...b, change: 10, pieces: [[text('b', '3', 10)]] };
+    const pin = {
+      slot: 16384,
+      pin: { key: Buffer.from('a'), isPrefix: false },
+      pieces: [[text('a', '1')]],
+    };
+    const second = await writeBackup(folder, madeCut([a, changed]), { since: 'latest' });
+    expect(second.copied.map(({ slot }) => slot)).to.deep.equal([b.slot]);
+    await checkBackup(folder, await folder.read());
+    expect((await contentOf(folder)).get(a.slot)).to.deep.equal(bytesOf([text('a', '1')]));
+    // Keys move into a pin without a new change number of their hash slot.
+    const moved = [{ ...a, pieces: [] }, changed, pin];
+    const third = await writeBackup(folder, madeCut(moved), { since: 'latest' });
+    expect(third.copied.map(({ slot }) => slot)).to.have.members([a.slot, pin.slot]);
+  });
+
+  it('copy a slot whose change number came again with other data', async () => {
+    const folder = newFolder();
+    await writeBackup(folder, madeCut(small));
+    const [a, b] = small as [MadeSlot, MadeSlot];
+    const recovered = { ...b, pieces: [[text('b', '3')]] };
+    const next = await writeBackup(folder, madeCut([a, recovered]), { since: 'latest' });
+    expect(next.copied.map(({ slot }) => slot)).to.deep.equal([b.slot]);
+  });
+
+  it('lose nothing when backups are written and old ones removed at the same time', async () => {
+    const folder = newFolder();
+    const written = Array.from({ length: 5 }, () => writeBackup(folder, madeCut(small)));
+    await Promise.all([...written, folder.names().then(() => pruneBackups(folder, 1))]);
+    expect((await pruneBackups(folder, 1)).running).to.equal(undefined);
+    expect((await folder.names()).length).to.equal(1);
+    await checkBackup(folder, await folder.read());
+  });
+
+  it('lose nothing when the same records are written while old files are removed', async () => {
+    const folder = newFolder();
+    class SlowStore extends FolderStore {
+      override async remove(path: string): Promise<void> {
+        if (path.startsWith('data/')) await writeBackup(folder, madeCut(small));
+        await super.remove(path);
+      }
+    }
+    await writeBackup(folder, madeCut(small));
+    await writeBackup(folder, madeCut([]));
+    const { packs } = await pruneBackups(new BackupFolder(new SlowStore(folder.store.name)), 1);
+    expect(packs).to.be.greaterThan(0);
+    await checkBackup(folder, await folder.read());
+  });
+
+  it('are not complete when they were taken for those of a killed process', async () => {
+    const folder = newFolder();
+    const { sources, ...cut } = madeCut(small);
+    const backups = join(folder.store.name, 'backups');
+    const late = sources.map(({ saved, pieces }) => ({
+      saved,
+      pieces: async function* () {
+        // As if it had begun two days ago.
+        for (const name of readdirSync(backups)) await folder.abandon(name.replace('.begun', ''));
+        yield* pieces();
+      },
+    }));
+    const work = writeBackup(folder, { ...cut, sources: late });
+    expect(await failure(work)).to.match(/took more than a day, .* do not prune/);
+    expect(readdirSync(backups)).to.deep.equal([]);
+  });
+
+  it('name a flipped byte, a missing pack and a newer format', async () => {
+    const folder = newFolder();
+    const { manifest } = await writeBackup(folder, madeCut(small));
+    const pack = join(join(folder.store.name, 'data'), manifest.packs[0]?.sha256 ?? '');
+    const path = join(folder.store.name, 'backups', `${manifest.id}.json`);
+    const [packBytes, json] = [readFileSync(pack), readFileSync(path, 'utf8')];
+    for (let at = 0; at < packBytes.byteLength; at++) {
+      const flipped = Buffer.from(packBytes);
+      flipped[at] = (flipped[at] ?? 0) ^ 1;
+      writeFileSync(pack, flipped);
+      expect(await failure(checkBackup(folder, manifest))).to.match(
+        /pack \w+ is damaged: copy data/,
+      );
+    }
+    rmSync(pack);
+    expect(await failure(checkBackup(folder, manifest))).to.match(
+      /missing or incomplete: copy data/,
+    );
+    writeFileSync(path, json.replace('"keys":1', '"keys":2'));
+    expect(await failure(folder.read())).to.match(/manifest of backup \S+ is damaged/);
+    writeFileSync(path, json.replace('"format":1', '"format":2'));
+    expect(await failure(folder.read())).to.match(/format 2, .* a newer one/);
+  });
+
+  it('are never those of another cluster, or beside other files', async () => {
+    const folder = newFolder();
+    await writeBackup(folder, madeCut(small));
+    const other = writeBackup(folder, madeCut(small, 'other'));
+    expect(await failure(other)).to.match(/cluster 'made', and this is cluster 'other'/);
+    expect(await folder.names()).to.have.length(1);
+    const strange = newFolder();
+    mkdirSync(join(strange.store.name, 'raft'), { recursive: true });
+    expect(await failure(writeBackup(strange, madeCut(small)))).to.match(/name a new or empty/);
+    expect(readdirSync(strange.store.name)).to.deep.equal(['raft']);
+  });
+
+  it('say what to do when the disk is full, and leave earlier backups as they are', async () => {
+    const folder = newFolder();
+    await writeBackup(folder, madeCut(small));
+    class FullStore extends FolderStore {
+      override write(path: string, bytes: Uint8Array): Promise<void> {
+        const full = Object.assign(new Error('no space left on device'), { code: 'ENOSPC' });
+        return path.startsWith('data/') ? Promise.reject(full) : super.write(path, bytes);
+      }
+    }
+    const onFullDisk = new BackupFolder(new FullStore(folder.store.name));
+    expect(await failure(writeBackup(onFullDisk, madeCut(small)))).to.match(
+      /disk of .+ is full, .* quorate backup prune/,
+    );
+    expect(readdirSync(join(folder.store.name, 'backups'))).to.have.length(1);
+    await checkBackup(folder, await folder.read());
+  });
+
+  it('are removed when a backup fails', async () => {
+    const folder = newFolder();
+    const cut = madeCut(small);
+    const failing = {
+      saved: { slot: 1, epoch: 1, change: 1, shardSum: 1, logTimeMs: 1 },
+      pieces: async function* () {
+        yield await Promise.resolve(bytesOf([text('a', '1')]));
+        throw new Error('a node went away');
+      },
+    };
+    const work = writeBackup(folder, { ...cut, sources: [...cut.sources, failing] });
+    expect(await failure(work)).to.match(/a node went away/);
+    expect(await folder.names()).to.deep.equal([]);
+    expect(
+      readdirSync(join(folder.store.name, 'data')).filter((name) => name.endsWith('.part')),
+    ).to.deep.equal([]);
+    expect(await failure(folder.read())).to.match(/no complete backup/);
+  });
+});

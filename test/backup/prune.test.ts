@@ -1,0 +1,176 @@
+import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
+import { mkdtempSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { BackupFolder, manifestPath, markerPath } from '../../src/backup/repository.js';
+import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
+import { pruneBackups } from '../../src/backup/prune.js';
+import { folderAt } from '../../src/cli/backup/repository-commands.js';
+import { FolderStore } from '../../src/backup/stores/store.js';
+import { checkBackup } from '../../src/backup/verify.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { madeCut, text } from './support/fake-cut.js';
+import { MemoryStore } from './support/memory-store.js';
+
+const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
+const packPath = ({ packs }: Manifest): string => `data/${packs[0]?.sha256 ?? ''}`;
+
+describe('a directory of backups', () => {
+  let store: MemoryStore;
+  let folder: BackupFolder;
+  let warnings: string[];
+  const create = async (): Promise<Manifest> => (await writeBackup(folder, cut)).manifest;
+  const paths = (): readonly string[] => [...store.files.keys()].sort();
+  const pathsOf = (backup: Manifest): readonly string[] => [
+    manifestPath(backup.id),
+    packPath(backup),
+  ];
+  beforeEach(() => {
+    [store, warnings] = [new MemoryStore(), []];
+    folder = new BackupFolder(store, (line) => warnings.push(line));
+  });
+
+  it('keeps the files of others when it is pruned, and loses its own leftovers (D60)', async () => {
+    const [old, latest] = [await create(), await create()];
+    const others = [
+      ...['data/customers.csv', 'data/2026/orders.csv', `data/${'a'.repeat(64)}`],
+      ...['data/film.0123456789ab.part', 'backups/job.begun', 'backups/2026/list.json'],
+    ];
+    for (const path of others) await store.write(path, Buffer.alloc(100, 'x'));
+    store.copy(packPath(old), `data/${'b'.repeat(64)}`);
+    await store.write(`data/${'c'.repeat(64)}.0123456789ab.part`, Buffer.alloc(1));
+    await store.write(markerPath('20200101-000000-000-abcdef'), Buffer.alloc(0));
+    expect(await pruneBackups(folder, 1)).to.deep.equal({
+      backups: [old.id],
+      packs: 3,
+      running: undefined,
+    });
+    expect(paths()).to.have.members([...others, ...pathsOf(latest)]);
+  });
+
+  for (const other of ['notes.txt', 'data/customers.csv', 'data/2026/a.csv', 'backups/db.json'])
+    it(`is not begun beside ${other}`, async () => {
+      await store.write(other, Buffer.alloc(1));
+      await rejects(create(), /has other files and no backups/);
+      expect(paths()).to.deep.equal([other]);
+    });
+
+  it('is begun beside the packs of a first backup that failed', async () => {
+    await store.remove(manifestPath((await create()).id));
+    expect((await create()).id).to.equal((await folder.read()).id);
+  });
+
+  for (const name of ['before-upgrade', '00-kept', '20991231-000000-000-abcdef'])
+    it(`keeps a manifest that was copied to ${name}, and never takes it for the latest (D61)`, async () => {
+      const old = await create();
+      store.copy(manifestPath(old.id), manifestPath(name));
+      const latest = await create();
+      store.copy(manifestPath(old.id), manifestPath('21001231-000000-000-abcdef'));
+      expect((await folder.read()).id).to.equal(latest.id);
+      expect((await pruneBackups(folder, 1)).backups).to.deep.equal([old.id]);
+      await checkBackup(folder, await folder.read(name));
+      await checkBackup(folder, await folder.read(latest.id));
+    });
+
+  it('takes the new backup for the latest after one from a clock that was ahead (D61)', async () => {
+    const ahead = { ...(await create()), id: '20991231-235959-999-ffffff' };
+    await store.write(manifestPath(ahead.id), Buffer.from(encodeManifest(ahead)));
+    const latest = await create();
+    expect(warnings.join()).to.match(/ahead of this machine's clock/);
+    await pruneBackups(folder, 1);
+    expect(paths()).to.deep.equal(pathsOf(latest));
+  });
+
+  it('loses nothing to prune unless every manifest can be read (D60)', async () => {
+    const [, kept] = [await create(), await create(), await create()];
+    await store.write(manifestPath(kept.id), Buffer.from('{'));
+    const before = paths();
+    await rejects(pruneBackups(folder, 2), /manifest of backup \S+ is damaged/);
+    expect(paths()).to.deep.equal(before);
+  });
+
+  it('keeps older backups while the latest one lacks a pack (D60)', async () => {
+    const [old, latest] = [await create(), await create()];
+    await store.remove(packPath(latest));
+    await rejects(pruneBackups(folder, 1), /is missing or incomplete/);
+    expect(paths()).to.include.members(pathsOf(old));
+  });
+
+  for (const wrong of [1, 2, 3])
+    it(`keeps the data of a backup that listing ${wrong} of prune leaves out (D60)`, async () => {
+      const [, , latest] = [await create(), await create(), await create()];
+      const list = store.list.bind(store);
+      let listings = 0;
+      store.list = async (directory) => {
+        const found = new Map(await list(directory));
+        if (directory === 'backups' && ++listings === wrong) found.delete(`${latest.id}.json`);
+        return found;
+      };
+      const pruning = pruneBackups(folder, 1);
+      await (wrong === 1 ? pruning : rejects(pruning, /has stopped listing backup/));
+      expect(listings).to.be.at.least(wrong);
+      await checkBackup(folder, await folder.read(latest.id));
+    });
+
+  it('takes backups from credentials that may not delete, and is pruned with others', async () => {
+    const remove = store.remove.bind(store);
+    store.remove = () => Promise.reject(new Error('403 AccessDenied'));
+    const [old, latest] = [await create(), await create()];
+    expect(warnings[0]).to.match(/\.begun stays .*: 403 AccessDenied/);
+    store.remove = remove;
+    expect(await pruneBackups(folder, 1)).to.deep.equal({
+      backups: [old.id],
+      packs: 1,
+      running: undefined,
+    });
+    expect(paths()).to.have.members([...pathsOf(latest), markerPath(latest.id)]);
+  });
+
+  it('has no marker after a backup was aborted while a node did not answer', async () => {
+    const controller = new AbortController();
+    const sources = cut.sources.map(({ saved }) => ({
+      saved,
+      pieces: async function* (): AsyncGenerator<Uint8Array> {
+        controller.abort(new Error('stopped'));
+        yield await new Promise<Uint8Array>(() => undefined);
+      },
+    }));
+    await rejects(
+      writeBackup(folder, { ...cut, sources }, { signal: controller.signal }),
+      /stopped/,
+    );
+    expect(paths()).to.deep.equal([]);
+  });
+
+  for (const name of ['gs://bucket/x', 'S3://bucket', 's3:/bucket', 'https://host/x', ''])
+    it(`cannot be named '${name}'`, () => rejects(folderAt(name), /neither a directory nor s3:/));
+
+  describe('on disk', () => {
+    let directory = '';
+    beforeEach(() => {
+      directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
+      folder = new BackupFolder(new FolderStore(join(directory, 'new')));
+    });
+    afterEach(() => {
+      rmSync(directory, { recursive: true });
+    });
+
+    it('can be read only by its owner', async () => {
+      await create();
+      const names = readdirSync(directory, { recursive: true, encoding: 'utf8' });
+      const modes = names.map((name) => statSync(join(directory, name)).mode & 0o077);
+      expect(modes).to.deep.equal([0, 0, 0, 0, 0]);
+    });
+
+    it('is not pruned while a manifest is a link to a missing file (D60)', async () => {
+      const ids = [(await create()).id, (await create()).id];
+      symlinkSync(join(directory, 'unmounted'), join(folder.store.name, manifestPath('kept')));
+      await rejects(
+        pruneBackups(folder, 1),
+        /lists backups\/kept.json, but the file cannot be found/,
+      );
+      expect(await folder.names()).to.deep.equal(ids);
+    });
+  });
+});

@@ -1,0 +1,161 @@
+import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
+import { randomBytes } from 'node:crypto';
+import { setImmediate as nextTurn } from 'node:timers/promises';
+import { MiB } from '../../src/bytes.js';
+import { BackupFolder } from '../../src/backup/repository.js';
+import type { Manifest } from '../../src/backup/manifest.js';
+import { PackReader } from '../../src/backup/packs.js';
+import { savedItems } from '../../src/backup/read-items.js';
+import type { Cut } from '../../src/backup/slot-source.js';
+import { checkBackup } from '../../src/backup/verify.js';
+import { ViewReader } from '../../src/backup/snapshot-reader.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { wordsOf } from '../../src/cli/kv/collection-parts.js';
+import { encodeValue } from '../../src/shard/apply/value-codec.js';
+import { birthBytes, encodeElement } from '../../src/shard/values/element-codec.js';
+import { KeyKind } from '../../storage/index.js';
+import { bytesOf, madeCut, text, type MadeSlot } from './support/fake-cut.js';
+import { MemoryStore } from './support/memory-store.js';
+
+const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
+
+/** Each slot changes on one of six nights, so neighbouring slots end up in different packs. */
+function slotsOfNight(night: number): readonly MadeSlot[] {
+  return Array.from({ length: 280 }, (_, slot) => {
+    const change = slot % 7 <= night ? slot % 7 : 0;
+    return { slot, change, pieces: [[text(`key-${slot}`, `value ${slot} of night ${change}`)]] };
+  });
+}
+
+describe('reading a backup', () => {
+  let store: MemoryStore;
+  let folder: BackupFolder;
+  const create = async (slots: readonly MadeSlot[]): Promise<Manifest> =>
+    (await writeBackup(folder, madeCut(slots), { since: 'latest' })).manifest;
+  const printed = async (manifest: Manifest): Promise<readonly Buffer[]> => {
+    const values: Buffer[] = [];
+    for await (const { value } of savedItems(folder, manifest, Buffer.alloc(0)))
+      values.push(Buffer.from(value));
+    return values;
+  };
+  beforeEach(() => {
+    store = new MemoryStore();
+    folder = new BackupFolder(store);
+  });
+
+  it('fetches each pack once after six incremental backups', async () => {
+    for (let night = 0; night <= 6; night++) await create(slotsOfNight(night));
+    const manifest = await folder.read();
+    const packBytes = manifest.packs.map(({ bytes }) => bytes);
+    expect(packBytes.length).to.be.greaterThan(20);
+    store.packReads = [];
+    expect((await printed(manifest)).map(String)).to.deep.equal(
+      manifest.slots.map(({ slot }) => `value ${slot} of night ${slot % 7}`),
+    );
+    expect(store.packReads).to.have.length(packBytes.length);
+    expect(sum(store.packReads)).to.be.at.most(sum(packBytes));
+    store.packReads = [];
+    await checkBackup(folder, manifest);
+    expect(store.packReads).to.deep.equal(packBytes);
+  });
+
+  it('fetches a bounded window ahead, and leaves out large gaps', async () => {
+    const { packs, slots } = await create([{ slot: 1, pieces: [[text('a', randomBytes(MiB))]] }]);
+    const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
+    const path = `data/${packs[0]?.sha256 ?? ''}`;
+    const block = (await store.read(path, { from, length })) ?? Buffer.alloc(0);
+    await store.write(path, Buffer.concat(Array.from({ length: 20 }, () => block)));
+    const plan = Array.from({ length: 10 }, (_, n) => ({
+      places: [[0, 2 * n * length, length] as [number, number, number]],
+    }));
+    const reader = new PackReader(store, { packs, slots: plan });
+    store.packReads = [];
+    const fetched: number[] = [];
+    for (const { places } of plan)
+      for await (const records of reader.read(places))
+        if (records.byteLength > MiB) fetched.push(sum(store.packReads) / length);
+    expect(fetched).to.deep.equal([7, 7, 7, 7, 7, 7, 7, 10, 10, 10]);
+  });
+
+  it('prints a collection of many short elements in lines that a transaction can hold', async () => {
+    const [count, change, birth] = [2500, 1, Buffer.alloc(birthBytes, 7)];
+    const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
+    bytes.writeBigUInt64BE(BigInt(count), birthBytes);
+    const state = { revision: change, ordinal: 0, expiresAtMs: 0 };
+    const stored = encodeValue({ ...state, type: 'set', isExpanded: true, bytes });
+    const elements = Array.from({ length: count }, (_, n) => ({
+      kind: KeyKind.element,
+      key: Buffer.concat([birth, Buffer.alloc(4), Buffer.from(String(n))]),
+      change,
+      stored: encodeElement({ type: 'set', change, content: Buffer.alloc(0) }),
+    }));
+    const head = { kind: KeyKind.value, key: Buffer.from('a'), change, stored };
+    const lines = await printed(await create([{ slot: 15_495, pieces: [[head, ...elements]] }]));
+    expect(lines.map((line) => wordsOf(line).length)).to.deep.equal([1000, 1000, 500]);
+  });
+
+  const one: readonly MadeSlot[] = [{ slot: 1, pieces: [[text('a', '1')]] }];
+
+  for (const field of ['sum', 'keys', 'bytes'] as const)
+    it(`fails verification if a slot differs from the manifest in its ${field}`, async () => {
+      const manifest = await create(one);
+      const slots = manifest.slots.map((slot) => ({ ...slot, [field]: slot[field] + 1 }));
+      await rejects(checkBackup(folder, { ...manifest, slots }), /slot 1 of backup \S+ has 1 keys/);
+    });
+
+  it('fails for a pack that was cut short', async () => {
+    const manifest = await create(one);
+    const path = `data/${manifest.packs[0]?.sha256 ?? ''}`;
+    await store.write(path, (await store.read(path, { from: 0, length: 30 })) ?? Buffer.alloc(0));
+    await rejects(printed(manifest), /is missing or incomplete/);
+    await rejects(create(one), /is missing or incomplete/);
+  });
+
+  it('is part of create, which fails if the store has changed a pack', async () => {
+    const write = store.write.bind(store);
+    store.write = (path, bytes) =>
+      write(path, path.startsWith('data/') ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
+    await rejects(create(one), /pack \w+ is damaged/);
+    expect(await folder.names()).to.deep.equal([]);
+  });
+});
+
+describe('reading the view of a node', () => {
+  /** A node whose replies are full after `perReply` slots. It adds each slot that it sends to `sent`. */
+  function cutOf(slots: readonly MadeSlot[], perReply: number, sent: number[]): Cut {
+    const reader = new ViewReader(
+      slots.map(({ slot }) => slot),
+      async (asked) => {
+        await nextTurn();
+        const parts = asked.slice(0, perReply).map((slot) => {
+          sent.push(slot);
+          const records = bytesOf(slots[slot]?.pieces.flat() ?? []);
+          return { slot, records, next: new Uint8Array(), end: true };
+        });
+        return { parts };
+      },
+    );
+    const cut = madeCut(slots);
+    const sources = cut.sources.map(({ saved }) => ({
+      saved,
+      pieces: () => reader.pieces(saved.slot),
+      skip: () => {
+        reader.skip(saved.slot);
+      },
+    }));
+    return { ...cut, sources };
+  }
+
+  for (const perReply of [1, 5, 1000])
+    it(`fetches each changed slot once and no other, with up to ${perReply} slots in a reply`, async () => {
+      const folder = new BackupFolder(new MemoryStore());
+      for (const [night, count] of [280, 40].entries()) {
+        const sent: number[] = [];
+        const cut = cutOf(slotsOfNight(night), perReply, sent);
+        const { copied } = await writeBackup(folder, cut, { since: 'latest' });
+        expect(sent).to.have.length(count);
+        expect(sent).to.have.members(copied.map(({ slot }) => slot));
+      }
+    });
+});

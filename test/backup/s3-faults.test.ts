@@ -1,0 +1,180 @@
+import { expect } from 'chai';
+import { rejects } from 'node:assert/strict';
+import type { IncomingMessage } from 'node:http';
+import { BackupFolder } from '../../src/backup/repository.js';
+import { pruneBackups } from '../../src/backup/prune.js';
+import { networkFailure } from '../../src/backup/stores/s3-replies.js';
+import { signRequest } from '../../src/backup/stores/s3-signature.js';
+import { S3Store } from '../../src/backup/stores/s3-store.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { BucketServer, errorOf, type Fault } from './support/bucket-server.js';
+import { madeCut, text } from './support/fake-cut.js';
+
+const keys = { AWS_ACCESS_KEY_ID: 'id', AWS_SECRET_ACCESS_KEY: 'secret' };
+const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
+const page = (content: string): string => `<ListBucketResult>${content}</ListBucketResult>`;
+const lastPage = '<IsTruncated>false</IsTruncated>';
+
+describe('the client of S3', () => {
+  const server = new BucketServer();
+  let [service, nowMs] = ['', 0];
+  let warnings: string[] = [];
+  const open = (name = 's3://bucket', environment = {}): S3Store =>
+    new S3Store(
+      name,
+      { ...keys, AWS_ENDPOINT_URL: service, ...environment },
+      {
+        monotonicMs: () => nowMs,
+        pause: (ms) => {
+          nowMs += ms;
+          return Promise.resolve();
+        },
+        warn: (line) => warnings.push(line),
+      },
+    );
+  before(async () => {
+    service = await server.start();
+  });
+  beforeEach(() => {
+    [nowMs, warnings] = [0, []];
+    server.objects.clear();
+    server.fault = () => undefined;
+  });
+  after(() => {
+    server.close();
+  });
+
+  it("signs the example request of S3's documentation", async () => {
+    const url = new URL('https://examplebucket.s3.amazonaws.com/test.txt');
+    const headers = await signRequest(
+      { method: 'GET', url, headers: { range: 'bytes=0-9' }, body: undefined },
+      {
+        accessKeyId: 'AKIAIOSFODNN7EXAMPLE',
+        secretAccessKey: 'wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY',
+        sessionToken: undefined,
+        region: 'us-east-1',
+      },
+      Date.parse('2013-05-24T00:00:00Z'),
+    );
+    expect(headers.get('authorization')).to.match(
+      /Signature=f0e8bdb87c964420e857bd35b5d6ed310bd44f0170aba48dd91039c6036bdb41$/,
+    );
+  });
+
+  it('signs the session token into every request, also below a path with special characters', async () => {
+    const requests: IncomingMessage[] = [];
+    server.fault = (request) => {
+      requests.push(request);
+      return undefined;
+    };
+    const environment = { AWS_SESSION_TOKEN: 'token', AWS_DEFAULT_REGION: 'eu-west-1' };
+    const folder = new BackupFolder(open('s3://bucket/R&D (ä+b)', environment));
+    const { manifest } = await writeBackup(folder, cut);
+    expect(await folder.names()).to.deep.equal([manifest.id]);
+    expect(requests.map(({ method }) => method)).to.include.members(['GET', 'PUT', 'DELETE']);
+    for (const { headers } of requests) {
+      expect(headers['x-amz-security-token']).to.equal('token');
+      expect(headers.authorization).to.match(/\/eu-west-1\/s3\/.*;x-amz-security-token,/);
+    }
+  });
+
+  it('prefers the more specific variable, and takes an empty one for unset', () => {
+    const url = (environment: object): string => open('s3://bucket', environment).bucketUrl;
+    expect(url({ AWS_ENDPOINT_URL_S3: 'http://127.0.0.1:1/' })).to.equal(
+      'http://127.0.0.1:1/bucket',
+    );
+    expect(url({ AWS_ENDPOINT_URL_S3: '' })).to.equal(`${service}/bucket`);
+    expect(url({ AWS_ENDPOINT_URL: '', AWS_REGION: 'a', AWS_DEFAULT_REGION: 'b' })).to.equal(
+      'https://s3.a.amazonaws.com/bucket',
+    );
+    expect(() => url({ AWS_ENDPOINT_URL: 'http://' })).to.throw(/no address of S3/);
+    expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
+  });
+
+  it('refuses a bucket with other objects', async () => {
+    server.objects.set('data/2026/orders.csv', Buffer.alloc(1));
+    await rejects(
+      writeBackup(new BackupFolder(open()), cut),
+      /other files .* such as data\/2026\//,
+    );
+  });
+
+  const wrongLists = {
+    'an error': errorOf('InternalError'),
+    'a web page': '<html><body>Please log in</body></html>',
+    'cut off': `<ListBucketResult>${lastPage}`,
+    'truncated without a token': page('<IsTruncated>true</IsTruncated>'),
+    'the same page again': page(
+      '<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>',
+    ),
+    'about another prefix': page(`${lastPage}<Contents><Key>x</Key><Size>1</Size></Contents>`),
+  };
+  for (const [name, body] of Object.entries(wrongLists))
+    it(`fails a prune when a listing with status 200 is ${name} (D60)`, async () => {
+      server.fault = () => ({ status: 200, body });
+      await rejects(pruneBackups(new BackupFolder(open()), 1), /LIST backups\/: .*given up after/);
+    });
+
+  const transient: Readonly<Record<string, Fault>> = {
+    SlowDown: { status: 503, body: errorOf('SlowDown') },
+    RequestTimeout: { status: 400, body: errorOf('RequestTimeout') },
+    'no reply': 'reset',
+  };
+  for (const [name, fault] of Object.entries(transient))
+    it(`completes a backup after two minutes of ${name}, and says that it waits`, async () => {
+      server.fault = ({ url = '', method }) =>
+        method === 'PUT' && url.includes('/data/') && nowMs < 120_000 ? fault : undefined;
+      await writeBackup(new BackupFolder(open()), cut);
+      expect(nowMs).to.be.at.least(120_000);
+      expect(warnings[0]).to.include(name).and.include('next attempt in 0.1 s');
+    });
+
+  it('gives up after five minutes, and does not wait as long again for the cleanup', async () => {
+    let isDown = false;
+    server.fault = ({ url = '' }) =>
+      (isDown ||= url.includes('/data/')) ? transient['SlowDown'] : undefined;
+    const folder = new BackupFolder(open(), (line) => warnings.push(line));
+    await rejects(writeBackup(folder, cut), /PUT data\/\w+: 503 SlowDown.*given up after 3\d\d s/);
+    expect(nowMs).to.be.within(300_000, 340_000);
+    expect(warnings.at(-1)).to.match(/\.begun stays/);
+  });
+
+  it('gives up soon on a service that has never answered', async () => {
+    server.fault = () => 'reset';
+    await rejects(
+      open().list('data'),
+      /no reply from http:\S+ other side closed \(given up after 13 s/,
+    );
+  });
+
+  const refusals: readonly (readonly [Fault, RegExp])[] = [
+    [
+      { status: 403, body: errorOf('SignatureDoesNotMatch', 'It isn&#39;t equal') },
+      /403 SignatureDoesNotMatch: It isn't equal: check AWS_SECRET_ACCESS_KEY/,
+    ],
+    [
+      {
+        status: 301,
+        body: errorOf('PermanentRedirect'),
+        headers: { 'x-amz-bucket-region': 'eu-west-1' },
+      },
+      /301 PermanentRedirect: .*set AWS_REGION to eu-west-1/,
+    ],
+    [{ status: 404, body: errorOf('NoSuchBucket') }, /404 NoSuchBucket: .*create the bucket/],
+  ];
+  for (const [fault, message] of refusals)
+    it(`reports at once ${message.source}`, async () => {
+      server.fault = () => fault;
+      await rejects(open().read('backups/x.json'), message);
+      expect(warnings).to.deep.equal([]);
+    });
+
+  it('names the remedy for a private CA', () => {
+    const cause = Object.assign(new Error('self-signed certificate'), {
+      code: 'DEPTH_ZERO_SELF_SIGNED_CERT',
+    });
+    const { message, isTransient } = networkFailure(new Error('fetch failed', { cause }), service);
+    expect(message).to.match(/self-signed certificate: set NODE_EXTRA_CA_CERTS/);
+    expect(isTransient).to.equal(false);
+  });
+});

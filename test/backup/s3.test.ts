@@ -1,0 +1,64 @@
+import { expect } from 'chai';
+import { BackupFolder } from '../../src/backup/repository.js';
+import { S3Store } from '../../src/backup/stores/s3-store.js';
+import { pruneBackups } from '../../src/backup/prune.js';
+import { checkBackup } from '../../src/backup/verify.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { BucketServer } from './support/bucket-server.js';
+import { madeCut, text } from './support/fake-cut.js';
+
+const keys = { AWS_ACCESS_KEY_ID: 'S3RVER', AWS_SECRET_ACCESS_KEY: 'S3RVER' };
+
+describe('backups in a bucket', function () {
+  this.timeout(30_000);
+  const server = new BucketServer();
+  let service = '';
+  before(async () => {
+    service = process.env['TEST_S3'] ?? (await server.start());
+  });
+  after(() => {
+    server.close();
+  });
+  const storeOf = (name: string): S3Store =>
+    new S3Store(
+      name,
+      { ...keys, AWS_ENDPOINT_URL: service },
+      {
+        monotonicMs: () => performance.now(),
+        pause: () => Promise.resolve(),
+        warn: () => undefined,
+      },
+    );
+
+  it('are written, read, shared and removed as in a folder, though some requests fail', async () => {
+    const folder = new BackupFolder(storeOf('s3://bucket/a/path/'));
+    const slots = Array.from({ length: 8 }, (_, slot) => ({
+      slot,
+      pieces: [[text(`key-${slot}`, Buffer.alloc(500, slot))]],
+    }));
+    // Each slot has a pack of its own.
+    const sizes = { packBytesMax: 1, blockBytes: 100 };
+    await writeBackup(folder, madeCut(slots), { sizes });
+    const next = await writeBackup(folder, madeCut(slots.slice(1)), { since: 'latest', sizes });
+    expect(next.copied).to.deep.equal([]);
+    await checkBackup(folder, await folder.read());
+    const { backups, packs } = await pruneBackups(folder, 1);
+    expect([backups.length, packs]).to.deep.equal([1, 1]);
+    await checkBackup(folder, await folder.read());
+    const { sha256 = '' } = next.manifest.packs[0] ?? {};
+    const end = { from: 1_000_000, length: 10 };
+    expect((await folder.store.read(`data/${sha256}`, end))?.byteLength).to.equal(0);
+    await folder.store.remove(`data/${sha256}`);
+    const failure: unknown = await checkBackup(folder, next.manifest).catch((e: unknown) => e);
+    expect(String(failure)).to.match(/is missing or incomplete/);
+  });
+
+  it('need a bucket and keys', async () => {
+    expect(() => new S3Store('s3://', keys)).to.throw(/must be s3:\/\/BUCKET or/);
+    expect(() => new S3Store('s3://bucket', {})).to.throw(/needs AWS_ACCESS_KEY_ID and/);
+    const reason: unknown = await storeOf('s3://other')
+      .list('data')
+      .catch((error: unknown) => error);
+    expect(String(reason)).to.match(/s3:\/\/other: .* NoSuchBucket: .* create the bucket/);
+  });
+});

@@ -1,0 +1,90 @@
+import { expect } from 'chai';
+import { mkdtempSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
+import { ByteReader } from '../../src/bytes.js';
+import { BackupFolder } from '../../src/backup/repository.js';
+import { ShardImport, type SavedHome } from '../../src/backup/shard-import.js';
+import { FolderStore } from '../../src/backup/stores/store.js';
+import { writeBackup } from '../../src/backup/write-backup.js';
+import { decodeStep } from '../../src/shard/migration/migration-step.js';
+import { encodeSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
+import { slotOf, type Slot } from '../../src/slots/slot.js';
+import { TwoShards } from '../shard/two-shards.js';
+import { madeCut, text } from './support/fake-cut.js';
+
+/** A shard that answers some calls, and is then gone until it is called by another client. */
+class Target {
+  readonly shards = new TwoShards([]);
+  /** Calls that are still answered. */
+  left = 0;
+
+  async stepMigration({ steps, slots }: StepMigrationRequest): Promise<StepMigrationReply> {
+    const { shards } = this;
+    for (const step of steps) await shards.step(shards.target, decodeStep(new ByteReader(step)));
+    // It has done what was asked, and the reply is lost.
+    if (this.left-- <= 0) throw new Error('interrupted');
+    return {
+      states: slots.map((slot) => encodeSlotState(shards.stateAt(shards.target, slot as Slot))),
+    };
+  }
+}
+
+describe('the import of a slot from a backup', () => {
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
+  const folder = new BackupFolder(new FolderStore(directory));
+  const value = (n: number): Buffer => Buffer.alloc(3000, `value ${n}`);
+  const records = Array.from({ length: 1000 }, (_, n) => text(`{a}${n}`, value(n)));
+  const slot = slotOf(Buffer.from('a'));
+  after(() => {
+    rmSync(directory, { recursive: true });
+  });
+
+  it('continues where it was interrupted, and raises the change number', async () => {
+    const { manifest } = await writeBackup(folder, madeCut([{ slot, pieces: [records] }]));
+    const homes = manifest.slots.map((each): SavedHome => ({ ...each, slot, content: each }));
+    const target = new Target();
+    const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+    // Two calls are answered each time: too few to bring the slot at once.
+    let interruptions = 0;
+    for (let isDone = false; !isDone && interruptions < 20;) {
+      target.left = 2;
+      isDone = await new ShardImport(options).run(homes).then(
+        () => true,
+        (error: unknown) => {
+          expect(String(error)).to.equal('Error: interrupted');
+          interruptions++;
+          return false;
+        },
+      );
+    }
+    expect(interruptions).to.be.within(3, 10);
+    const state = target.shards.stateAt(target.shards.target, slot);
+    const { ownership, epoch, change, keys } = state;
+    const wanted = { ownership: SlotOwnership.owned, epoch: 1, change: 1e9 + 9, keys: 1000 };
+    expect({ ownership, epoch, change, keys }).to.deep.equal(wanted);
+    for (const n of [0, 500, 999])
+      expect((await target.shards.target.get(`{a}${n}`))?.value).to.deep.equal(value(n));
+  });
+
+  for (const field of ['sum', 'keys'] as const)
+    it(`ends before the slot serves if its content differs in its ${field}`, async () => {
+      const { manifest } = await writeBackup(
+        folder,
+        madeCut([{ slot, pieces: [records.slice(0, 10)] }]),
+      );
+      const homes = manifest.slots.map((each): SavedHome => ({
+        ...each,
+        slot,
+        content: { ...each, [field]: each[field] + 1 },
+      }));
+      const target = new Target();
+      target.left = 100;
+      const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+      const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
+      expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
+      const { ownership } = target.shards.stateAt(target.shards.target, slot);
+      expect(ownership).to.equal(SlotOwnership.ready);
+    });
+});

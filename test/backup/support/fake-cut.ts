@@ -1,0 +1,52 @@
+/** A cluster that exists only in a test, for the writer of backups. */
+import { KeyKind } from '../../../storage/index.js';
+import { ByteWriter } from '../../../src/bytes.js';
+import { contentOf } from '../../../src/backup/records.js';
+import type { Cut, SavedSlot } from '../../../src/backup/slot-source.js';
+import { encodeRecord, type MovedRecord } from '../../../src/shard/migration/migration-step.js';
+import { encodeValue } from '../../../src/shard/apply/value-codec.js';
+
+export interface MadeSlot extends Omit<SavedSlot, 'epoch' | 'change' | 'shardSum' | 'logTimeMs'> {
+  readonly epoch?: number;
+  readonly change?: number;
+  /** Records of each piece. */
+  readonly pieces: readonly (readonly MovedRecord[])[];
+}
+
+export function madeCut(slots: readonly MadeSlot[], clusterId = 'made'): Cut {
+  return {
+    clusterId,
+    takenMs: 1_700_000_000_000,
+    heldMs: 9,
+    isConsistent: true,
+    sources: slots.map(({ pieces, epoch = 1, change = 9, ...rest }) => ({
+      saved: {
+        ...rest,
+        epoch,
+        change,
+        shardSum: contentOf(bytesOf(pieces.flat())).sum,
+        logTimeMs: 1000,
+      },
+      pieces: async function* () {
+        for (const records of pieces) yield await Promise.resolve(bytesOf(records));
+      },
+    })),
+    close: () => Promise.resolve(),
+  };
+}
+
+export function bytesOf(records: readonly MovedRecord[]): Buffer {
+  const writer = new ByteWriter();
+  for (const record of records) encodeRecord(writer, record);
+  return writer.take();
+}
+
+export function text(key: string, value: string | Uint8Array, change = 1): MovedRecord {
+  const stored = encodeValue({
+    revision: change,
+    ordinal: 0,
+    expiresAtMs: 0,
+    bytes: Buffer.from(value),
+  });
+  return { kind: KeyKind.value, key: Buffer.from(key), change, stored };
+}
