@@ -55,11 +55,11 @@ const rules: readonly Rule[] = [
   },
   // Backups have the records of the shards, and a restore sends them as a migration does.
   {
-    from: 'src/cli/backup',
+    from: 'src/backup',
     may: [
+      'src/command-errors.ts',
       'src/errors.ts',
       'src/bytes.ts',
-      'src/cli',
       'src/client',
       'src/config',
       'src/slots',
@@ -71,9 +71,16 @@ const rules: readonly Rule[] = [
       'src/shard/apply',
     ],
   },
+  { from: 'src/command-errors.ts', may: [] },
+  {
+    from: 'src/cli/backup',
+    may: ['src/backup', 'src/cli', 'src/client', 'src/config', 'src/slots', 'src/wire'],
+  },
   {
     from: 'src/cli',
     may: [
+      'src/command-errors.ts',
+      'src/backup/dump-item.ts',
       'src/errors.ts',
       'src/testing',
       'src/client',

@@ -59,6 +59,7 @@ const assignments: readonly (readonly [FileTier, readonly string[]])[] = [
       'client/',
       'resp/',
       'cli/',
+      'backup/',
       'group/',
       'raft/',
       'meta/',
