@@ -27,6 +27,10 @@ export interface Item {
 /** Encodes each buffer as a RESP bulk string, `$LENGTH\r\nBYTES\r\n`. */
 export function encodeWords(strings: readonly Buffer[]): Buffer {
   return Buffer.concat(
-    strings.flatMap((string) => [Buffer.from(`$${string.byteLength}\r\n`), string, Buffer.from('\r\n')]),
+    strings.flatMap((string) => [
+      Buffer.from(`$${string.byteLength}\r\n`),
+      string,
+      Buffer.from('\r\n'),
+    ]),
   );
 }
