@@ -1,7 +1,7 @@
 /** Runs `quorate get`, `put` and `del` against three nodes with several shards. */
 import { expect } from 'chai';
-import { bytes, startCluster, text, type RunningCluster } from './fixture.js';
-import { QuorateCommand } from './quorate-command.js';
+import { bytes, startCluster, text, type RunningCluster } from '../support/fixture.js';
+import { QuorateCommand } from '../support/quorate-command.js';
 
 describe('the top-level key commands', function () {
   this.timeout(120_000);
