@@ -82,3 +82,12 @@ export const anyKeysBehindCount =
 export function wrongNumber(command: string): CommandError {
   return new CommandError(`ERR wrong number of arguments for '${command}' command`);
 }
+
+export function unknownAction(action: Buffer | undefined, remedy: string): CommandError {
+  const name = action?.toString('latin1').slice(0, 128) ?? '';
+  return new CommandError(`ERR unknown subcommand '${name}'. Try ${remedy}.`);
+}
+
+/** Returns whether the arguments of a FLUSH command are valid: none, SYNC or ASYNC. */
+export const isFlushMode = (words: readonly Buffer[]): boolean =>
+  words.length === 0 || (words.length === 1 && ['ASYNC', 'SYNC'].includes(upper(words[0])));

@@ -3,19 +3,20 @@
  * of this node.
  */
 import type { Access } from '../auth/access.js';
+import type { ApiLimits } from '../config/limits.js';
+import { invalid } from '../errors.js';
 import { checkKey } from '../router/convert.js';
 import type { Dispatch } from '../router/dispatch.js';
 import type { UnaryMethod } from '../router/unary.js';
-import type { ApiLimits } from '../config/limits.js';
-import { invalid } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { toKvError } from '../wire/status.js';
 import { checkCommand } from './command-rights.js';
-import { commands } from './commands.js';
+import type { Argv } from './command.js';
+import { findCommand } from './commands.js';
 import { ForwardedWaits } from './forwarded-waits.js';
-import { encodeReply } from './reply.js';
 import type { Message, Messages } from './messages/messages.js';
-import { slotWorkOf, waitIdBytes, workRequest, type Words } from './slot-work.js';
+import { encodeReply } from './reply.js';
+import { slotWorkOf, waitIdBytes, workRequest } from './slot-work.js';
 
 export interface CommandMethodOptions {
   readonly dispatch: Dispatch;
@@ -67,17 +68,17 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
 }
 
 /** Throws KvError. Of commands that this node does not know, the caller hears later. */
-function checkCommands(access: Access, all: readonly Words[]): void {
+function checkCommands(access: Access, all: readonly Argv[]): void {
   for (const words of all) {
-    const command = commands.get(words[0]?.toString('latin1').toLowerCase() ?? '');
+    const command = findCommand(words[0]);
     if (command !== undefined) checkCommand(access, command, words);
   }
 }
 
 /** Undefined: it is another command. */
-function messageOf([word, channel, payload]: Words): Message | undefined {
-  const name = word?.toString('latin1').toUpperCase();
-  const isMessage = name === 'PUBLISH' || name === 'SPUBLISH';
-  if (!isMessage || channel === undefined || payload === undefined) return undefined;
-  return { channel, payload, isSharded: name === 'SPUBLISH' };
+function messageOf([name, channel, payload]: Argv): Message | undefined {
+  const command = findCommand(name);
+  if (command?.publishes !== true || channel === undefined || payload === undefined)
+    return undefined;
+  return { channel, payload, isSharded: command.name === 'spublish' };
 }

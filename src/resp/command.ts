@@ -1,5 +1,11 @@
-/** What a Redis command is: its name, its shape as clients are told it, and what it does. */
+/**
+ * The definition of a Redis command, and the context in which a command executes.
+ *
+ * Every property of a command is a field of its definition, so no other file keeps a list of command names. For example,
+ * `define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false })` is all that the server knows about HDEL.
+ */
 import type { AccessControl } from '../auth/access.js';
+import type { WriteOperation } from '../shard/apply/command.js';
 import type { Keyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster-topology.js';
 import type { Reply, RespVersion } from './reply.js';
@@ -76,46 +82,141 @@ export interface CommandContext {
   readonly countKeys: () => Promise<number>;
 }
 
-interface CommandShape {
-  /** In lower case. */
+/** The command's name, followed by its arguments. A list without the name is called `args`. */
+export type Argv = readonly Buffer[];
+
+/** The groups of Redis' command reference, spelled as in the reply of its COMMAND DOCS. */
+export type CommandGroup =
+  | 'bitmap'
+  | 'cluster'
+  | 'connection'
+  | 'generic'
+  | 'geo'
+  | 'hash'
+  | 'hyperloglog'
+  | 'list'
+  | 'pubsub'
+  | 'scripting'
+  | 'server'
+  | 'set'
+  | 'sorted-set'
+  | 'string'
+  | 'transactions';
+
+/**
+ * The permission that a user needs to execute a command.
+ *
+ * - `open`: none, so the command also works before AUTH.
+ * - `user`: the client must be authenticated.
+ * - `operate`: the permission to operate the cluster.
+ * - `read`, `write`, `readWrite`: that permission on each of the command's keys. A write whose reply reveals stored data
+ *   needs `readWrite`.
+ * - `readAll`, `writeAll`: that permission on the whole keyspace.
+ * - `store`: write on the first key, and read on the others.
+ * - `copy`: read on the first key, and write on the others.
+ * - `move`: read and write on the first key, and write on the others.
+ * - `readPrefix`: read on every prefix that `findPrefixes` returns.
+ * - `publish`: write on the channel name, as if the channel were a key.
+ */
+export type CommandPermission =
+  | 'open'
+  | 'user'
+  | 'operate'
+  | 'read'
+  | 'write'
+  | 'readWrite'
+  | 'readAll'
+  | 'writeAll'
+  | 'store'
+  | 'copy'
+  | 'move'
+  | 'readPrefix'
+  | 'publish';
+
+interface CommandDefinition {
+  /** The command's name in lower case. */
   readonly name: string;
-  /** Number of words with the name; negative: at least as many. */
+  readonly group: CommandGroup;
+  /** The length of argv, including the command's name. A negative arity -n means at least n. */
   readonly arity: number;
-  readonly flags: readonly ('readonly' | 'write' | 'fast')[];
-  /** Places of the first and last key, and the step between them; [0, 0, 0]: it has none. A last of -1: up to the end. */
-  readonly keys: readonly [first: number, last: number, step: number];
-  /** It sends a message, so it takes effect after all earlier commands of its connection (rule D69). */
-  readonly publishes?: boolean;
-  /** For keys whose places depend on other words; `words` with the name. */
-  readonly keysIn?: (words: readonly Buffer[]) => readonly Buffer[];
-}
-
-/** A command that the node carries out that the client is connected to. */
-export interface NodeCommand extends CommandShape {
-  /** `words` without the name. Rejects with KvError, or with CommandError for a mistake of the client. */
-  readonly run: (words: readonly Buffer[], context: CommandContext) => Reply | Promise<Reply>;
-}
-
-/** A command on the values of its keys, all in one slot. The leader of the slot carries it out. */
-export interface SlotCommand extends CommandShape {
   /**
-   * `words` without the name. Throws CommandError and WrongType before it has changed anything. It may be called
-   * several times over, each time with the keys as they are then.
+   * The flags that COMMAND reports. A command without keys that is not `fast` waits for all earlier commands of its
+   * connection and runs alone. A node command that is not `fast` is rejected inside MULTI.
    */
-  readonly act: (words: readonly Buffer[], keys: Keyspace) => Reply | Promise<Reply>;
-  /** All words as every node understands them, where the command names what only this node may remember. */
-  readonly spelledOut?: (words: readonly Buffer[]) => readonly Buffer[];
-  /** It waits for a value while its reply is nil. Undefined: it never does. */
-  readonly waits?: Waits;
+  readonly flags: readonly ('readonly' | 'write' | 'fast')[];
+  /** The argv indexes of the first and last key, and the step between keys. A negative `last` counts from the end. */
+  readonly keys: readonly [first: number, last: number, step: number];
+  /** Finds the keys of a command whose key positions depend on its arguments. This function overrides `keys`. */
+  readonly findKeys: ((argv: Argv) => readonly Buffer[]) | undefined;
+  readonly permission: CommandPermission;
+  /** The subcommands, in lower case, that need a different permission than the command itself. */
+  readonly subcommandPermissions: ReadonlyMap<string, CommandPermission> | undefined;
+  /** The argv index from which an option such as GET or NX raises the permission from `write` to `readWrite`. */
+  readonly revealingOptionsIndex: number | undefined;
+  /** Returns prefixes that cover every key or channel that a command with the permission `readPrefix` can reveal. */
+  readonly findPrefixes: ((args: readonly Buffer[]) => readonly Uint8Array[]) | undefined;
+  /** True if the command executes at once inside MULTI, instead of being queued until EXEC. */
+  readonly bypassesMulti: boolean;
+  /** True if a Lua script that calls the command gets the error "not allowed from script". */
+  readonly forbiddenInScripts: boolean;
+  /** True if a RESP2 client may send the command while it has pub/sub subscriptions. */
+  readonly allowedWhileSubscribed: boolean;
+  /** True if the command publishes a message, and so must follow all earlier commands of its connection (rule D69). */
+  readonly publishes: boolean;
 }
 
-export interface Waits {
-  readonly type: 'list' | 'zset';
-  /** Number of its keys that may get the value, from the first on. */
-  readonly keysMax: number;
-  /** Place of the timeout among all words; negative: from the end. */
-  readonly timeoutAt: number;
+/** Executes a node command. Throws CommandError for a mistake of the client, and KvError for a failure of the service. */
+export type NodeHandler = (
+  args: readonly Buffer[],
+  context: CommandContext,
+) => Reply | Promise<Reply>;
+
+/**
+ * Executes a slot command on the values of its keys. A handler must throw CommandError or WrongType before it changes
+ * anything. After a conflict, the handler is called again with the current values.
+ */
+export type SlotHandler = (args: readonly Buffer[], keyspace: Keyspace) => Reply | Promise<Reply>;
+
+/** A command that executes on the node that the client is connected to, such as PING or SCAN. */
+export interface NodeCommand extends CommandDefinition {
+  readonly kind: 'node';
+  readonly execute: NodeHandler;
+  /** The handler for calls from Lua scripts, which have no connection. Without this handler, scripts cannot call the command. */
+  readonly executeInScript: SlotHandler | undefined;
 }
+
+/** A command whose keys share a slot, and which executes on the leader of that slot, such as HSET. */
+export interface SlotCommand extends CommandDefinition {
+  readonly kind: 'slot';
+  readonly execute: SlotHandler;
+  /** True if the command can grow the stored data, and so is rejected while a disk is nearly full. */
+  readonly needsDiskSpace: boolean;
+  /** True if the command only returns the string at its key, so that a plain read can answer it (the fast path of GET). */
+  readonly isPointRead: boolean;
+  /** Converts the command to a single log operation (the fast path of SET), or returns undefined if this argv needs the handler. */
+  readonly toWriteOperation: ((argv: Argv) => WriteOperation | undefined) | undefined;
+  /** Lets the plain port split the command by slot, and combines the replies of the parts. */
+  readonly mergeReplies: ReplyMerger | undefined;
+  /** Rewrites argv before it is forwarded, replacing references that only this node can resolve, such as a script's hash. */
+  readonly rewriteForLeader: ((argv: Argv) => Argv) | undefined;
+  /** Marks a blocking command, which waits for an element as long as its handler replies nil. */
+  readonly blocking: BlockingSpec | undefined;
+}
+
+/** Describes what a blocking command such as BLPOP waits for. */
+export interface BlockingSpec {
+  /** The type of value that unblocks the command. */
+  readonly type: 'list' | 'zset';
+  /** The command blocks on at most this many of its keys, counted from the first. */
+  readonly keysMax: number;
+  /** The argv index of the timeout. A negative index counts from the end. */
+  readonly timeoutIndex: number;
+}
+
+/** Combines the per-slot replies of a multi-key command. `keyIndexes` locates a part's keys among all keys of the command. */
+export type ReplyMerger = (
+  parts: readonly { readonly reply: Reply; readonly keyIndexes: readonly number[] }[],
+) => Reply;
 
 export type Command = NodeCommand | SlotCommand;
 
@@ -126,10 +227,17 @@ export class CommandError extends Error {
 
 export const noKeys = [0, 0, 0] as const;
 export const firstKey = [1, 1, 1] as const;
+export const firstTwoKeys = [1, 2, 1] as const;
+export const allKeys = [1, -1, 1] as const;
+export const allKeysButLast = [1, -2, 1] as const;
+
+export function matchesArity({ arity }: Command, { length }: Argv): boolean {
+  return arity > 0 ? length === arity : length >= -arity;
+}
 
 /** The keys among all words of a command. */
-export function keysOf({ keys, keysIn }: Command, words: readonly Buffer[]): readonly Buffer[] {
-  if (keysIn !== undefined) return keysIn(words);
+export function keysOf({ keys, findKeys }: Command, words: readonly Buffer[]): readonly Buffer[] {
+  if (findKeys !== undefined) return findKeys(words);
   const { 0: first, 1: last, 2: step } = keys;
   if (first === 0) return [];
   if (first === last) return words.slice(first, first + 1);

@@ -5,18 +5,25 @@
 import type { Socket } from 'node:net';
 import { slotOf, type Slot } from '../slots/slot.js';
 import { Admission } from './admission.js';
-import { beginCommand, carryOut } from './carry-out.js';
-import type { Caller, Command, CommandContext } from './command.js';
-import { refusalOf } from './command-rights.js';
 import { CommandReader, type ReadCommand, type ReaderLimits } from './command-reader.js';
-import { commands, nameOf, unknownCommand } from './commands.js';
+import { refusalOf } from './command-rights.js';
+import {
+  keysOf,
+  matchesArity,
+  type Argv,
+  type Caller,
+  type Command,
+  type CommandContext,
+} from './command.js';
+import { commands, findCommand, nameOf, unknownCommand } from './commands.js';
+import { dispatchCommand, dispatchCommandAsync } from './dispatch.js';
 import { connectionClosed } from './errors.js';
 import { Gathering } from './gathering.js';
+import { Login } from './login.js';
 import { Listening } from './messages/listening.js';
 import { encodeReply, error, errorCodeOf, silence, type Reply } from './reply.js';
-import { Login } from './login.js';
-import { Transaction, type Runnable } from './transaction.js';
 import { messageSlot, SlotOrder } from './slot-order.js';
+import { Transaction } from './transaction.js';
 
 export interface ConnectionLimits extends ReaderLimits {
   /** Keys of the commands that run at the same time: each may bring a value. */
@@ -40,12 +47,6 @@ const lingerMs = 100;
 const anonymousPieceBytes = 2048;
 /** What a browser sends: a page must not write through a port that trusts its network. */
 const ofHttp: ReadonlySet<string> = new Set(['post', 'host:']);
-
-/** Commands of a client that listens to messages and speaks RESP2. */
-const whileListening: ReadonlySet<string> = new Set([
-  ...['subscribe', 'unsubscribe', 'psubscribe', 'punsubscribe', 'ssubscribe', 'sunsubscribe'],
-  ...['ping', 'quit', 'reset'],
-]);
 
 /** A place in the order of replies. */
 interface Place {
@@ -217,7 +218,7 @@ export class RespConnection implements Caller {
   checkRights(): void {
     const subscriptions = this.listening
       .toCommands()
-      .map((words) => ({ command: commands.get(String(words[0])), words }));
+      .map((words) => ({ command: findCommand(words[0]), words }));
     const isRefused = [this.waiting, ...subscriptions].some(
       (each) =>
         each?.command !== undefined && refusalOf(each.command, each.words, this) !== undefined,
@@ -298,15 +299,14 @@ export class RespConnection implements Caller {
     const { words } = read;
     const name = nameOf(words[0]);
     const command = commands.get(name);
-    const { arity = 0 } = command ?? {};
     if (ofHttp.has(name)) {
       this.isLeaving = true;
       this.answerWith(error('ERR this port is for Redis clients, not for HTTP'));
     } else if (command === undefined) this.refuse(name, unknownCommand(words));
-    else if (arity > 0 ? words.length !== arity : words.length < -arity) {
+    else if (!matchesArity(command, words)) {
       this.context.onMalformed?.(name);
       this.refuse(name, `ERR wrong number of arguments for '${name}' command`);
-    } else if (this.version === 2 && this.listening.isActive && !whileListening.has(name))
+    } else if (this.version === 2 && this.listening.isActive && !command.allowedWhileSubscribed)
       // Its client could not tell the reply from a message.
       this.refuse(
         name,
@@ -319,27 +319,32 @@ export class RespConnection implements Caller {
         this.refuse(name, refusal);
         return;
       }
-      const entered = this.transaction.enter(command, words, this.context);
-      if ('reply' in entered) this.answerWith(entered.reply);
-      else this.run(entered, words);
+      if (this.transaction.intercepts(command)) this.passToTransaction(command, words);
+      else this.run(command, words, keysOf(command, words));
     }
+  }
+
+  private passToTransaction(command: Command, words: Argv): void {
+    const decision = this.transaction.enter(command, words, this.context);
+    if (decision.kind === 'reply') this.answerWith(decision.reply);
+    else this.run(decision.command, words, decision.keys);
   }
 
   private refuse(name: string, problem: string): void {
     this.answerWith(this.transaction.refuse(name, problem));
   }
 
-  private run({ command, keys }: Runnable, words: readonly Buffer[]): void {
+  private run(command: Command, words: Argv, keys: readonly Buffer[]): void {
     const place: Place = { reply: undefined };
     this.places.push(place);
     const all = keys.map((key) => slotOf(key));
-    const publishes = command.publishes === true;
+    const { publishes } = command;
     if (publishes) all.push(messageSlot);
     const slots = all.length > 1 ? [...new Set(all)] : all;
     // What reads or deletes all keys waits for all earlier writes, and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // Behind a command that waits for a value nothing begins, either.
-    const isWaiting = 'waits' in command && command.waits !== undefined;
+    const isWaiting = command.kind === 'slot' && command.blocking !== undefined;
     const isAlone = isScan || isWaiting;
     if (isWaiting) this.beginWaiting(command, words);
     const earlier = this.order.earlier(isAlone || publishes ? undefined : slots);
@@ -359,7 +364,7 @@ export class RespConnection implements Caller {
       this.sendSoon();
     };
     if (earlier.length === 0 && !this.socket.destroyed)
-      beginCommand(command, words, this.context, done);
+      dispatchCommand(command, words, this.context, done);
     else void this.replyAfter(earlier, slots, command, words).then(done);
     // HELLO has set it by now for its own reply.
     const { version } = this;
@@ -387,7 +392,7 @@ export class RespConnection implements Caller {
   ): Promise<Reply> {
     const [slot] = slots;
     const [before] = earlier;
-    const isPlain = 'act' in command && command.waits === undefined;
+    const isPlain = command.kind === 'slot' && command.blocking === undefined;
     if (isPlain && slots.length === 1 && slot !== undefined && before !== undefined) {
       const reply =
         this.gatherings.get(slot)?.add(command, words) ??
@@ -397,7 +402,7 @@ export class RespConnection implements Caller {
     // What comes behind this command must not overtake it.
     slots.forEach(this.endGathering);
     return Promise.all(earlier).then(() =>
-      this.socket.destroyed ? connectionClosed : carryOut(command, words, this.context),
+      this.socket.destroyed ? connectionClosed : dispatchCommandAsync(command, words, this.context),
     );
   }
 

@@ -4,16 +4,16 @@
  */
 import { KiB } from '../bytes.js';
 import { toKvError } from '../wire/status.js';
-import { carryOut } from './carry-out.js';
-import { keysOf, type CommandContext, type SlotCommand } from './command.js';
+import { keysOf, type Argv, type CommandContext, type SlotCommand } from './command.js';
+import { dispatchCommandAsync } from './dispatch.js';
 import { connectionClosed, errorReply } from './errors.js';
 import { redirect } from './redirects.js';
 import { error, type Reply } from './reply.js';
-import { workRequest, type Words } from './slot-work.js';
+import { executeSlotJob } from './slot-work.js';
 
 interface Step {
   readonly command: SlotCommand;
-  readonly words: Words;
+  readonly words: Argv;
   readonly resolve: (reply: Reply) => void;
 }
 
@@ -41,12 +41,16 @@ export class Gathering {
       this.hasBegun = true;
       if (isThere && (await carryOutTogether(this.steps, context))) return;
       for (const { command, words, resolve } of this.steps)
-        resolve((await whenTaken()) ? await carryOut(command, words, context) : connectionClosed);
+        resolve(
+          (await whenTaken())
+            ? await dispatchCommandAsync(command, words, context)
+            : connectionClosed,
+        );
     });
   }
 
   /** The reply of one more command; undefined: it comes too late, or there is no room for it. */
-  add(command: SlotCommand, words: Words): Promise<Reply> | undefined {
+  add(command: SlotCommand, words: Argv): Promise<Reply> | undefined {
     this.bytes += words.reduce((sum, { byteLength }) => sum + byteLength, 0);
     if (this.hasBegun || this.bytes > bytesMax) return undefined;
     return new Promise((resolve) => {
@@ -71,8 +75,7 @@ async function carryOutTogether(steps: readonly Step[], context: CommandContext)
   }
   const commands = steps.map(({ words }) => words);
   try {
-    const work = workRequest({ commands, version: caller.version }, store.limits);
-    const replies = await store.perform(work);
+    const replies = await executeSlotJob({ commands, version: caller.version }, store);
     for (const [at, { resolve }] of steps.entries())
       resolve(replies[at] ?? error('ERR internal error: no reply'));
   } catch (problem) {

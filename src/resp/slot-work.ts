@@ -8,7 +8,14 @@ import { overLimit } from '../router/convert.js';
 import type { Onward, OnwardTerms } from '../router/forwarded-request.js';
 import { WrongType, type Keyspace } from '../shard/values/keyspace.js';
 import { rpc } from '../wire/rpc.js';
-import { CommandError, keysOf, type SlotCommand } from './command.js';
+import {
+  CommandError,
+  keysOf,
+  type Argv,
+  type CommandContext,
+  type SlotCommand,
+} from './command.js';
+import { findCommand } from './commands.js';
 import {
   bulk,
   encodeReply,
@@ -19,18 +26,14 @@ import {
   type RespVersion,
 } from './reply.js';
 import type { WorkParts } from './store.js';
-import { needsRoom, slotCommands } from './slot-commands.js';
-
-/** Words with the name of the command. */
-export type Words = readonly Buffer[];
 
 interface Step {
   readonly command: SlotCommand;
-  readonly words: Words;
+  readonly words: Argv;
 }
 
 export interface SlotWork {
-  readonly commands: readonly Words[];
+  readonly commands: readonly Argv[];
   /** Encoded replies that the first commands must have. One with another reply is the end, and has none. */
   readonly expected?: readonly Uint8Array[];
   /** For each of `expected`, the position that its WATCH got, or ''. Keys without a value must have had none since. */
@@ -54,10 +57,18 @@ export interface Wait {
 export const waitIdBytes = 16;
 const noId = new Uint8Array();
 
+/** Executes the commands atomically on the leader of their slot, and returns their replies. Throws or rejects with KvError. */
+export function executeSlotJob(
+  slotWork: SlotWork,
+  store: CommandContext['store'],
+): Promise<readonly Reply[]> {
+  return store.perform(workRequest(slotWork, store.limits));
+}
+
 /** Throws KvError for a command that this node does not know. */
 export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
   const steps = slotWork.commands.map(stepOf);
-  const commands = steps.map(({ command, words }) => command.spelledOut?.(words) ?? words);
+  const commands = steps.map(({ command, words }) => command.rewriteForLeader?.(words) ?? words);
   const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   return {
@@ -74,7 +85,7 @@ export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
       patience: slotWork.wait && patienceOf(steps, slotWork.wait),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
-    grows: steps.some(({ command }) => needsRoom(command)),
+    grows: steps.some(({ command }) => command.needsDiskSpace),
     onward: (terms) => onward({ ...slotWork, commands }, terms),
   };
 }
@@ -97,10 +108,10 @@ function checkSize(what: string, size: number, limit: number): void {
   if (size > limit) throw overLimit(what, size, limit);
 }
 
-function stepOf(words: Words): Step {
+function stepOf(words: Argv): Step {
+  const command = findCommand(words[0]);
+  if (command?.kind === 'slot') return { command, words };
   const name = words[0]?.toString('latin1').toLowerCase() ?? '';
-  const command = slotCommands.get(name);
-  if (command !== undefined) return { command, words };
   throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
     code: 'KV_UNIMPLEMENTED',
     outcome: 'notApplied',
@@ -108,11 +119,11 @@ function stepOf(words: Words): Step {
 }
 
 function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['work']['patience'] {
-  const { waits } = step?.command ?? {};
-  if (step === undefined || waits === undefined) return undefined;
-  const keys = keysOf(step.command, step.words).slice(0, waits.keysMax);
+  const { blocking } = step?.command ?? {};
+  if (step === undefined || blocking === undefined) return undefined;
+  const keys = keysOf(step.command, step.words).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
-  return { ...wait, keys, type: waits.type, isEmpty };
+  return { ...wait, keys, type: blocking.type, isEmpty };
 }
 
 async function actAll(
@@ -148,7 +159,7 @@ function sentBytesMax(keys: number): number {
 
 async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply> {
   try {
-    return await command.act(words.slice(1), keyspace);
+    return await command.execute(words.slice(1), keyspace);
   } catch (problem) {
     // Such a command has changed nothing, and the others stand.
     if (problem instanceof CommandError || problem instanceof WrongType)

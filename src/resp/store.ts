@@ -54,7 +54,9 @@ export class Store {
     const { dispatch, atEndOfTick } = options;
     const ownerOf = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
     this.reads = new TurnRequests({
-      ...{ ownerOf, atEndOfTick, bytesOf: () => 0 },
+      ownerOf,
+      atEndOfTick,
+      bytesOf: () => 0,
       ask: (keys) => this.readAll(keys),
     });
     this.writes = new TurnRequests({
@@ -127,13 +129,15 @@ export class Store {
   scan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): Promise<ScanPage> {
     const { dispatch } = this.options;
     const page = {
-      ...{ prefix, slot, cursor, lengthMax, bytesMax: pageBytesMax },
-      ...{
-        afterKey: undefined,
-        keysOnly: true,
-        collections: true,
-        level: { kind: 'linearizable' } as const,
-      },
+      prefix,
+      slot,
+      cursor,
+      lengthMax,
+      bytesMax: pageBytesMax,
+      afterKey: undefined,
+      keysOnly: true,
+      collections: true,
+      level: { kind: 'linearizable' } as const,
     };
     return this.wait((call, done, fail) => {
       dispatch.scan({ ...terms(call, dispatch), page }, (error, result) => {

@@ -6,53 +6,49 @@
  * the reply is another one by then, a key has changed, and nothing is carried out. A key without a value has no last
  * change, so WATCH also takes the position of the slot, and EXEC asks whether the key had a value since (rule D67).
  */
-import { carryOut } from './carry-out.js';
+import { nameOf } from '../shard/values/packed.js';
+import { refusalOf } from './command-rights.js';
 import {
   keysOf,
-  noKeys,
+  type Argv,
   type Command,
   type CommandContext,
-  type NodeCommand,
   type TransactionState,
 } from './command.js';
-import { refusalOf } from './command-rights.js';
+import { createCommandBuilder } from './commands/slot-command.js';
+import { dispatchCommandAsync } from './dispatch.js';
 import { redirect } from './redirects.js';
-import { nameOf } from '../shard/values/packed.js';
-import { array, encodeReply, error, nil, nilArray, ok, type Reply } from './reply.js';
 import { readReply } from './reply-reader.js';
-import { workRequest } from './slot-work.js';
+import { array, encodeReply, error, nil, nilArray, ok, type Reply } from './reply.js';
+import { executeSlotJob } from './slot-work.js';
 
-type Words = readonly Buffer[];
+const define = createCommandBuilder('transactions');
 
 interface Step {
   readonly command: Command;
-  readonly words: Words;
+  readonly words: Argv;
 }
 
 interface Watch {
-  readonly words: Words;
+  readonly words: Argv;
   /** Undefined: the keys are not read yet. */
   reply: Buffer | undefined;
   /** Empty if all its keys had values, or if a node of release 0.2.0 answered. */
   position: string;
 }
 
-interface Answered {
-  readonly reply: Reply;
-}
-
-export interface Runnable {
-  readonly command: Command;
-  /** It waits for earlier commands on the slots of these. */
-  readonly keys: readonly Buffer[];
-}
+/** Tells the connection either to send a reply at once, or to execute a command. */
+type TransactionDecision =
+  | { readonly kind: 'reply'; readonly reply: Reply }
+  | {
+      readonly kind: 'execute';
+      readonly command: Command;
+      /** The command waits for the connection's earlier commands on the slots of these keys. */
+      readonly keys: readonly Buffer[];
+    };
 
 const stepsMax = 10_000;
 const watchedMax = 10_000;
-/** Commands that do not wait for EXEC. */
-const immediate: ReadonlySet<string> = new Set([
-  ...['multi', 'exec', 'discard', 'watch', 'quit', 'reset'],
-]);
 
 export class Transaction implements TransactionState {
   /** For the words of all commands. */
@@ -104,24 +100,30 @@ export class Transaction implements TransactionState {
     return error(problem);
   }
 
-  enter(command: Command, words: Words, context: CommandContext): Runnable | Answered {
+  /** Returns whether the command must go through `enter`, because MULTI is open or the command may change the transaction. */
+  intercepts(command: Command): boolean {
+    return this.steps !== undefined || command.bypassesMulti;
+  }
+
+  /** Queues the command if MULTI is open. Turns WATCH and EXEC into node commands that carry this transaction's state. */
+  enter(command: Command, words: Argv, context: CommandContext): TransactionDecision {
     const { name } = command;
-    if (this.steps !== undefined && !immediate.has(name))
-      return { reply: this.add(this.steps, { command, words }, context) };
+    if (this.steps !== undefined && !command.bypassesMulti)
+      return { kind: 'reply', reply: this.add(this.steps, { command, words }, context) };
     if (name === 'exec' && this.steps !== undefined) return this.execute(this.steps, context);
     if (name === 'watch') return this.watch({ command, words });
-    return { command, keys: keysOf(command, words) };
+    return { kind: 'execute', command, keys: keysOf(command, words) };
   }
 
   private add(steps: Step[], { command, words }: Step, context: CommandContext): Reply {
     const way = redirect(command, words, context);
     // Without a leader EXEC waits for one.
-    if (way !== undefined && 'kind' in way) {
+    if (way !== undefined && !(way instanceof Promise)) {
       this.isSpoilt = true;
       return way;
     }
     const bytes = words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (!('act' in command) && !command.flags.includes('fast'))
+    if (command.kind === 'node' && !command.flags.includes('fast'))
       return this.refuse(command.name, 'ERR Command not allowed inside a transaction');
     if (steps.length >= stepsMax)
       return this.refuse(command.name, `ERR a transaction has more than ${stepsMax} commands`);
@@ -132,21 +134,23 @@ export class Transaction implements TransactionState {
     return { kind: 'status', text: 'QUEUED' };
   }
 
-  private watch({ command, words: asked }: Step): Runnable | Answered {
-    if (this.steps !== undefined) return { reply: error('ERR WATCH inside MULTI is not allowed') };
+  private watch({ command, words: asked }: Step): TransactionDecision {
+    if (this.steps !== undefined)
+      return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
     const words = asked.filter((word, at) => at === 0 || !this.watched.has(nameOf(word)));
     // A client that never ends its transactions must not fill the memory.
-    if (words.length === 1 && asked.length > 1) return { reply: ok };
+    if (words.length === 1 && asked.length > 1) return { kind: 'reply', reply: ok };
     const count = this.watches.reduce((sum, each) => sum + each.words.length - 1, 0);
     if (count + words.length - 1 > watchedMax)
       return {
+        kind: 'reply',
         reply: error(
           `ERR a connection can watch ${watchedMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
     const watch: Watch = { words, reply: undefined, position: '' };
     this.watches = [...this.watches, watch];
-    const run = async (_: Words, context: CommandContext): Promise<Reply> => {
+    const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
       const [reply, position] = await readWatched({ command, words }, context);
       if (reply.kind === 'error') {
         this.watches = this.watches.filter((each) => each !== watch);
@@ -158,37 +162,40 @@ export class Transaction implements TransactionState {
         for (const key of words.slice(1)) this.watched.add(nameOf(key));
       return ok;
     };
-    return { command: atOnce('watch', run), keys: keysOf(command, words) };
+    return {
+      kind: 'execute',
+      command: define.node('watch', -1, run),
+      keys: keysOf(command, words),
+    };
   }
 
-  private execute(steps: readonly Step[], { caller }: CommandContext): Runnable | Answered {
+  private execute(steps: readonly Step[], { caller }: CommandContext): TransactionDecision {
     const { watches, isSpoilt } = this;
     this.forget();
     if (isSpoilt)
-      return { reply: error('EXECABORT Transaction discarded because of previous errors.') };
+      return {
+        kind: 'reply',
+        reply: error('EXECABORT Transaction discarded because of previous errors.'),
+      };
     // Rights may have changed since.
     for (const { command, words } of steps) {
       const refusal = refusalOf(command, words, caller);
-      if (refusal !== undefined) return { reply: aborted(refusal) };
+      if (refusal !== undefined) return { kind: 'reply', reply: aborted(refusal) };
     }
-    const run = (_: Words, context: CommandContext): Promise<Reply> =>
+    const run = (_: Argv, context: CommandContext): Promise<Reply> =>
       carryOutAll(steps, watches, context);
     const keys = [
       ...watches.flatMap(({ words }) => words.slice(1)),
       ...steps.flatMap(({ command, words }) => keysOf(command, words)),
     ];
-    const publishes = steps.some(({ command }) => command.publishes === true);
-    return { command: { ...atOnce('exec', run), keysIn: () => keys, publishes }, keys };
+    const publishes = steps.some(({ command }) => command.publishes);
+    const command = define.node('exec', -1, run, { findKeys: () => keys, publishes });
+    return { kind: 'execute', command, keys };
   }
 }
 
 const aborted = (problem: string): Reply =>
   error(`EXECABORT Transaction discarded because of: ${problem.replace('ERR ', '')}`);
-
-/** A command that begins as soon as earlier ones on its keys have ended. */
-const atOnce = (name: string, run: NodeCommand['run']): NodeCommand => ({
-  ...{ name, arity: -1, flags: ['fast'], keys: noKeys, run },
-});
 
 /** Returns the reply of WATCH at a replica, or an error, and the position of the slot. Never rejects. */
 async function readWatched(
@@ -199,13 +206,17 @@ async function readWatched(
   let position = '';
   const run = async (): Promise<Reply> => {
     const work = { commands: [words], version: caller.version, wantPosition: true };
-    const [reply, second = nil] = await store.perform(workRequest(work, store.limits));
+    const [reply, second = nil] = await executeSlotJob(work, store);
     const told = readReply(second);
     if (told.kind === 'bulk') position = Buffer.from(told.value).toString();
     return reply ?? error('ERR internal error: no reply');
   };
   const { name, arity, flags, keys } = command;
-  const reply = await carryOut({ name, arity, flags, keys, run }, words, context);
+  const reply = await dispatchCommandAsync(
+    define.node(name, arity, run, { flags, keys }),
+    words,
+    context,
+  );
   return [reply, position];
 }
 
@@ -219,14 +230,14 @@ async function carryOutAll(
   // The client did not wait for the reply of a WATCH that has failed.
   if (expected.length < watches.length) return nilArray;
   const watchedAt = watches.map(({ position }) => position);
-  const together = steps.filter(({ command }) => 'act' in command);
+  const together = steps.filter(({ command }) => command.kind === 'slot');
   const commands = [...watches, ...together].map(({ words }) => words);
   const work = { commands, expected, watchedAt, version: caller.version };
-  const replies = commands.length === 0 ? [] : await store.perform(workRequest(work, store.limits));
+  const replies = commands.length === 0 ? [] : await executeSlotJob(work, store);
   if (replies.length < commands.length) return nilArray;
   const found = new Map(together.map((step, at) => [step, replies[watches.length + at]]));
   const all: Reply[] = [];
   for (const step of steps)
-    all.push(found.get(step) ?? (await carryOut(step.command, step.words, context)));
+    all.push(found.get(step) ?? (await dispatchCommandAsync(step.command, step.words, context)));
   return array(all);
 }

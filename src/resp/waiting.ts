@@ -5,9 +5,9 @@
 import { isPassing } from '../router/dispatch.js';
 import { toKvError } from '../wire/status.js';
 import { timeoutIn } from './arguments.js';
-import type { CommandContext, Waits } from './command.js';
+import type { Argv, BlockingSpec, CommandContext } from './command.js';
 import { isNil, nilArray, type Reply } from './reply.js';
-import { workRequest } from './slot-work.js';
+import { executeSlotJob } from './slot-work.js';
 
 const pieceMs = 5000;
 
@@ -22,11 +22,12 @@ function patienceMs(word: Buffer | undefined): number {
 
 /** `words` with the name. Rejects with KvError. */
 export async function waitForReply(
-  { waits, words }: { readonly waits: Waits; readonly words: readonly Buffer[] },
+  blocking: BlockingSpec,
+  words: Argv,
   { store, caller }: CommandContext,
 ): Promise<Reply> {
   const beganMs = store.monotonicMs();
-  const ms = patienceMs(words.at(waits.timeoutAt));
+  const ms = patienceMs(words.at(blocking.timeoutIndex));
   const signal = caller.unblocked;
   const isUnblocked = (): boolean => signal?.aborted === true;
   for (let hasFailed = false; !isUnblocked();) {
@@ -35,7 +36,7 @@ export async function waitForReply(
     const wait = isOver ? undefined : { ms: Math.min(pieceMs, ms - waitedMs), waitedMs, signal };
     try {
       const work = { commands: [words], version: caller.version, wait };
-      const [reply = nilArray] = await store.perform(workRequest(work, store.limits));
+      const [reply = nilArray] = await executeSlotJob(work, store);
       if (!isNil(reply)) return reply;
       if (isOver) return nilArray;
       hasFailed = false;

@@ -2,36 +2,78 @@ import { expect } from 'chai';
 import { Random } from '../../raft/random.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
-import { slotCommands } from '../../src/resp/slot-commands.js';
+import { commands } from '../../src/resp/commands.js';
 import { workRequest } from '../../src/resp/slot-work.js';
 import { Call, ServedShard } from '../shard/served-shard.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
 /** At the edges of what there is. */
 const numbers = [
-  ...['0', '1', '-1', '2', '10', '1.5', '-0', 'inf', '-inf', 'nan', '1e300', '4294967296'],
-  ...['9223372036854775807', '-9223372036854775808', '9007199254740993', '9007199254740'],
+  '0',
+  '1',
+  '-1',
+  '2',
+  '10',
+  '1.5',
+  '-0',
+  'inf',
+  '-inf',
+  'nan',
+  '1e300',
+  '4294967296',
+  '9223372036854775807',
+  '-9223372036854775808',
+  '9007199254740993',
+  '9007199254740',
 ];
 const options = [
-  ...[
-    'f',
-    'x',
-    '',
-    'NX',
-    'XX',
-    'GT',
-    'LT',
-    'EX',
-    'PX',
-    'EXAT',
-    'PXAT',
-    'KEEPTTL',
-    'PERSIST',
-    'GET',
-  ],
-  ...['CH', 'INCR', 'COUNT', 'WITHSCORES', 'BYSCORE', 'BYLEX', 'REV', 'LIMIT', 'LEFT', 'RIGHT'],
-  ...['MIN', 'MAX', 'BEFORE', 'AFTER', 'MATCH', '*', '[a', '(1', '+', '-', 'WEIGHTS', 'AGGREGATE'],
-  ...['SUM', 'u63', 'i64', 'SET', 'INCRBY', 'OVERFLOW', 'SAT', 'REPLACE', 'ABSTTL', 'BY', 'STORE'],
+  'f',
+  'x',
+  '',
+  'NX',
+  'XX',
+  'GT',
+  'LT',
+  'EX',
+  'PX',
+  'EXAT',
+  'PXAT',
+  'KEEPTTL',
+  'PERSIST',
+  'GET',
+  'CH',
+  'INCR',
+  'COUNT',
+  'WITHSCORES',
+  'BYSCORE',
+  'BYLEX',
+  'REV',
+  'LIMIT',
+  'LEFT',
+  'RIGHT',
+  'MIN',
+  'MAX',
+  'BEFORE',
+  'AFTER',
+  'MATCH',
+  '*',
+  '[a',
+  '(1',
+  '+',
+  '-',
+  'WEIGHTS',
+  'AGGREGATE',
+  'SUM',
+  'u63',
+  'i64',
+  'SET',
+  'INCRBY',
+  'OVERFLOW',
+  'SAT',
+  'REPLACE',
+  'ABSTTL',
+  'BY',
+  'STORE',
 ];
 
 describe('any command on the values of a slot', () => {
@@ -39,12 +81,12 @@ describe('any command on the values of a slot', () => {
     this.timeout(60_000);
     const random = new Random(7);
     const served = ServedShard.leading();
-    const commands = [...slotCommands.values()].filter(
-      ({ name }) => !/^(eval|script|fcall)/.test(name),
+    const slotCommands = [...commands.values()].filter(
+      ({ kind, name }) => kind === 'slot' && !/^(eval|script|fcall)/.test(name),
     );
     const outcomes = { done: 0, refused: 0 };
     for (let round = 0; round < 15_000; round++) {
-      const { name = '', arity = 1 } = commands[random.below(commands.length)] ?? {};
+      const { name = '', arity = 1 } = slotCommands[random.below(slotCommands.length)] ?? {};
       const length = Math.abs(arity) - 1 + (arity < 0 ? random.below(6) : 0);
       const word = (from: readonly string[]): Buffer =>
         Buffer.from(from[random.below(from.length)] ?? '');

@@ -1,7 +1,8 @@
 import { expect } from 'chai';
 import { Caller } from '../../src/auth/access.js';
 import { defaultLimits } from '../../src/config/limits.js';
-import { checkCommand, rightOf, type CommandRight } from '../../src/resp/command-rights.js';
+import { checkCommand } from '../../src/resp/command-rights.js';
+import type { CommandPermission } from '../../src/resp/command.js';
 import { commands } from '../../src/resp/commands.js';
 import { ScanCursors } from '../../src/resp/commands/scan-cursors.js';
 import { Messages } from '../../src/resp/messages/messages.js';
@@ -14,14 +15,14 @@ import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
 import { RedisClient } from '../support/redis-client.js';
 
 /** Every command with the right that it needs. A new command needs a place here. */
-const expected: Readonly<Record<CommandRight, string>> = {
+const expected: Readonly<Record<CommandPermission, string>> = {
   open: 'auth hello quit reset',
   user: `acl asking client cluster command discard echo exec info multi ping readonly readwrite script select
     time unwatch unsubscribe punsubscribe sunsubscribe`,
   operate: 'config function',
   readAll: 'dbsize randomkey',
   writeAll: 'flushall flushdb',
-  list: 'keys pubsub psubscribe scan ssubscribe subscribe',
+  readPrefix: 'keys pubsub psubscribe scan ssubscribe subscribe',
   publish: 'publish spublish',
   copy: 'copy georadius georadiusbymember sort',
   move: 'blmove brpoplpush lmove rename rpoplpush smove',
@@ -49,11 +50,11 @@ const users = {
 
 describe('the rights that Redis commands need', () => {
   it('are stated for each command', () => {
-    const found = new Map<CommandRight, string[]>();
+    const found = new Map<CommandPermission, string[]>();
     for (const command of commands.values())
-      found.set(rightOf(command), [...(found.get(rightOf(command)) ?? []), command.name]);
+      found.set(command.permission, [...(found.get(command.permission) ?? []), command.name]);
     for (const [right, names] of Object.entries(expected))
-      expect(found.get(right as CommandRight)?.toSorted(), right).to.deep.equal(
+      expect(found.get(right as CommandPermission)?.toSorted(), right).to.deep.equal(
         names.split(/\s+/).toSorted(),
       );
   });
@@ -196,12 +197,18 @@ describe('a Redis client of a cluster with rights', () => {
     listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       limits: {
-        ...{ argumentBytesMax: 1000, commandBytesMax: 10_000, argumentsMax: 100 },
-        ...{ runningMax: 16, unreadBytesMax: 100_000 },
+        argumentBytesMax: 1000,
+        commandBytesMax: 10_000,
+        argumentsMax: 100,
+        runningMax: 16,
+        unreadBytesMax: 100_000,
       },
       context: {
         store: {
-          ...{ slotOf, limits: defaultLimits, monotonicMs: () => 0, perform: work },
+          slotOf,
+          limits: defaultLimits,
+          monotonicMs: () => 0,
+          perform: work,
           read: (_, done) => setImmediate(done, undefined),
           write: (_, done) =>
             setImmediate(done, {
@@ -250,7 +257,10 @@ describe('a Redis client of a cluster with rights', () => {
       await codes(`AUTH reader ${reader}`, 'GET r', 'GET w', 'SET r 1', 'AUTH wrong', 'ACL WHOAMI'),
     ).to.deep.equal(['OK', 'null', '-NOPERM', '-NOPERM', '-WRONGPASS', 'reader']);
     expect(await codes(`AUTH ${all}`, 'ACL WHOAMI', 'RESET', 'GET r')).to.deep.equal([
-      ...['OK', 'all', 'RESET', '-NOAUTH'],
+      'OK',
+      'all',
+      'RESET',
+      '-NOAUTH',
     ]);
     expect(await codes(`HELLO 2 AUTH default ${all}`, 'SET r 1')).to.deep.equal(['server', 'OK']);
   });
@@ -258,7 +268,10 @@ describe('a Redis client of a cluster with rights', () => {
   it('loses its rights with its token, also within a transaction', async () => {
     await client.ask(`AUTH ${tokenOf('both')}`);
     expect(await codes('MULTI', 'SET w 1', 'SET r 1', 'EXEC')).to.deep.equal([
-      ...['OK', 'QUEUED', '-NOPERM', '-EXECABORT'],
+      'OK',
+      'QUEUED',
+      '-NOPERM',
+      '-EXECABORT',
     ]);
     expect(await codes('MULTI', 'SET w 1', 'GET r')).to.deep.equal(['OK', 'QUEUED', 'QUEUED']);
     state.rights = { ...state.rights, roles: [] };
@@ -306,7 +319,10 @@ describe('a Redis client of a cluster with rights', () => {
     state.rights = { ...state.rights, enabled: false };
     control.follow();
     expect(await codes('GET r', 'AUTH x', 'AUTH default x', 'ACL WHOAMI')).to.deep.equal([
-      ...['null', '-ERR', 'OK', 'default'],
+      'null',
+      '-ERR',
+      'OK',
+      'default',
     ]);
   });
 
@@ -314,7 +330,8 @@ describe('a Redis client of a cluster with rights', () => {
     state.rights = { ...state.rights, enabled: false };
     control.follow();
     expect(await codes(`AUTH default ${tokenOf('reader')}`, 'AUTH reader x')).to.deep.equal([
-      ...['OK', '-WRONGPASS'],
+      'OK',
+      '-WRONGPASS',
     ]);
     state.rights = rightsOf(users);
     control.follow();

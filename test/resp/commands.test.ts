@@ -9,9 +9,9 @@ import { array, bulk } from '../../src/resp/reply.js';
 describe('COMMAND LIST', () => {
   const list = (text: string): unknown => {
     const command = commands.get('command');
-    if (command === undefined || !('run' in command)) throw new Error('COMMAND is missing');
+    if (command?.kind !== 'node') throw new Error('COMMAND is missing');
     const words = text.split(' ').map((word) => Buffer.from(word));
-    return command.run(words, {} as CommandContext);
+    return command.execute(words, {} as CommandContext);
   };
 
   it('filters by pattern, and refuses other words', () => {

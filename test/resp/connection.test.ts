@@ -216,7 +216,13 @@ describe('the connection of a Redis client', () => {
     const heard = Promise.all([1, 2, 3].map(() => subscriber.reply()));
     const release = holdFirst();
     const replies = client.askAll([
-      ...['SET a 1', 'PUBLISH c 1', 'MULTI', 'PUBLISH c 2', 'EXEC', 'PUBLISH c 3', 'SET b 1'],
+      'SET a 1',
+      'PUBLISH c 1',
+      'MULTI',
+      'PUBLISH c 2',
+      'EXEC',
+      'PUBLISH c 3',
+      'SET b 1',
     ]);
     await waitUntil('the last write', () => store.values.has('b'));
     expect(counted).to.not.include('publish').and.not.include('exec');
@@ -228,11 +234,20 @@ describe('the connection of a Redis client', () => {
 
   it('has the commands of a pipeline on one slot carried out together, in their order', async () => {
     const replies = await client.askAll([
-      ...['SET a 0', ...Array.from({ length: 50 }, () => 'INCR a'), 'SET b 7'],
-      ...['GET a', 'MGET a b', 'INCR a'],
+      'SET a 0',
+      ...Array.from({ length: 50 }, () => 'INCR a'),
+      'SET b 7',
+      'GET a',
+      'MGET a b',
+      'INCR a',
     ]);
     expect(replies).to.deep.equal([
-      ...['OK', ...Array.from({ length: 50 }, (_, n) => n + 1), 'OK', '50', ['50', '7'], 51],
+      'OK',
+      ...Array.from({ length: 50 }, (_, n) => n + 1),
+      'OK',
+      '50',
+      ['50', '7'],
+      51,
     ]);
     expect(store.begun).to.be.below(10);
   });
@@ -341,11 +356,12 @@ describe('the connection of a Redis client', () => {
   });
 
   it('hears of a command that is too large without harm to others in its pipeline', async () => {
-    const replies = await client.askAll([
-      ...['SET a 1', 'INCR a', 'SETRANGE {a}b 1500000 x', 'INCR a'],
-    ]);
+    const replies = await client.askAll(['SET a 1', 'INCR a', 'SETRANGE {a}b 1500000 x', 'INCR a']);
     expect(replies.map((reply) => String(reply).slice(0, 12))).to.deep.equal([
-      ...['OK', '2', '-ERR size of', '3'],
+      'OK',
+      '2',
+      '-ERR size of',
+      '3',
     ]);
   });
 

@@ -25,7 +25,8 @@ describe('plain writes of Redis clients', () => {
     await client.ask('PING');
     const { length } = redis.served.group.proposed;
     expect(await client.askAll(['MSET a 1 b 2 c 3', 'MGET a b c'])).to.deep.equal([
-      ...['OK', ['1', '2', '3']],
+      'OK',
+      ['1', '2', '3'],
     ]);
     expect(redis.served.group.proposed.length - length).to.equal(1);
   });
@@ -34,13 +35,26 @@ describe('plain writes of Redis clients', () => {
     const client = redis.client();
     expect(
       await client.askAll([
-        ...['SET a 9007199254740991', 'INCR a', 'INCRBY a 9223372036854775807', 'DECR a'],
-        ...['SET b x', 'INCR b', 'INCRBY c 1.5', 'RPUSH d 1', 'INCR d', 'GET a'],
+        'SET a 9007199254740991',
+        'INCR a',
+        'INCRBY a 9223372036854775807',
+        'DECR a',
+        'SET b x',
+        'INCR b',
+        'INCRBY c 1.5',
+        'RPUSH d 1',
+        'INCR d',
+        'GET a',
       ]),
     ).to.deep.equal([
-      ...['OK', 9007199254740992, '-ERR increment or decrement would overflow', 9007199254740991],
-      ...['OK', '-ERR value is not an integer or out of range'],
-      ...['-ERR value is not an integer or out of range', 1],
+      'OK',
+      9007199254740992,
+      '-ERR increment or decrement would overflow',
+      9007199254740991,
+      'OK',
+      '-ERR value is not an integer or out of range',
+      '-ERR value is not an integer or out of range',
+      1,
       '-WRONGTYPE Operation against a key holding the wrong kind of value',
       '9007199254740991',
     ]);

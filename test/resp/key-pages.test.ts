@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import { KvError } from '../../src/errors.js';
-import { carryOut } from '../../src/resp/carry-out.js';
 import type { CommandContext } from '../../src/resp/command.js';
 import { commands } from '../../src/resp/commands.js';
 import { ScanCursors } from '../../src/resp/commands/scan-cursors.js';
+import { dispatchCommandAsync } from '../../src/resp/dispatch.js';
 import { encodeReply } from '../../src/resp/reply.js';
 import type { Store } from '../../src/resp/store.js';
-import { slotOf } from '../../src/slots/slot.js';
 import type { SlotSpan } from '../../src/slots/slot-spans.js';
+import { slotOf } from '../../src/slots/slot.js';
 import { put, write } from '../shard/command-texts.js';
 import { ServedShard } from '../shard/served-shard.js';
 import { parse, type RedisValue } from '../support/redis-client.js';
@@ -52,7 +52,7 @@ class Port {
       mayFlush: true,
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
-    const reply = await carryOut(command, words, context);
+    const reply = await dispatchCommandAsync(command, words, context);
     return parse(encodeReply(reply, 2).toString('latin1'), 0)?.value ?? null;
   }
 

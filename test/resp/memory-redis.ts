@@ -3,10 +3,10 @@
  * collection as one record, or with a record for each element.
  */
 import { CommandError, keysOf, type SlotCommand } from '../../src/resp/command.js';
+import { commands } from '../../src/resp/commands.js';
 import { encodeReply, error, type Reply, type RespVersion } from '../../src/resp/reply.js';
-import { slotCommands } from '../../src/resp/slot-commands.js';
-import { decodeCollection } from '../../src/shard/values/collections.js';
 import type { CollectionValue } from '../../src/shard/values/collection-value.js';
+import { decodeCollection } from '../../src/shard/values/collections.js';
 import { HashValue } from '../../src/shard/values/hash-value.js';
 import { Keyspace, WrongType, type Held } from '../../src/shard/values/keyspace.js';
 import { ListValue } from '../../src/shard/values/list-value.js';
@@ -42,8 +42,8 @@ export class MemoryRedis {
   /** The bytes of the reply. */
   async send(words: readonly Buffer[]): Promise<Buffer> {
     const name = words[0]?.toString('latin1').toLowerCase() ?? '';
-    const command = slotCommands.get(name);
-    if (command === undefined) throw new Error(`no command ${name}`);
+    const command = commands.get(name);
+    if (command?.kind !== 'slot') throw new Error(`no command ${name}`);
     return encodeReply(await this.reply(command, words), this.version);
   }
 
@@ -59,7 +59,7 @@ export class MemoryRedis {
         // Some numbers that are spread well, and the same in each run.
         random: () => (this.draws++ * 0.618_033_988_749) % 1,
       });
-      const reply = await command.act(words.slice(1), keyspace);
+      const reply = await command.execute(words.slice(1), keyspace);
       await this.keep(keyspace);
       return reply;
     } catch (problem) {

@@ -29,8 +29,13 @@ async function listenerWith(messages: Messages): Promise<RespListener> {
     limits,
     context: {
       store: {
-        ...{ slotOf: notTested, read: notTested, write: notTested, scan: notTested },
-        ...{ perform: notTested, monotonicMs: () => 0, limits: defaultLimits },
+        slotOf: notTested,
+        read: notTested,
+        write: notTested,
+        scan: notTested,
+        perform: notTested,
+        monotonicMs: () => 0,
+        limits: defaultLimits,
       },
       cursors: new ScanCursors(),
       messages,
@@ -154,7 +159,9 @@ class HeldCalls implements NodeCalls {
 
 describe('messages to other nodes', () => {
   const message = (text: string) => ({
-    ...{ channel: Buffer.from('c'), payload: Buffer.from(text), isSharded: false },
+    channel: Buffer.from('c'),
+    payload: Buffer.from(text),
+    isSharded: false,
   });
 
   it('go one call after the other, in their order, and arrive there', async () => {

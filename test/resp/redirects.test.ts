@@ -29,7 +29,11 @@ const pinned: PinRecord = {
   key: Buffer.from('{b}hot').toString('base64'),
   isPrefix: false,
   state: 'pinned',
-  ...{ shard: 2, epoch: 2, target: 2, migration: 1, sinceMs: 0 },
+  shard: 2,
+  epoch: 2,
+  target: 2,
+  migration: 1,
+  sinceMs: 0,
 };
 
 const unused = (): never => {
@@ -82,14 +86,24 @@ class Stage {
     this.context = {
       store: {
         slotOf: (key) => view.findKeySlot(key),
-        ...{ read: unused, write: unused, scan: unused, perform: unused },
-        ...{ limits: defaultLimits, monotonicMs: unused },
+        read: unused,
+        write: unused,
+        scan: unused,
+        perform: unused,
+        limits: defaultLimits,
+        monotonicMs: unused,
       },
       cursors: new ScanCursors(),
       messages,
       caller: {
-        ...{ id: 1, version: 2, name: '', readsReplicas: false, isLeaving: false },
-        ...{ transaction: new Transaction(1000), farewell: ok, unblocked: undefined },
+        id: 1,
+        version: 2,
+        name: '',
+        readsReplicas: false,
+        isLeaving: false,
+        transaction: new Transaction(1000),
+        farewell: ok,
+        unblocked: undefined,
         login: new Login(undefined, new Socket()),
         listening: new Listening(messages, { version: 2, tell: unused }),
         get isGone(): boolean {
@@ -120,7 +134,7 @@ class Stage {
     const command = clusterCommands.find((each) => each.name === name.toLowerCase());
     if (command === undefined) throw new Error(`there is no ${line}`);
     const bytes = words.map((word) => Buffer.from(word));
-    return encodeReply(await command.run(bytes, this.context), 2).toString();
+    return encodeReply(await command.execute(bytes, this.context), 2).toString();
   }
 
   isolate(node: number): void {

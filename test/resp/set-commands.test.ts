@@ -185,6 +185,6 @@ describe('commands on sets, compared with redis-server', () => {
           cursor: ['0', '0', '0', '', 'x', '1 '],
           scanOption: ['COUNT 100', 'COUNT 0', 'COUNT x', 'match x', 'MATCH [1-9]*', 'TYPE set'],
         },
-        unordered: [...['SMEMBERS', 'SINTER', 'SUNION', 'SDIFF', 'SSCAN', 'SPOP', 'SRANDMEMBER']],
+        unordered: ['SMEMBERS', 'SINTER', 'SUNION', 'SDIFF', 'SSCAN', 'SPOP', 'SRANDMEMBER'],
       }));
 });

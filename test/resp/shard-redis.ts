@@ -37,7 +37,9 @@ export class ShardRedis {
     const served = ServedShard.leading();
     const { clock, shard } = served;
     const dispatch = new Dispatch({
-      ...{ clock, slotOf, clusterId: 'test' },
+      clock,
+      slotOf,
+      clusterId: 'test',
       forwarder: { forward: notTested },
       routeOf: () => ({ kind: 'local', shard }),
       startOf: notTested,

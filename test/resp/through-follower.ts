@@ -4,8 +4,8 @@
  */
 import type { Context, RootHookObject } from 'mocha';
 import { CommandError, keysOf } from '../../src/resp/command.js';
+import { findCommand } from '../../src/resp/commands.js';
 import type { RespVersion } from '../../src/resp/reply.js';
-import { slotCommands } from '../../src/resp/slot-commands.js';
 import { followerOf, startCluster, type RunningCluster } from '../processes/support/fixture.js';
 import { RawConnection } from './raw-connection.js';
 
@@ -59,9 +59,9 @@ export async function connectToFollower(version: RespVersion): Promise<CommandTa
 }
 
 function findKeys(argv: readonly Buffer[]): readonly Buffer[] {
-  const command = slotCommands.get(argv[0]?.toString().toLowerCase() ?? '');
+  const command = findCommand(argv[0]);
   try {
-    return command === undefined ? [] : keysOf(command, argv);
+    return command?.kind === 'slot' ? keysOf(command, argv) : [];
   } catch (error) {
     // The node answers a command whose keys cannot be found with this same error.
     if (error instanceof CommandError) return [];

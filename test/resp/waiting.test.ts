@@ -74,7 +74,9 @@ describe('a Redis client that waits for a value', () => {
     await other.ask('LPUSH {t}a x');
     await until(last.replies);
     expect([first.replies, middle.replies, last.replies]).to.deep.equal([
-      ...[['x'], ['x'], [['{t}c', 'x']]],
+      ['x'],
+      ['x'],
+      [['{t}c', 'x']],
     ]);
     expect(redis.served.group.proposed.length).to.equal(logged + 1);
   });
@@ -124,8 +126,14 @@ describe('a Redis client that waits for a value', () => {
   it('is told its mistakes at once', async () => {
     await other.ask('SET k text');
     const replies = await other.askAll([
-      ...['BLPOP l -1', 'BLPOP l x', 'BLPOP k 0', 'BLMOVE l l up LEFT x', 'BLMPOP x 0 l LEFT'],
-      ...['BLMPOP x 1 l LEFT', 'BZMPOP 0 1 z LEFT', 'BZPOPMIN k 0'],
+      'BLPOP l -1',
+      'BLPOP l x',
+      'BLPOP k 0',
+      'BLMOVE l l up LEFT x',
+      'BLMPOP x 0 l LEFT',
+      'BLMPOP x 1 l LEFT',
+      'BZMPOP 0 1 z LEFT',
+      'BZPOPMIN k 0',
     ]);
     const wrongType = '-WRONGTYPE Operation against a key holding the wrong kind of value';
     expect(replies).to.deep.equal([

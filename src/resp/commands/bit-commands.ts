@@ -1,16 +1,18 @@
 /** Commands on the single bits of a string. Bit 0 is the highest of the first byte. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper } from '../arguments.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
+import { integer, type Reply } from '../reply.js';
 import { bitFieldCommands } from './bitfield-commands.js';
 import { bitAt, bitPlaceIn, setBitAt } from './bits.js';
-import { CommandError, type SlotCommand } from '../command.js';
-import { integer, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
 import { keepExpiry, padded } from './strings.js';
+
+const define = createCommandBuilder('bitmap');
 
 const notBit = 'ERR bit is not an integer or out of range';
 
-function setBit([key = none, place, word]: readonly Buffer[], keys: Keyspace): Reply {
+function setbit([key = none, place, word]: readonly Buffer[], keys: Keyspace): Reply {
   const at = bitPlaceIn(place);
   const bit = integerIn(word, notBit);
   if (bit !== 0 && bit !== 1) throw new CommandError(notBit);
@@ -53,7 +55,7 @@ function countOnes(value: Buffer, { from, to }: BitRange): number {
   return ones;
 }
 
-function bitCount([key = none, ...range]: readonly Buffer[], keys: Keyspace): Reply {
+function bitcount([key = none, ...range]: readonly Buffer[], keys: Keyspace): Reply {
   const value = keys.find(key, 'string');
   if (value === undefined) return integer(0);
   if (range.length === 0) return integer(countOnes(value, rangeIn(value, 0, -1, 'BYTE')));
@@ -74,7 +76,7 @@ function firstBit(value: Buffer, bit: number, { from, to }: BitRange): number | 
   return undefined;
 }
 
-function bitPosition([key = none, word, ...range]: readonly Buffer[], keys: Keyspace): Reply {
+function bitpos([key = none, word, ...range]: readonly Buffer[], keys: Keyspace): Reply {
   const bit = integerIn(word);
   if (bit !== 0 && bit !== 1) throw new CommandError('ERR The bit argument must be 1 or 0.');
   const value = keys.find(key, 'string');
@@ -96,7 +98,7 @@ const operations: Readonly<Record<string, (one: number, two: number) => number>>
   NOT: (one) => ~one,
 };
 
-function combine([name, to = none, ...from]: readonly Buffer[], keys: Keyspace): Reply {
+function bitop([name, to = none, ...from]: readonly Buffer[], keys: Keyspace): Reply {
   const operation = operations[upper(name)];
   if (operation === undefined) throw new CommandError(syntaxError);
   if (upper(name) === 'NOT' && from.length > 1)
@@ -112,14 +114,16 @@ function combine([name, to = none, ...from]: readonly Buffer[], keys: Keyspace):
   return integer(length);
 }
 
-export const bitCommands: readonly SlotCommand[] = [
-  writes('setbit', 4, setBit),
-  reads('getbit', 3, ([key = none, place], keys) => {
-    const at = bitPlaceIn(place);
-    return integer(bitAt(keys.find(key, 'string') ?? none, at));
-  }),
-  reads('bitcount', -2, bitCount),
-  reads('bitpos', -3, bitPosition),
-  writes('bitop', -4, combine, [2, -1, 1]),
+const getbit: SlotHandler = ([key = none, place], keys) => {
+  const at = bitPlaceIn(place);
+  return integer(bitAt(keys.find(key, 'string') ?? none, at));
+};
+
+export const bitmapCommands: readonly SlotCommand[] = [
+  define.write('setbit', 4, setbit),
+  define.read('getbit', 3, getbit),
+  define.read('bitcount', -2, bitcount),
+  define.read('bitpos', -3, bitpos),
+  define.write('bitop', -4, bitop, { keys: [2, -1, 1], permission: 'store' }),
   ...bitFieldCommands,
 ];

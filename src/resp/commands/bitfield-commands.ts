@@ -1,11 +1,13 @@
 /** BITFIELD: integers of any number of bits inside a string. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { longIn, parseLong, syntaxError, upper } from '../arguments.js';
-import { bitAt, bitPlaceIn, setBitAt } from './bits.js';
 import { CommandError, type SlotCommand } from '../command.js';
 import { array, integer, nil, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { bitAt, bitPlaceIn, setBitAt } from './bits.js';
+import { createCommandBuilder, none } from './slot-command.js';
 import { keepExpiry, padded } from './strings.js';
+
+const define = createCommandBuilder('bitmap');
 
 interface Field {
   readonly isSigned: boolean;
@@ -98,7 +100,7 @@ function carryOut(value: Buffer, { kind, field, operand, overflow }: FieldOperat
   return integer(kind === 'SET' ? old : wanted);
 }
 
-function bitField([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
+function bitfield([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
   const operations = operationsIn(words);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
   const old = keys.find(key, 'string') ?? none;
@@ -110,13 +112,13 @@ function bitField([key = none, ...words]: readonly Buffer[], keys: Keyspace): Re
   return array(replies);
 }
 
-function readBitField(words: readonly Buffer[], keys: Keyspace): Reply {
+function bitfieldRo(words: readonly Buffer[], keys: Keyspace): Reply {
   if (operationsIn(words.slice(1)).some(({ kind }) => kind !== 'GET'))
     throw new CommandError('ERR BITFIELD_RO only supports the GET subcommand');
-  return bitField(words, keys);
+  return bitfield(words, keys);
 }
 
 export const bitFieldCommands: readonly SlotCommand[] = [
-  writes('bitfield', -2, bitField),
-  reads('bitfield_ro', -2, readBitField),
+  define.write('bitfield', -2, bitfield),
+  define.read('bitfield_ro', -2, bitfieldRo),
 ];

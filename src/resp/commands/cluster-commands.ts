@@ -1,9 +1,12 @@
 /** CLUSTER, and what clients of Redis Cluster tell a connection. */
-import { slotCount, slotOf, slot as slotNumber, type Slot } from '../../slots/slot.js';
 import { countSlots } from '../../slots/slot-spans.js';
+import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster-topology.js';
-import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
+import { CommandError, type CommandContext, type NodeCommand } from '../command.js';
 import { array, bulk, error, integer, ok, type Reply } from '../reply.js';
+import { createCommandBuilder } from './slot-command.js';
+
+const define = createCommandBuilder('cluster');
 
 /** GETKEYSINSLOT returns no more than this. */
 const pageLength = 10_000;
@@ -150,26 +153,35 @@ function cluster([action, ...words]: readonly Buffer[], context: CommandContext)
   return subcommand.run(topology, words, context);
 }
 
-const told = (name: string, change: (context: CommandContext) => void): NodeCommand => ({
-  name,
-  arity: 1,
-  flags: ['fast'],
-  keys: noKeys,
-  run: (_, context) => {
-    clusterOf(context);
-    change(context);
-    return ok;
-  },
-});
+function readonly(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  context.caller.readsReplicas = true;
+  return ok;
+}
+
+function readwrite(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  context.caller.readsReplicas = false;
+  return ok;
+}
+
+/** ASKING has no effect, because the node that owns a pinned key serves that key in any case. */
+function asking(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  return ok;
+}
 
 export const clusterCommands: readonly NodeCommand[] = [
-  { name: 'cluster', arity: -2, flags: [], keys: noKeys, run: cluster },
-  told('readonly', ({ caller }) => {
-    caller.readsReplicas = true;
+  define.node('cluster', -2, cluster, {
+    flags: [],
+    permission: 'user',
+    subcommandPermissions: new Map([
+      ['getkeysinslot', 'readAll'],
+      ['countkeysinslot', 'readAll'],
+    ]),
+    forbiddenInScripts: true,
   }),
-  told('readwrite', ({ caller }) => {
-    caller.readsReplicas = false;
-  }),
-  // The node that has a pinned key serves it with and without.
-  told('asking', () => undefined),
+  define.node('readonly', 1, readonly, { permission: 'user' }),
+  define.node('readwrite', 1, readwrite, { permission: 'user' }),
+  define.node('asking', 1, asking, { permission: 'user' }),
 ];

@@ -2,15 +2,18 @@
 import { integerIn, upper, wrongNumber } from '../arguments.js';
 import {
   CommandError,
-  noKeys,
   type Caller,
   type CommandContext,
   type NodeCommand,
+  type NodeHandler,
 } from '../command.js';
-import { info, redisVersion } from '../node-facts.js';
+import { redisVersion } from '../node-facts.js';
 import { array, bulk, error, integer, nil, nilArray, ok, type Reply } from '../reply.js';
+import { createCommandBuilder } from './slot-command.js';
 
-function hello({ caller, cluster }: CommandContext, words: readonly Buffer[]): Reply {
+const define = createCommandBuilder('connection');
+
+function hello(words: readonly Buffer[], { caller, cluster }: CommandContext): Reply {
   const [version, ...options] = words.map((word) => word.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
@@ -18,7 +21,7 @@ function hello({ caller, cluster }: CommandContext, words: readonly Buffer[]): R
     if (options[at] === 'SETNAME' && at + 1 < options.length)
       caller.name = words[++at + 1]?.toString('utf8') ?? '';
     else if (options[at] === 'AUTH' && at + 2 < options.length) {
-      const reply = auth(caller, words.slice(at + 2, at + 4));
+      const reply = auth(words.slice(at + 2, at + 4), { caller });
       if (reply.kind === 'error') return reply;
       at += 2;
     } else throw new CommandError('ERR syntax error in HELLO');
@@ -55,7 +58,10 @@ const helloNeedsAuth =
  * `AUTH USER TOKEN`, or `AUTH TOKEN`. While rights are off, any password of the default user is right, as in Redis: a
  * token counts once they are on.
  */
-function auth({ login }: Caller, words: readonly Buffer[]): Reply {
+function auth(
+  words: readonly Buffer[],
+  { caller: { login } }: Pick<CommandContext, 'caller'>,
+): Reply {
   const [first = '', second] = words.map((word) => word.toString('latin1'));
   if (!login.isNeeded && second === undefined) return error(noPassword);
   const [user, token] = second === undefined ? ['default', first] : [first, second];
@@ -71,17 +77,10 @@ function isKnown({ login }: Caller): boolean {
   }
 }
 
-function acl({ caller }: CommandContext, [action]: readonly Buffer[]): Reply {
-  if (upper(action) === 'WHOAMI') return bulk(caller.login.name);
-  throw new CommandError(
-    'ERR unknown subcommand. Try ACL WHOAMI; `quorate auth` changes users and rights.',
-  );
-}
-
 /** Ends the wait of a client for a value, as if its time was over, or with an error. */
-async function unblock(
-  { unblock: end }: CommandContext,
+async function clientUnblock(
   [id, word]: readonly Buffer[],
+  { unblock }: CommandContext,
 ): Promise<Reply> {
   const client = integerIn(id);
   const reason = word === undefined ? 'TIMEOUT' : upper(word);
@@ -89,10 +88,10 @@ async function unblock(
     throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
   const reply =
     reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
-  return integer((await end?.(client, reply)) === true ? 1 : 0);
+  return integer((await unblock?.(client, reply)) === true ? 1 : 0);
 }
 
-function client(context: CommandContext, words: readonly Buffer[]): Reply | Promise<Reply> {
+function client(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
   const { caller } = context;
   const [action = '', value = Buffer.alloc(0)] = words;
   switch (action.toString('latin1').toUpperCase()) {
@@ -112,7 +111,7 @@ function client(context: CommandContext, words: readonly Buffer[]): Reply | Prom
     case 'NO-TOUCH':
       return ok;
     case 'UNBLOCK':
-      return unblock(context, words.slice(1));
+      return clientUnblock(words.slice(1), context);
     case 'INFO':
       return bulk(infoOf(caller));
     default:
@@ -125,61 +124,65 @@ function client(context: CommandContext, words: readonly Buffer[]): Reply | Prom
 const infoOf = ({ id, name, version }: Caller): string =>
   `id=${id} name=${name} db=0 resp=${version}`;
 
-function time({ wallMs }: CommandContext): Reply {
-  const now = wallMs();
-  const microseconds = Math.floor((now % 1000) * 1000);
-  return array([bulk(String(Math.floor(now / 1000))), bulk(String(microseconds))]);
+function ping(args: readonly Buffer[], { caller }: CommandContext): Reply {
+  const reply = pingInScript(args);
+  const isSubscribed = caller.version === 2 && caller.listening.isActive;
+  return isSubscribed ? array([bulk('pong'), bulk(args[0] ?? '')]) : reply;
 }
 
-const local = (
-  name: string,
-  arity: number,
-  run: (context: CommandContext, words: readonly Buffer[]) => Reply | Promise<Reply>,
-): NodeCommand => ({
-  name,
-  arity,
-  flags: ['fast'],
-  keys: noKeys,
-  run: (words, context) => run(context, words),
-});
+function pingInScript([message, ...extraArgs]: readonly Buffer[]): Reply {
+  if (extraArgs.length > 0) throw wrongNumber('ping');
+  return message === undefined ? { kind: 'status', text: 'PONG' } : bulk(message);
+}
+
+const echo: NodeHandler = ([message]) => bulk(message ?? '');
+
+const select: NodeHandler = ([database]) =>
+  database?.toString('latin1') === '0'
+    ? ok
+    : error('ERR DB index is out of range: there is only 0');
+
+const quit: NodeHandler = (_, { caller }) => {
+  caller.isLeaving = true;
+  return ok;
+};
+
+const reset: NodeHandler = (_, { caller }) => {
+  caller.transaction.forget();
+  caller.listening.endAll();
+  caller.version = 2;
+  caller.name = '';
+  caller.readsReplicas = false;
+  caller.login.leave();
+  return { kind: 'status', text: 'RESET' };
+};
 
 export const connectionCommands: readonly NodeCommand[] = [
-  local('ping', -1, ({ caller }, [text, ...more]) => {
-    if (more.length > 0) throw wrongNumber('ping');
-    if (caller.version === 2 && caller.listening.isActive)
-      return array([bulk('pong'), bulk(text ?? '')]);
-    return text === undefined ? { kind: 'status', text: 'PONG' } : bulk(text);
+  define.node('ping', -1, ping, {
+    permission: 'user',
+    allowedWhileSubscribed: true,
+    executeInScript: pingInScript,
   }),
-  local('echo', 2, (_, [text]) => bulk(text ?? '')),
-  local('hello', -1, hello),
-  local('client', -2, client),
-  { name: 'info', arity: -1, flags: ['fast'], keys: noKeys, run: info },
-  local('time', 1, time),
-  local('select', 2, (_, [database]) =>
-    database?.toString('latin1') === '0'
-      ? ok
-      : error('ERR DB index is out of range: there is only 0'),
-  ),
-  local('auth', -2, ({ caller }, words) => auth(caller, words)),
-  local('acl', -2, acl),
-  local('quit', -1, ({ caller }) => {
-    caller.isLeaving = true;
-    return ok;
+  define.node('echo', 2, echo, { permission: 'user' }),
+  define.node('hello', -1, hello, { permission: 'open', forbiddenInScripts: true }),
+  define.node('client', -2, client, {
+    permission: 'user',
+    // CLIENT UNBLOCK interrupts another client's command.
+    subcommandPermissions: new Map([['unblock', 'operate']]),
+    forbiddenInScripts: true,
   }),
-  local('multi', 1, ({ caller }) => caller.transaction.begin()),
-  local('exec', 1, () => error('ERR EXEC without MULTI')),
-  local('discard', 1, ({ caller }) => caller.transaction.discard()),
-  local('unwatch', 1, ({ caller }) => {
-    caller.transaction.unwatch();
-    return ok;
+  define.node('select', 2, select, { permission: 'user' }),
+  define.node('auth', -2, auth, { permission: 'open', forbiddenInScripts: true }),
+  define.node('quit', -1, quit, {
+    permission: 'open',
+    bypassesMulti: true,
+    forbiddenInScripts: true,
+    allowedWhileSubscribed: true,
   }),
-  local('reset', 1, ({ caller }) => {
-    caller.transaction.forget();
-    caller.listening.endAll();
-    caller.version = 2;
-    caller.name = '';
-    caller.readsReplicas = false;
-    caller.login.leave();
-    return { kind: 'status', text: 'RESET' };
+  define.node('reset', 1, reset, {
+    permission: 'open',
+    bypassesMulti: true,
+    forbiddenInScripts: true,
+    allowedWhileSubscribed: true,
   }),
 ];

@@ -8,9 +8,11 @@ import type { Keyspace } from '../../shard/values/keyspace.js';
 import { SortedSetValue } from '../../shard/values/sorted-set-value.js';
 import { typeOf, type Collection, type Value } from '../../shard/values/value.js';
 import { integerIn, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import { bulk, nil, ok, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('generic');
 
 const sumBytes = 4;
 const blank = 0x20;
@@ -76,10 +78,12 @@ async function restore(words: readonly Buffer[], keys: Keyspace): Promise<Reply>
   return ok;
 }
 
+const dump: SlotHandler = async ([key = none], keys) => {
+  const value = keys.get(key);
+  return value === undefined ? nil : bulk(await encode(value));
+};
+
 export const dumpCommands: readonly SlotCommand[] = [
-  reads('dump', 2, async ([key = none], keys) => {
-    const value = keys.get(key);
-    return value === undefined ? nil : bulk(await encode(value));
-  }),
-  writes('restore', -4, restore),
+  define.read('dump', 2, dump),
+  define.write('restore', -4, restore),
 ];

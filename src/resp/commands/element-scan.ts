@@ -1,9 +1,10 @@
 /** HSCAN, SSCAN and ZSCAN. All of a small collection comes in one page. */
 import type { Awaitable } from '../../shard/values/awaitable.js';
 import type { CollectionType, Values } from '../../shard/values/value.js';
-import { CommandError, firstKey, type SlotCommand } from '../command.js';
+import { CommandError, type SlotHandler } from '../command.js';
 import { array, bulk } from '../reply.js';
 import { scanOptions } from './scan-options.js';
+import { none } from './slot-command.js';
 
 /** What MATCH looks at, and what comes with it. */
 type Element = readonly [name: Uint8Array, ...rest: Uint8Array[]];
@@ -15,25 +16,18 @@ interface Page {
 }
 
 export function elementScan<T extends CollectionType>(
-  name: string,
   type: T,
   pageOf: (collection: Values[T], cursor: number, count: number) => Awaitable<Page>,
-): SlotCommand {
-  return {
-    name,
-    arity: -3,
-    flags: ['readonly'],
-    keys: firstKey,
-    act: async ([key = Buffer.alloc(0), cursor, ...options], keys) => {
-      if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
-        throw new CommandError('ERR invalid cursor');
-      const collection = keys.find(key, type);
-      // Redis does not look at the options then.
-      if (collection === undefined) return reply({ elements: [], next: 0 });
-      const { glob, count } = scanOptions(options, false);
-      const { elements, next } = await pageOf(collection, Math.max(0, Number(cursor)), count);
-      return reply({ elements: elements.filter(([each]) => glob.matches(each)), next });
-    },
+): SlotHandler {
+  return async ([key = none, cursor, ...options], keys) => {
+    if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
+      throw new CommandError('ERR invalid cursor');
+    const collection = keys.find(key, type);
+    // Redis does not look at the options then.
+    if (collection === undefined) return reply({ elements: [], next: 0 });
+    const { glob, count } = scanOptions(options, false);
+    const { elements, next } = await pageOf(collection, Math.max(0, Number(cursor)), count);
+    return reply({ elements: elements.filter(([each]) => glob.matches(each)), next });
   };
 }
 

@@ -1,10 +1,12 @@
 /** Commands on the expiry of keys. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
-import { momentIn, type TimeForm } from './moments.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import { integer, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { momentIn, type TimeForm } from './moments.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('generic');
 
 /** Whether the key gets the new moment; `old` is 0 if it does not expire. */
 const conditions: Readonly<Record<string, (moment: number, old: number) => boolean>> = {
@@ -27,8 +29,9 @@ function conditionsIn(words: readonly Buffer[]): readonly string[] {
   return names;
 }
 
-const expire = (command: string, form: TimeForm): SlotCommand =>
-  writes(command, -3, ([key = none, time, ...options], keys) => {
+const createExpireHandler =
+  (command: string, form: TimeForm): SlotHandler =>
+  ([key = none, time, ...options], keys) => {
     const names = conditionsIn(options);
     const moment = momentIn(time, { form, nowMs: keys.nowMs, command });
     if (keys.get(key) === undefined) return integer(0);
@@ -36,7 +39,7 @@ const expire = (command: string, form: TimeForm): SlotCommand =>
     if (!names.every((name) => conditions[name]?.(moment, old))) return integer(0);
     keys.setExpiry(key, moment);
     return integer(1);
-  });
+  };
 
 function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
   if (keys.expiryOf(key) === 0) return integer(0);
@@ -45,21 +48,40 @@ function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
 }
 
 /** -1: the key does not expire; -2: there is none. */
-const tell = (name: string, unitMs: number, from: (keys: Keyspace) => number): SlotCommand =>
-  reads(name, 2, ([key = none], keys) => {
+const createTtlHandler =
+  (unitMs: number, from: (keys: Keyspace) => number): SlotHandler =>
+  ([key = none], keys) => {
     if (keys.get(key) === undefined) return integer(-2);
     const moment = keys.expiryOf(key);
     return integer(moment === 0 ? -1 : Math.round((moment - from(keys)) / unitMs));
-  });
+  };
 
 export const expiryCommands: readonly SlotCommand[] = [
-  expire('expire', 'EX'),
-  expire('pexpire', 'PX'),
-  expire('expireat', 'EXAT'),
-  expire('pexpireat', 'PXAT'),
-  writes('persist', 2, persist),
-  tell('ttl', 1000, (keys) => keys.nowMs),
-  tell('pttl', 1, (keys) => keys.nowMs),
-  tell('expiretime', 1000, () => 0),
-  tell('pexpiretime', 1, () => 0),
+  define.write('expire', -3, createExpireHandler('expire', 'EX'), { needsDiskSpace: false }),
+  define.write('pexpire', -3, createExpireHandler('pexpire', 'PX'), { needsDiskSpace: false }),
+  define.write('expireat', -3, createExpireHandler('expireat', 'EXAT'), { needsDiskSpace: false }),
+  define.write('pexpireat', -3, createExpireHandler('pexpireat', 'PXAT'), {
+    needsDiskSpace: false,
+  }),
+  define.write('persist', 2, persist, { needsDiskSpace: false }),
+  define.read(
+    'ttl',
+    2,
+    createTtlHandler(1000, (keys) => keys.nowMs),
+  ),
+  define.read(
+    'pttl',
+    2,
+    createTtlHandler(1, (keys) => keys.nowMs),
+  ),
+  define.read(
+    'expiretime',
+    2,
+    createTtlHandler(1000, () => 0),
+  ),
+  define.read(
+    'pexpiretime',
+    2,
+    createTtlHandler(1, () => 0),
+  ),
 ];

@@ -3,7 +3,14 @@ import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { Cut, Scored } from '../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../shard/values/sorted-set-value.js';
 import { syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import {
+  CommandError,
+  firstTwoKeys,
+  type Argv,
+  type SlotCommand,
+  type SlotHandler,
+} from '../command.js';
+import { array, bulk, integer, nil, nilArray, type Reply } from '../reply.js';
 import { scoresAround } from './geo-area.js';
 import {
   distanceInside,
@@ -15,12 +22,11 @@ import {
   type Storing,
 } from './geo-search.js';
 import { distanceM, geohashText, placeOf, scoreOf, type Place } from './geohash.js';
-import { array, bulk, integer, nil, nilArray, type Reply } from '../reply.js';
 import { store } from './scored-members.js';
-import { none, reads, writes } from './slot-command.js';
-import { add } from './sorted-set-members.js';
+import { createCommandBuilder, none } from './slot-command.js';
+import { zadd } from './sorted-set-members.js';
 
-type Act = SlotCommand['act'];
+const define = createCommandBuilder('geo');
 
 /** Members that are looked at together. */
 const pageLength = 500;
@@ -30,7 +36,7 @@ interface Found extends Scored {
   readonly distance: number;
 }
 
-const addPlaces: Act = (words, keys) => {
+const geoadd: SlotHandler = (words, keys) => {
   const [key = none, ...rest] = words;
   const isFlag = (word: Buffer): boolean => ['NX', 'XX', 'CH'].includes(upper(word));
   const begin = rest.findIndex((word) => !isFlag(word));
@@ -42,7 +48,7 @@ const addPlaces: Act = (words, keys) => {
     const score = scoreOf(placeIn(places[at], places[at + 1]));
     scored.push(Buffer.from(String(score)), places[at + 2] ?? none);
   }
-  return add([key, ...flags, ...scored], keys);
+  return zadd([key, ...flags, ...scored], keys);
 };
 
 async function placesOf(
@@ -68,7 +74,10 @@ const pairOf = ({ longitude, latitude }: Place): Reply =>
 
 const distanceReply = (distance: number): Reply => bulk(distance.toFixed(4));
 
-const distance: Act = async ([key = none, one = none, other = none, unit, ...rest], keys) => {
+const geodist: SlotHandler = async (
+  [key = none, one = none, other = none, unit, ...rest],
+  keys,
+) => {
   const unitM = unit === undefined ? 1 : unitIn(unit);
   if (rest.length > 0) throw new CommandError(syntaxError);
   const [from, to] = await placesOf([key, one, other], keys);
@@ -170,55 +179,56 @@ async function answer(
 /** GEORADIUS and GEORADIUSBYMEMBER: a GEOSEARCH whose first words have no names. */
 function radiusCommand(name: string, from: string, fromLength: number): readonly SlotCommand[] {
   const optionsAt = 1 + fromLength + 2;
-  const act =
-    (storing: Storing): Act =>
+  const createHandler =
+    (storing: Storing): SlotHandler =>
     ([key = none, ...words], keys) => {
       const named = [
-        ...[key, Buffer.from(from), ...words.slice(0, fromLength)],
-        ...[Buffer.from('BYRADIUS'), ...words.slice(fromLength)],
+        key,
+        Buffer.from(from),
+        ...words.slice(0, fromLength),
+        Buffer.from('BYRADIUS'),
+        ...words.slice(fromLength),
       ];
       return answer(named, keys, { name, storing });
     };
-  const keysIn = (words: readonly Buffer[]): readonly Buffer[] => {
-    const targets = words.filter(
-      (_, at) => at > optionsAt + 1 && /^STORE(DIST)?$/.test(upper(words[at - 1])),
+  const findKeys = (argv: Argv): readonly Buffer[] => {
+    const targets = argv.filter(
+      (_, at) => at > optionsAt + 1 && /^STORE(DIST)?$/.test(upper(argv[at - 1])),
     );
-    return [...words.slice(1, 2), ...targets];
+    return [...argv.slice(1, 2), ...targets];
   };
   const arity = -(optionsAt + 1);
   return [
-    { ...writes(name, arity, act('byOption')), keysIn },
-    reads(`${name}_ro`, arity, act('never')),
+    define.write(name, arity, createHandler('byOption'), { findKeys, permission: 'copy' }),
+    define.read(`${name}_ro`, arity, createHandler('never')),
   ];
 }
 
+const geopos: SlotHandler = async (words, keys) =>
+  array(
+    (await placesOf(words, keys)).map((place) => (place === undefined ? nilArray : pairOf(place))),
+  );
+
+const geohash: SlotHandler = async (words, keys) =>
+  array(
+    (await placesOf(words, keys)).map((place) =>
+      place === undefined ? nil : bulk(geohashText(place)),
+    ),
+  );
+
+const geosearch: SlotHandler = (words, keys) =>
+  answer(words, keys, { name: 'geosearch', storing: 'never' });
+
+const geosearchstore: SlotHandler = ([target = none, ...words], keys) =>
+  answer(words, keys, { name: 'geosearchstore', storing: 'always', target });
+
 export const geoCommands: readonly SlotCommand[] = [
-  writes('geoadd', -5, addPlaces),
-  reads('geopos', -2, async (words, keys) =>
-    array(
-      (await placesOf(words, keys)).map((place) =>
-        place === undefined ? nilArray : pairOf(place),
-      ),
-    ),
-  ),
-  reads('geohash', -2, async (words, keys) =>
-    array(
-      (await placesOf(words, keys)).map((place) =>
-        place === undefined ? nil : bulk(geohashText(place)),
-      ),
-    ),
-  ),
-  reads('geodist', -4, distance),
-  reads('geosearch', -7, (words, keys) =>
-    answer(words, keys, { name: 'geosearch', storing: 'never' }),
-  ),
-  writes(
-    'geosearchstore',
-    -8,
-    ([target = none, ...words], keys) =>
-      answer(words, keys, { name: 'geosearchstore', storing: 'always', target }),
-    [1, 2, 1],
-  ),
+  define.write('geoadd', -5, geoadd),
+  define.read('geopos', -2, geopos),
+  define.read('geohash', -2, geohash),
+  define.read('geodist', -4, geodist),
+  define.read('geosearch', -7, geosearch),
+  define.write('geosearchstore', -8, geosearchstore, { keys: firstTwoKeys, permission: 'store' }),
   ...radiusCommand('georadius', 'FROMLONLAT', 2),
   ...radiusCommand('georadiusbymember', 'FROMMEMBER', 1),
 ];

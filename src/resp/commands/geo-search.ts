@@ -60,8 +60,15 @@ export function distanceInside(shape: Shape, center: Place, place: Place): numbe
 
 export function geoSearch(words: readonly Buffer[], storing: Storing): GeoSearch {
   const search: GeoSearch = {
-    ...{ from: undefined, shape: undefined, unitM: 1, count: undefined, isAny: false },
-    ...{ order: undefined, shown: new Set(), target: undefined, storesDistance: false },
+    from: undefined,
+    shape: undefined,
+    unitM: 1,
+    count: undefined,
+    isAny: false,
+    order: undefined,
+    shown: new Set(),
+    target: undefined,
+    storesDistance: false,
   };
   const left = words[Symbol.iterator]();
   const next = (): Buffer => {

@@ -3,12 +3,14 @@ import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { integerIn, isLong, longIn, notFloat, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
+import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../reply.js';
 import { elementScan } from './element-scan.js';
 import { LongDouble } from './long-double.js';
 import { randomChoice } from './random-choice.js';
-import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('hash');
 
 /** The hash of a key that is read or made smaller; an empty one where there is none. */
 function hashOf(keys: Keyspace, key = none): HashValue {
@@ -30,7 +32,7 @@ async function setFields(
   return added;
 }
 
-async function setAbsent(
+async function hsetnx(
   [key = none, field = none, value = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -40,14 +42,14 @@ async function setAbsent(
   return integer(1);
 }
 
-async function remove([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function hdel([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const hash = hashOf(keys, key);
   let removed = 0;
   for (const field of fields) if (await hash.delete(field)) removed++;
   return integer(removed);
 }
 
-async function add(
+async function hincrby(
   [key = none, field = none, increment]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -60,7 +62,7 @@ async function add(
   return integer(sum);
 }
 
-async function addFloat(
+async function hincrbyfloat(
   [key = none, field = none, increment]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -77,14 +79,14 @@ async function addFloat(
   return bulk(value);
 }
 
-async function getFields([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function hmget([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const hash = hashOf(keys, key);
   const values: Reply[] = [];
   for (const field of fields) values.push(bulkOrNil(await hash.get(field)));
   return array(values);
 }
 
-async function randomFields(
+async function hrandfield(
   [key, word, ...options]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -96,7 +98,9 @@ async function randomFields(
   const hash = hashOf(keys, key);
   const { size, byteLength } = hash;
   const source = {
-    ...{ size, byteLength, nameOf: ([name]: Field) => name },
+    size,
+    byteLength,
+    nameOf: ([name]: Field) => name,
     one: (chance: number) => hash.any(chance),
     all: () => hash.entries(),
   };
@@ -106,40 +110,55 @@ async function randomFields(
     : array(fields.map(([name]) => bulk(name)));
 }
 
+const hget: SlotHandler = async ([key, field = none], keys) =>
+  bulkOrNil(await hashOf(keys, key).get(field));
+
+const hexists: SlotHandler = async ([key, field = none], keys) =>
+  integer((await hashOf(keys, key).get(field)) === undefined ? 0 : 1);
+
+const hstrlen: SlotHandler = async ([key, field = none], keys) =>
+  integer((await hashOf(keys, key).get(field))?.byteLength ?? 0);
+
+const hlen: SlotHandler = ([key], keys) => integer(hashOf(keys, key).size);
+
+const hkeys: SlotHandler = async ([key], keys) =>
+  array((await hashOf(keys, key).entries()).map(([name]) => bulk(name)));
+
+const hvals: SlotHandler = async ([key], keys) =>
+  array((await hashOf(keys, key).entries()).map(([, value]) => bulk(value)));
+
+const hgetall: SlotHandler = async ([key], keys) => ({
+  kind: 'map',
+  entries: (await hashOf(keys, key).entries()).map(([name, value]) => [bulk(name), bulk(value)]),
+});
+
+const hscan = elementScan('hash', async (hash, cursor, count) => {
+  const { elements, next } = await hash.scan(cursor, count);
+  return { elements: elements.map(({ name, content }) => [name, content]), next };
+});
+
+const hset: SlotHandler = async (words, keys) => integer(await setFields('hset', words, keys));
+
+const hmset: SlotHandler = async (words, keys) => {
+  await setFields('hmset', words, keys);
+  return ok;
+};
+
 export const hashCommands: readonly SlotCommand[] = [
-  reads('hget', 3, async ([key, field = none], keys) =>
-    bulkOrNil(await hashOf(keys, key).get(field)),
-  ),
-  reads('hmget', -3, getFields),
-  reads('hexists', 3, async ([key, field = none], keys) =>
-    integer((await hashOf(keys, key).get(field)) === undefined ? 0 : 1),
-  ),
-  reads('hstrlen', 3, async ([key, field = none], keys) =>
-    integer((await hashOf(keys, key).get(field))?.byteLength ?? 0),
-  ),
-  reads('hlen', 2, ([key], keys) => integer(hashOf(keys, key).size)),
-  reads('hkeys', 2, async ([key], keys) =>
-    array((await hashOf(keys, key).entries()).map(([name]) => bulk(name))),
-  ),
-  reads('hvals', 2, async ([key], keys) =>
-    array((await hashOf(keys, key).entries()).map(([, value]) => bulk(value))),
-  ),
-  reads('hgetall', 2, async ([key], keys) => ({
-    kind: 'map',
-    entries: (await hashOf(keys, key).entries()).map(([name, value]) => [bulk(name), bulk(value)]),
-  })),
-  reads('hrandfield', -2, randomFields),
-  elementScan('hscan', 'hash', async (hash, cursor, count) => {
-    const { elements, next } = await hash.scan(cursor, count);
-    return { elements: elements.map(({ name, content }) => [name, content]), next };
-  }),
-  writes('hset', -4, async (words, keys) => integer(await setFields('hset', words, keys))),
-  writes('hmset', -4, async (words, keys) => {
-    await setFields('hmset', words, keys);
-    return ok;
-  }),
-  writes('hsetnx', 4, setAbsent),
-  writes('hdel', -3, remove),
-  writes('hincrby', 4, add),
-  writes('hincrbyfloat', 4, addFloat),
+  define.read('hget', 3, hget),
+  define.read('hmget', -3, hmget),
+  define.read('hexists', 3, hexists),
+  define.read('hstrlen', 3, hstrlen),
+  define.read('hlen', 2, hlen),
+  define.read('hkeys', 2, hkeys),
+  define.read('hvals', 2, hvals),
+  define.read('hgetall', 2, hgetall),
+  define.read('hrandfield', -2, hrandfield),
+  define.read('hscan', -3, hscan),
+  define.write('hset', -4, hset, { permission: 'write' }),
+  define.write('hmset', -4, hmset, { permission: 'write' }),
+  define.write('hsetnx', 4, hsetnx),
+  define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false }),
+  define.write('hincrby', 4, hincrby),
+  define.write('hincrbyfloat', 4, hincrbyfloat),
 ];

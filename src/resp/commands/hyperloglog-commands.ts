@@ -1,10 +1,12 @@
 /** Commands that estimate how many different elements there are. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
-import { CommandError, type SlotCommand } from '../command.js';
-import { HyperLogLog } from './hyperloglog.js';
+import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import { integer, ok, type Reply } from '../reply.js';
-import { allKeys, none, reads, writes } from './slot-command.js';
+import { HyperLogLog } from './hyperloglog.js';
+import { createCommandBuilder, none } from './slot-command.js';
 import { keepExpiry } from './strings.js';
+
+const define = createCommandBuilder('hyperloglog');
 
 function find(key: Buffer, keys: Keyspace): HyperLogLog | undefined {
   const value = keys.find(key, 'string');
@@ -25,7 +27,7 @@ function decoded(value: Buffer): HyperLogLog | undefined {
   }
 }
 
-function add([key = none, ...elements]: readonly Buffer[], keys: Keyspace): Reply {
+function pfadd([key = none, ...elements]: readonly Buffer[], keys: Keyspace): Reply {
   const old = find(key, keys);
   const log = old ?? new HyperLogLog();
   const changes = elements.filter((element) => log.add(element)).length;
@@ -40,16 +42,15 @@ function merged(words: readonly Buffer[], keys: Keyspace): HyperLogLog {
   return all;
 }
 
+const pfcount: SlotHandler = (words, keys) => integer(merged(words, keys).count());
+
+const pfmerge: SlotHandler = (words, keys) => {
+  keepExpiry(keys, words[0] ?? none, merged(words, keys).encode());
+  return ok;
+};
+
 export const hyperLogLogCommands: readonly SlotCommand[] = [
-  writes('pfadd', -2, add),
-  reads('pfcount', -2, (words, keys) => integer(merged(words, keys).count()), allKeys),
-  writes(
-    'pfmerge',
-    -2,
-    (words, keys) => {
-      keepExpiry(keys, words[0] ?? none, merged(words, keys).encode());
-      return ok;
-    },
-    allKeys,
-  ),
+  define.write('pfadd', -2, pfadd),
+  define.read('pfcount', -2, pfcount, { keys: allKeys }),
+  define.write('pfmerge', -2, pfmerge, { keys: allKeys, permission: 'store' }),
 ];

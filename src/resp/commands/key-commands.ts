@@ -3,25 +3,35 @@ import { decodeCollection, inMemory } from '../../shard/values/collections.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../shard/values/value.js';
 import { integerIn, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
-import { expiryCommands } from './expiry-commands.js';
+import {
+  allKeys,
+  CommandError,
+  firstTwoKeys,
+  type Command,
+  type ReplyMerger,
+  type SlotHandler,
+} from '../command.js';
 import { integer, ok, type Reply } from '../reply.js';
-import { allKeys, none, reads, writes } from './slot-command.js';
+import { dumpCommands } from './dump-commands.js';
+import { expiryCommands } from './expiry-commands.js';
+import { objectCommand } from './object-command.js';
+import { scanCommands } from './scan-commands.js';
+import { createCommandBuilder, none } from './slot-command.js';
 import { sortCommands } from './sort-commands.js';
 
-const bothKeys = [1, 2, 1] as const;
+const define = createCommandBuilder('generic');
 
 /** A key counts as often as it is named. */
 function exists(words: readonly Buffer[], keys: Keyspace): Reply {
   return integer(words.filter((key) => keys.get(key) !== undefined).length);
 }
 
-function remove(words: readonly Buffer[], keys: Keyspace): Reply {
+function del(words: readonly Buffer[], keys: Keyspace): Reply {
   return integer(words.filter((key) => keys.delete(key)).length);
 }
 
 /** Returns false if `isNew` demands that there is no such key, and there is one. */
-function rename(
+function renameKey(
   [from = none, to = none]: readonly Buffer[],
   keys: Keyspace,
   isNew: boolean,
@@ -64,26 +74,45 @@ async function copyOf(value: Value): Promise<Value> {
   return decodeCollection(value.type, (await inMemory(value)).encode());
 }
 
-export const keyCommands: readonly SlotCommand[] = [
+const type: SlotHandler = ([key = none], keys) => {
+  const value = keys.get(key);
+  return { kind: 'status', text: value === undefined ? 'none' : typeOf(value) };
+};
+
+const rename: SlotHandler = (words, keys) => {
+  renameKey(words, keys, false);
+  return ok;
+};
+
+const renamenx: SlotHandler = (words, keys) => integer(renameKey(words, keys, true) ? 1 : 0);
+
+const sumReplies: ReplyMerger = (parts) =>
+  integer(
+    parts.reduce((sum, { reply }) => sum + (reply.kind === 'integer' ? Number(reply.value) : 0), 0),
+  );
+
+export const genericCommands: readonly Command[] = [
   ...expiryCommands,
-  reads('type', 2, ([key = none], keys) => {
-    const value = keys.get(key);
-    return { kind: 'status', text: value === undefined ? 'none' : typeOf(value) };
+  define.read('type', 2, type),
+  define.read('exists', -2, exists, { keys: allKeys, mergeReplies: sumReplies }),
+  define.read('touch', -2, exists, { keys: allKeys, mergeReplies: sumReplies }),
+  define.write('del', -2, del, {
+    keys: allKeys,
+    permission: 'write',
+    needsDiskSpace: false,
+    mergeReplies: sumReplies,
   }),
-  reads('exists', -2, exists, allKeys),
-  reads('touch', -2, exists, allKeys),
-  writes('del', -2, remove, allKeys),
-  writes('unlink', -2, remove, allKeys),
-  writes(
-    'rename',
-    3,
-    (words, keys) => {
-      rename(words, keys, false);
-      return ok;
-    },
-    bothKeys,
-  ),
-  writes('renamenx', 3, (words, keys) => integer(rename(words, keys, true) ? 1 : 0), bothKeys),
-  writes('copy', -3, copy, bothKeys),
+  define.write('unlink', -2, del, {
+    keys: allKeys,
+    permission: 'write',
+    needsDiskSpace: false,
+    mergeReplies: sumReplies,
+  }),
+  define.write('rename', 3, rename, { keys: firstTwoKeys, permission: 'move' }),
+  define.write('renamenx', 3, renamenx, { keys: firstTwoKeys }),
+  define.write('copy', -3, copy, { keys: firstTwoKeys, permission: 'copy' }),
+  objectCommand,
+  ...dumpCommands,
+  ...scanCommands,
   ...sortCommands,
 ];

@@ -1,9 +1,11 @@
 /** LCS: the longest common subsequence of two strings. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand } from '../command.js';
 import { array, bulk, integer, type Reply } from '../reply.js';
-import { none, reads } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('string');
 
 /** Pairs of places that are compared: 64 MiB of memory, and some 0.1 s in which the node does nothing else. */
 const pairsMax = 2 ** 24;
@@ -96,4 +98,4 @@ function lcs([first = none, second = none, ...words]: readonly Buffer[], keys: K
   };
 }
 
-export const lcsCommand: SlotCommand = reads('lcs', -3, lcs, [1, 2, 1]);
+export const lcsCommand: SlotCommand = define.read('lcs', -3, lcs, { keys: firstTwoKeys });

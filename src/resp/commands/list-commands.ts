@@ -1,17 +1,33 @@
 /** Commands on lists. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { ListValue } from '../../shard/values/list-value.js';
-import { countIn, integerIn, keysBehindCount, syntaxError, upper } from '../arguments.js';
-import { CommandError, noKeys, type SlotCommand } from '../command.js';
+import {
+  countIn,
+  integerIn,
+  keysBehindCount,
+  syntaxError,
+  timeoutIn,
+  upper,
+} from '../arguments.js';
+import {
+  allKeysButLast,
+  CommandError,
+  firstTwoKeys,
+  noKeys,
+  type SlotCommand,
+  type SlotHandler,
+} from '../command.js';
 import { array, bulk, integer, nil, nilArray, ok, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none, type CommandOptions } from './slot-command.js';
 
-export type End = 'LEFT' | 'RIGHT';
+const define = createCommandBuilder('list');
+
+type End = 'LEFT' | 'RIGHT';
 
 /** Elements that a search reads at once: the first match may be near. */
 const pageLength = 100;
 
-export function endIn(word: Buffer | undefined): End {
+function endIn(word: Buffer | undefined): End {
   const end = upper(word);
   if (end === 'LEFT' || end === 'RIGHT') return end;
   throw new CommandError(syntaxError);
@@ -87,7 +103,7 @@ async function popCommand(
 }
 
 /** Moves an element from one end of a list to an end of another one, or of the same. */
-export async function move(
+async function move(
   [source = none, target = none]: readonly Buffer[],
   keys: Keyspace,
   [from, to]: readonly [from: End, to: End],
@@ -100,14 +116,14 @@ export async function move(
   return bulk(moved[0] ?? none);
 }
 
-export interface PopRequest {
+interface PopRequest {
   readonly names: readonly Buffer[];
   readonly end: End;
   readonly count: number;
 }
 
 /** What LMPOP is asked for. `words`: without its name. */
-export function popRequest(words: readonly Buffer[]): PopRequest {
+function popRequest(words: readonly Buffer[]): PopRequest {
   const length = countIn(words[0], 1, 'ERR numkeys should be greater than 0');
   const [where, option, number, ...more] = words.slice(length + 1);
   const end = endIn(where);
@@ -121,7 +137,7 @@ export function popRequest(words: readonly Buffer[]): PopRequest {
 }
 
 /** Pops from the first key that has a list. Undefined: there is none. */
-export async function popFirst(
+async function popFirst(
   { names, end, count }: PopRequest,
   keys: Keyspace,
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
@@ -133,7 +149,7 @@ export async function popFirst(
 }
 
 /** The reply of LMPOP. */
-export async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
+async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
   const popped = await popFirst(request, keys);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1])]);
 }
@@ -164,7 +180,7 @@ const rankIsZero =
   "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... " +
   'or use negative to start from the end of the list';
 
-async function positions(
+async function lpos(
   [key = none, element = none, ...words]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -182,7 +198,7 @@ async function positions(
   return count === undefined ? (places[0] ?? nil) : array(places);
 }
 
-async function insert(
+async function linsert(
   [key = none, where, pivot = none, element = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -196,7 +212,7 @@ async function insert(
   return integer(list.size);
 }
 
-async function remove(
+async function lrem(
   [key = none, word, element = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -228,7 +244,7 @@ async function removePlaces(list: ListValue, places: readonly number[]): Promise
   await list.splice(first, between.length, kept);
 }
 
-async function element([key = none, word]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function lindex([key = none, word]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const list = keys.find(key, 'list');
   if (list === undefined) return nil;
   const place = placeIn(list, word);
@@ -236,7 +252,7 @@ async function element([key = none, word]: readonly Buffer[], keys: Keyspace): P
   return found === undefined ? nil : bulk(found);
 }
 
-async function replace(
+async function lset(
   [key = none, word, value = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -248,7 +264,10 @@ async function replace(
   return ok;
 }
 
-async function range([key = none, first, last]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function lrange(
+  [key = none, first, last]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<Reply> {
   const wanted = [integerIn(first), integerIn(last)] as const;
   const list = keys.find(key, 'list');
   return array(
@@ -256,7 +275,7 @@ async function range([key = none, first, last]: readonly Buffer[], keys: Keyspac
   );
 }
 
-async function trim([key = none, first, last]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function ltrim([key = none, first, last]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const wanted = [integerIn(first), integerIn(last)] as const;
   const list = keys.find(key, 'list');
   if (list === undefined) return ok;
@@ -264,43 +283,104 @@ async function trim([key = none, first, last]: readonly Buffer[], keys: Keyspace
   return ok;
 }
 
-/** Commands of one end each. */
-const endCommands = (
-  [
-    ['l', 'LEFT'],
-    ['r', 'RIGHT'],
-  ] as const
-).flatMap(([letter, end]) => [
-  writes(`${letter}push`, -3, async ([key = none, ...elements], keys) =>
-    integer(await push(keys.open(key, 'list'), end, elements)),
-  ),
-  writes(`${letter}pushx`, -3, async ([key = none, ...elements], keys) => {
+function createPushHandler(end: End): SlotHandler {
+  return async ([key = none, ...elements], keys) =>
+    integer(await push(keys.open(key, 'list'), end, elements));
+}
+
+/** Creates the handler of LPUSHX or RPUSHX, which push only onto an existing list. */
+function createPushxHandler(end: End): SlotHandler {
+  return async ([key = none, ...elements], keys) => {
     const list = keys.find(key, 'list');
     return integer(list === undefined ? 0 : await push(list, end, elements));
-  }),
-  writes(`${letter}pop`, -2, (words, keys) => popCommand(words, keys, end)),
-]);
+  };
+}
+
+/** Creates the handler of BLPOP or BRPOP. The handler only validates the timeout, and replies nil to make the command block. */
+function createBlockingPopHandler(end: End): SlotHandler {
+  return async (words, keys) => {
+    timeoutIn(words.at(-1));
+    const popped = await popFirst({ names: words.slice(0, -1), end, count: 1 }, keys);
+    return popped === undefined ? nilArray : array([popped[0], ...popped[1]]);
+  };
+}
+
+const lpop: SlotHandler = (words, keys) => popCommand(words, keys, 'LEFT');
+
+const rpop: SlotHandler = (words, keys) => popCommand(words, keys, 'RIGHT');
+
+const llen: SlotHandler = ([key = none], keys) => integer(keys.find(key, 'list')?.size ?? 0);
+
+const rpoplpush: SlotHandler = (words, keys) => move(words, keys, ['RIGHT', 'LEFT']);
+
+const lmove: SlotHandler = ([source = none, target = none, from, to], keys) =>
+  move([source, target], keys, [endIn(from), endIn(to)]);
+
+const lmpop: SlotHandler = (words, keys) => popSome(popRequest(words), keys);
+
+const blmpop: SlotHandler = ([timeout, ...words], keys) => {
+  const request = popRequest(words);
+  timeoutIn(timeout);
+  return popSome(request, keys);
+};
+
+const blmove: SlotHandler = ([source = none, target = none, from, to, timeout], keys) => {
+  const ends = [endIn(from), endIn(to)] as const;
+  timeoutIn(timeout);
+  return move([source, target], keys, ends);
+};
+
+const brpoplpush: SlotHandler = (words, keys) => {
+  timeoutIn(words[2]);
+  return move(words, keys, ['RIGHT', 'LEFT']);
+};
+
+const blockingPopOptions: CommandOptions<SlotCommand> = {
+  keys: allKeysButLast,
+  needsDiskSpace: false,
+  forbiddenInScripts: true,
+  blocking: { type: 'list', keysMax: Infinity, timeoutIndex: -1 },
+};
+
+const blockingMoveOptions: CommandOptions<SlotCommand> = {
+  keys: firstTwoKeys,
+  permission: 'move',
+  forbiddenInScripts: true,
+  // A blocking move waits only for its source, which is the first key.
+  blocking: { type: 'list', keysMax: 1, timeoutIndex: -1 },
+};
 
 export const listCommands: readonly SlotCommand[] = [
-  ...endCommands,
-  reads('llen', 2, ([key = none], keys) => integer(keys.find(key, 'list')?.size ?? 0)),
-  reads('lindex', 3, element),
-  reads('lrange', 4, range),
-  reads('lpos', -3, positions),
-  writes('lset', 4, replace),
-  writes('linsert', 5, insert),
-  writes('lrem', 4, remove),
-  writes('ltrim', 4, trim),
-  writes('rpoplpush', 3, (words, keys) => move(words, keys, ['RIGHT', 'LEFT']), [1, 2, 1]),
-  writes(
-    'lmove',
-    5,
-    ([source = none, target = none, from, to], keys) =>
-      move([source, target], keys, [endIn(from), endIn(to)]),
-    [1, 2, 1],
-  ),
-  {
-    ...writes('lmpop', -4, (words, keys) => popSome(popRequest(words), keys), noKeys),
-    keysIn: keysBehindCount(1),
-  },
+  define.write('lpush', -3, createPushHandler('LEFT'), { permission: 'write' }),
+  define.write('rpush', -3, createPushHandler('RIGHT'), { permission: 'write' }),
+  define.write('lpushx', -3, createPushxHandler('LEFT')),
+  define.write('rpushx', -3, createPushxHandler('RIGHT')),
+  define.write('lpop', -2, lpop, { needsDiskSpace: false }),
+  define.write('rpop', -2, rpop, { needsDiskSpace: false }),
+  define.read('llen', 2, llen),
+  define.read('lindex', 3, lindex),
+  define.read('lrange', 4, lrange),
+  define.read('lpos', -3, lpos),
+  define.write('lset', 4, lset),
+  define.write('linsert', 5, linsert),
+  define.write('lrem', 4, lrem, { needsDiskSpace: false }),
+  define.write('ltrim', 4, ltrim, { needsDiskSpace: false }),
+  define.write('rpoplpush', 3, rpoplpush, { keys: firstTwoKeys, permission: 'move' }),
+  define.write('lmove', 5, lmove, { keys: firstTwoKeys, permission: 'move' }),
+  define.write('lmpop', -4, lmpop, {
+    keys: noKeys,
+    findKeys: keysBehindCount(1),
+    needsDiskSpace: false,
+  }),
+  define.write('blmpop', -5, blmpop, {
+    keys: noKeys,
+    findKeys: keysBehindCount(2),
+    needsDiskSpace: false,
+    forbiddenInScripts: true,
+    blocking: { type: 'list', keysMax: Infinity, timeoutIndex: 1 },
+  }),
+  define.write('blpop', -3, createBlockingPopHandler('LEFT'), blockingPopOptions),
+  define.write('brpop', -3, createBlockingPopHandler('RIGHT'), blockingPopOptions),
+  define.write('blmove', 6, blmove, blockingMoveOptions),
+  define.write('brpoplpush', 4, brpoplpush, blockingMoveOptions),
 ];

@@ -1,37 +1,35 @@
 /** PUBLISH and SUBSCRIBE with their relatives. */
 import { upper, wrongNumber } from '../arguments.js';
-import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
+import {
+  CommandError,
+  type CommandContext,
+  type NodeCommand,
+  type NodeHandler,
+} from '../command.js';
 import type { Audience } from '../messages/messages.js';
 import { array, bulk, integer, type Reply } from '../reply.js';
+import { literalPrefix } from './glob.js';
 import { checkPattern, globOf } from './scan-options.js';
+import { createCommandBuilder, none, type CommandOptions } from './slot-command.js';
 
-const subscribe = (name: string, audience: Audience): readonly NodeCommand[] => [
-  {
-    ...{ name: `${name}subscribe`, arity: -2, flags: [], keys: noKeys },
-    run: (names, { caller }) => {
-      if (audience === 'pattern') names.forEach(checkPattern);
-      return {
-        kind: 'several',
-        replies: names.map((each) => caller.listening.begin(audience, each)),
-      };
-    },
-  },
-  {
-    ...{ name: `${name}unsubscribe`, arity: -1, flags: [], keys: noKeys },
-    run: (names, { caller }) => ({
+const define = createCommandBuilder('pubsub');
+
+function createSubscribeHandler(audience: Audience): NodeHandler {
+  return (names, { caller }) => {
+    if (audience === 'pattern') names.forEach(checkPattern);
+    return {
       kind: 'several',
-      replies: caller.listening.end(audience, names),
-    }),
-  },
-];
+      replies: names.map((name) => caller.listening.begin(audience, name)),
+    };
+  };
+}
 
-const publish = (name: string, isSharded: boolean): NodeCommand => ({
-  ...{ name, arity: 3, flags: ['fast'], keys: noKeys, publishes: true },
-  run: ([channel = none, payload = none], { messages }) =>
-    integer(messages.publish({ channel, payload, isSharded })),
-});
-
-const none = Buffer.alloc(0);
+function createUnsubscribeHandler(audience: Audience): NodeHandler {
+  return (names, { caller }) => ({
+    kind: 'several',
+    replies: caller.listening.end(audience, names),
+  });
+}
 
 function pubsub([action, ...names]: readonly Buffer[], { messages }: CommandContext): Reply {
   const name = upper(action);
@@ -62,11 +60,42 @@ function pubsub([action, ...names]: readonly Buffer[], { messages }: CommandCont
   }
 }
 
-export const messageCommands: readonly NodeCommand[] = [
-  ...subscribe('', 'channel'),
-  ...subscribe('p', 'pattern'),
-  ...subscribe('s', 'shard'),
-  publish('publish', false),
-  publish('spublish', true),
-  { name: 'pubsub', arity: -2, flags: ['fast'], keys: noKeys, run: pubsub },
+/** Returns prefixes that cover the channels which a PUBSUB subcommand can reveal. The empty prefix covers all channels. */
+function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly Uint8Array[] {
+  const name = subcommand?.toString('latin1').toLowerCase() ?? '';
+  if (name.endsWith('numsub')) return names;
+  return name.endsWith('channels') && names.length > 0 ? names.map(literalPrefix) : [none];
+}
+
+const publish: NodeHandler = ([channel = none, payload = none], { messages }) =>
+  integer(messages.publish({ channel, payload, isSharded: false }));
+
+const spublish: NodeHandler = ([channel = none, payload = none], { messages }) =>
+  integer(messages.publish({ channel, payload, isSharded: true }));
+
+const unsubscribeOptions: CommandOptions<NodeCommand> = {
+  flags: [],
+  permission: 'user',
+  forbiddenInScripts: true,
+  allowedWhileSubscribed: true,
+};
+const subscribeOptions: CommandOptions<NodeCommand> = {
+  ...unsubscribeOptions,
+  permission: 'readPrefix',
+  findPrefixes: (channels) => channels,
+};
+
+export const pubSubCommands: readonly NodeCommand[] = [
+  define.node('subscribe', -2, createSubscribeHandler('channel'), subscribeOptions),
+  define.node('psubscribe', -2, createSubscribeHandler('pattern'), {
+    ...subscribeOptions,
+    findPrefixes: (patterns) => patterns.map(literalPrefix),
+  }),
+  define.node('ssubscribe', -2, createSubscribeHandler('shard'), subscribeOptions),
+  define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),
+  define.node('punsubscribe', -1, createUnsubscribeHandler('pattern'), unsubscribeOptions),
+  define.node('sunsubscribe', -1, createUnsubscribeHandler('shard'), unsubscribeOptions),
+  define.node('publish', 3, publish, { permission: 'publish', publishes: true }),
+  define.node('spublish', 3, spublish, { permission: 'publish', publishes: true }),
+  define.node('pubsub', -2, pubsub, { permission: 'readPrefix', findPrefixes: findPubSubPrefixes }),
 ];

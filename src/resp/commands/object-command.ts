@@ -4,7 +4,9 @@ import type { Value } from '../../shard/values/value.js';
 import { parseLong, upper, wrongNumber } from '../arguments.js';
 import { CommandError, type SlotCommand } from '../command.js';
 import { array, bulk, integer, nil, type Reply } from '../reply.js';
-import { none, reads } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('generic');
 
 const help = [
   'OBJECT <subcommand> [<key>]. Subcommands:',
@@ -80,4 +82,4 @@ function object(words: readonly Buffer[], keys: Keyspace): Reply | Promise<Reply
   return value === undefined ? nil : answer(value);
 }
 
-export const objectCommand: SlotCommand = reads('object', -2, object, [2, 2, 1]);
+export const objectCommand: SlotCommand = define.read('object', -2, object, { keys: [2, 2, 1] });

@@ -1,15 +1,23 @@
 /** SCAN and KEYS: the keys of all shards, slot by slot. */
+import { randomInt } from 'node:crypto';
 import { decodeCursor, encodeCursor } from '../../shard/scan-cursor.js';
 import { behindKey } from '../../slots/pins.js';
-import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
+import { slot as toSlot, slotCount } from '../../slots/slot.js';
+import { CommandError, type CommandContext, type NodeCommand } from '../command.js';
+import { array, bulk, nil, type Reply } from '../reply.js';
+import { literalPrefix } from './glob.js';
 import { allSlots, keyPage, keyPages, slotsToWalk } from './key-pages.js';
-import { array, bulk, type Reply } from '../reply.js';
 import { cursorNumbers, slotOfCursor, type ScanPlace } from './scan-cursors.js';
 import { globOf, scanOptions } from './scan-options.js';
+import { createCommandBuilder } from './slot-command.js';
+
+const define = createCommandBuilder('generic');
 
 const countMax = 10_000;
 /** KEYS answers in one piece. */
 const keysMax = 100_000;
+/** Keys next to each other that RANDOMKEY chooses from. */
+const drawnFrom = 32;
 const nothing = new Uint8Array();
 
 async function scan(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
@@ -72,7 +80,38 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
   return array(found.map(bulk));
 }
 
+/** One of the keys behind a random place, or one of the first if there is none behind it. */
+async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const place = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
+  for (const cursor of [place, undefined])
+    for await (const keys of keyPages(context, { cursor, lengthMax: drawnFrom })) {
+      const drawn = keys[randomInt(Math.max(1, keys.length))];
+      if (drawn !== undefined) return bulk(drawn);
+    }
+  return nil;
+}
+
+/** Returns the literal prefix of SCAN's MATCH pattern, for the permission check. */
+function findScanPrefixes([, ...options]: readonly Buffer[]): readonly Uint8Array[] {
+  try {
+    return [scanOptions(options, true).glob.prefix];
+  } catch (problem) {
+    // SCAN will reply with the same error, so it reveals no keys.
+    if (problem instanceof CommandError) return [];
+    throw problem;
+  }
+}
+
 export const scanCommands: readonly NodeCommand[] = [
-  { name: 'scan', arity: -2, flags: ['readonly'], keys: noKeys, run: scan },
-  { name: 'keys', arity: 2, flags: ['readonly'], keys: noKeys, run: keys },
+  define.node('scan', -2, scan, {
+    flags: ['readonly'],
+    permission: 'readPrefix',
+    findPrefixes: findScanPrefixes,
+  }),
+  define.node('keys', 2, keys, {
+    flags: ['readonly'],
+    permission: 'readPrefix',
+    findPrefixes: (patterns) => patterns.map(literalPrefix),
+  }),
+  define.node('randomkey', 1, randomkey, { flags: ['readonly'], permission: 'readAll' }),
 ];

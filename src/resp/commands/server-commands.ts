@@ -1,19 +1,25 @@
 /** Commands on the server as a whole: its parameters, and all keys at once. */
-import { randomInt } from 'node:crypto';
-import { encodeCursor } from '../../shard/scan-cursor.js';
-import { slot, slotCount } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
-import { syntaxError, upper, wrongNumber } from '../arguments.js';
-import { CommandError, noKeys, type CommandContext, type NodeCommand } from '../command.js';
+import { isFlushMode, syntaxError, unknownAction, upper, wrongNumber } from '../arguments.js';
+import {
+  CommandError,
+  type Command,
+  type CommandContext,
+  type NodeHandler,
+  type SlotHandler,
+} from '../command.js';
+import { info } from '../node-facts.js';
+import { all, partlyApplied, promised } from '../partial-failure.js';
+import { array, bulk, error, integer, ok, type Reply } from '../reply.js';
 import { Glob } from './glob.js';
 import { keyPages } from './key-pages.js';
-import { bulk, error, integer, nil, ok, type Reply } from '../reply.js';
-import { all, partlyApplied, promised } from '../slot-call.js';
+import { memoryCommand } from './memory-command.js';
+import { createCommandBuilder } from './slot-command.js';
+
+const define = createCommandBuilder('server');
 
 /** Keys that are deleted at the same time. */
 const flushedAtOnce = 1000;
-/** Keys next to each other that RANDOMKEY chooses from. */
-const drawnFrom = 32;
 
 function config(words: readonly Buffer[], { parameters, resetCounts }: CommandContext): Reply {
   const [action, ...rest] = words;
@@ -39,23 +45,8 @@ function config(words: readonly Buffer[], { parameters, resetCounts }: CommandCo
   }
 }
 
-/** There are no functions, so all are gone. */
-function functions([action, ...rest]: readonly Buffer[]): Reply {
-  if (upper(action) !== 'FLUSH') throw unknownAction(action, 'FUNCTION FLUSH');
-  if (isFlushMode(rest)) return ok;
-  throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
-}
-
-function unknownAction(action: Buffer | undefined, remedy: string): CommandError {
-  const name = action?.toString('latin1').slice(0, 128) ?? '';
-  return new CommandError(`ERR unknown subcommand '${name}'. Try ${remedy}.`);
-}
-
-const isFlushMode = (words: readonly Buffer[]): boolean =>
-  words.length === 0 || (words.length === 1 && ['ASYNC', 'SYNC'].includes(upper(words[0])));
-
 /** Deletes the keys that are there when their turn comes. */
-async function flush(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
+async function flushall(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const { store, mayFlush } = context;
   if (!isFlushMode(words)) throw new CommandError(syntaxError);
   if (!mayFlush)
@@ -81,39 +72,32 @@ async function flush(words: readonly Buffer[], context: CommandContext): Promise
   return ok;
 }
 
-/** One of the keys behind a random place, or one of the first if there is none behind it. */
-async function randomKey(context: CommandContext): Promise<Reply> {
-  const place = encodeCursor({ slot: slot(randomInt(slotCount)), from: new Uint8Array() });
-  for (const cursor of [place, undefined])
-    for await (const keys of keyPages(context, { cursor, lengthMax: drawnFrom })) {
-      const drawn = keys[randomInt(Math.max(1, keys.length))];
-      if (drawn !== undefined) return bulk(drawn);
-    }
-  return nil;
+function acl([action]: readonly Buffer[], { caller }: CommandContext): Reply {
+  if (upper(action) === 'WHOAMI') return bulk(caller.login.name);
+  throw new CommandError(
+    'ERR unknown subcommand. Try ACL WHOAMI; `quorate auth` changes users and rights.',
+  );
 }
 
-export const serverCommands: readonly NodeCommand[] = [
-  { name: 'config', arity: -2, flags: ['fast'], keys: noKeys, run: config },
-  { name: 'function', arity: -2, flags: ['fast'], keys: noKeys, run: functions },
-  {
-    name: 'dbsize',
-    arity: 1,
-    flags: ['readonly'],
-    keys: noKeys,
-    run: async (_, { countKeys }) => integer(await countKeys()),
-  },
-  {
-    name: 'randomkey',
-    arity: 1,
-    flags: ['readonly'],
-    keys: noKeys,
-    run: (_, context) => randomKey(context),
-  },
-  ...['flushall', 'flushdb'].map((name): NodeCommand => ({
-    name,
-    arity: -1,
-    flags: ['write'],
-    keys: noKeys,
-    run: flush,
-  })),
+function time(_: readonly Buffer[], { wallMs }: CommandContext): Reply {
+  const now = wallMs();
+  const microseconds = Math.floor((now % 1000) * 1000);
+  return array([bulk(String(Math.floor(now / 1000))), bulk(String(microseconds))]);
+}
+
+/** Inside a script, TIME returns the time against which the script's keys expire. */
+const timeInScript: SlotHandler = (_, { nowMs }) =>
+  array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk));
+
+const dbsize: NodeHandler = async (_, { countKeys }) => integer(await countKeys());
+
+export const serverCommands: readonly Command[] = [
+  define.node('acl', -2, acl, { permission: 'user', forbiddenInScripts: true }),
+  define.node('config', -2, config, { forbiddenInScripts: true }),
+  define.node('dbsize', 1, dbsize, { flags: ['readonly'], permission: 'readAll' }),
+  define.node('flushall', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
+  define.node('flushdb', -1, flushall, { flags: ['write'], permission: 'writeAll' }),
+  define.node('info', -1, info, { permission: 'user' }),
+  define.node('time', 1, time, { permission: 'user', executeInScript: timeInScript }),
+  memoryCommand,
 ];

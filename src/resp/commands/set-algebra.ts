@@ -3,10 +3,12 @@ import { newCollection } from '../../shard/values/collections.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { SetValue } from '../../shard/values/set-value.js';
 import { countIn, keysBehindCount, syntaxError, upper } from '../arguments.js';
-import { CommandError, noKeys, type SlotCommand } from '../command.js';
+import { allKeys, CommandError, noKeys, type SlotCommand, type SlotHandler } from '../command.js';
 import { integer, type Reply } from '../reply.js';
 import { membersReply, setOf } from './sets.js';
-import { allKeys, none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('set');
 
 /** Up to `countMax` members of the first set that all others have, or, if `have` is false, none of them. */
 async function sifted(
@@ -35,16 +37,29 @@ async function union(sets: readonly SetValue[]): Promise<SetValue> {
   return result;
 }
 
-const combinations: readonly (readonly [
-  name: string,
-  combine: (sets: readonly SetValue[]) => Promise<SetValue>,
-])[] = [
-  ['sinter', (sets) => intersection(sets)],
-  ['sunion', union],
-  ['sdiff', (sets) => sifted(sets, false)],
-];
+const difference = (sets: readonly SetValue[]): Promise<SetValue> => sifted(sets, false);
 
-async function countCommon(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+type SetOperation = (sets: readonly SetValue[]) => Promise<SetValue>;
+
+/** Creates the handler of SINTER, SUNION or SDIFF. */
+function createReplyHandler(operation: SetOperation): SlotHandler {
+  return async (sources, keys) => {
+    const result = await operation(sources.map((key) => setOf(keys, key)));
+    return membersReply(await result.members());
+  };
+}
+
+/** Creates the handler of SINTERSTORE, SUNIONSTORE or SDIFFSTORE. */
+function createStoreHandler(operation: SetOperation): SlotHandler {
+  return async ([target = none, ...sources], keys) => {
+    const result = await operation(sources.map((key) => setOf(keys, key)));
+    // Storing an empty set deletes the key.
+    keys.set(target, result);
+    return integer(result.size);
+  };
+}
+
+async function sintercard(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const count = countIn(words[0], 1, 'ERR numkeys should be greater than 0');
   if (count >= words.length)
     throw new CommandError("ERR Number of keys can't be greater than number of args");
@@ -60,28 +75,20 @@ async function countCommon(words: readonly Buffer[], keys: Keyspace): Promise<Re
 }
 
 export const setAlgebra: readonly SlotCommand[] = [
-  ...combinations.flatMap(([name, combine]) => {
-    const combined = (names: readonly Buffer[], keys: Keyspace): Promise<SetValue> =>
-      combine(names.map((key) => setOf(keys, key)));
-    return [
-      reads(
-        name,
-        -2,
-        async (names, keys) => membersReply(await (await combined(names, keys)).members()),
-        allKeys,
-      ),
-      writes(
-        `${name}store`,
-        -3,
-        async ([target = none, ...names], keys) => {
-          const result = await combined(names, keys);
-          // An empty one deletes the key.
-          keys.set(target, result);
-          return integer(result.size);
-        },
-        allKeys,
-      ),
-    ];
+  define.read('sinter', -2, createReplyHandler(intersection), { keys: allKeys }),
+  define.write('sinterstore', -3, createStoreHandler(intersection), {
+    keys: allKeys,
+    permission: 'store',
   }),
-  { ...reads('sintercard', -3, countCommon, noKeys), keysIn: keysBehindCount(1) },
+  define.read('sunion', -2, createReplyHandler(union), { keys: allKeys }),
+  define.write('sunionstore', -3, createStoreHandler(union), {
+    keys: allKeys,
+    permission: 'store',
+  }),
+  define.read('sdiff', -2, createReplyHandler(difference), { keys: allKeys }),
+  define.write('sdiffstore', -3, createStoreHandler(difference), {
+    keys: allKeys,
+    permission: 'store',
+  }),
+  define.read('sintercard', -3, sintercard, { keys: noKeys, findKeys: keysBehindCount(1) }),
 ];

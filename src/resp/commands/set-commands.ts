@@ -2,22 +2,24 @@
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { SetValue } from '../../shard/values/set-value.js';
 import { countIn, integerIn, syntaxError } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../command.js';
+import { array, bulk, bulkOrNil, integer, nil, type Reply } from '../reply.js';
 import { elementScan } from './element-scan.js';
 import { randomChoice, randomSome, type Choosable } from './random-choice.js';
-import { array, bulk, bulkOrNil, integer, nil, type Reply } from '../reply.js';
 import { setAlgebra } from './set-algebra.js';
 import { membersReply, setOf } from './sets.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
 
-async function add([key = none, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+const define = createCommandBuilder('set');
+
+async function sadd([key = none, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const set = keys.open(key, 'set');
   let added = 0;
   for (const member of members) if (await set.add(member)) added++;
   return integer(added);
 }
 
-async function remove([key, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function srem([key, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   const set = setOf(keys, key);
   let removed = 0;
   for (const member of members) if (await set.delete(member)) removed++;
@@ -35,7 +37,7 @@ async function memberships(
   return replies;
 }
 
-async function move(
+async function smove(
   [from = none, to = none, member = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -51,7 +53,7 @@ async function move(
   return integer(1);
 }
 
-async function randomMembers(
+async function srandmember(
   [key, word, ...rest]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
@@ -66,13 +68,15 @@ async function randomMembers(
 function choosable(set: SetValue): Choosable<Buffer> {
   const { size, byteLength } = set;
   return {
-    ...{ size, byteLength, nameOf: (member) => member },
+    size,
+    byteLength,
+    nameOf: (member) => member,
     one: (chance) => set.any(chance),
     all: () => set.members(),
   };
 }
 
-async function pop([key, word, ...rest]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function spop([key, word, ...rest]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
   if (word === undefined) {
     const set = setOf(keys, key);
@@ -87,19 +91,29 @@ async function pop([key, word, ...rest]: readonly Buffer[], keys: Keyspace): Pro
   return membersReply(members);
 }
 
+const scard: SlotHandler = ([key], keys) => integer(setOf(keys, key).size);
+
+const sismember: SlotHandler = async (words, keys) => (await memberships(words, keys))[0] ?? nil;
+
+const smismember: SlotHandler = async (words, keys) => array(await memberships(words, keys));
+
+const smembers: SlotHandler = async ([key], keys) => membersReply(await setOf(keys, key).members());
+
+const sscan = elementScan('set', async (set, cursor, count) => {
+  const { elements, next } = await set.scan(cursor, count);
+  return { elements: elements.map(({ name }) => [name]), next };
+});
+
 export const setCommands: readonly SlotCommand[] = [
-  reads('scard', 2, ([key], keys) => integer(setOf(keys, key).size)),
-  reads('sismember', 3, async (words, keys) => (await memberships(words, keys))[0] ?? nil),
-  reads('smismember', -3, async (words, keys) => array(await memberships(words, keys))),
-  reads('smembers', 2, async ([key], keys) => membersReply(await setOf(keys, key).members())),
-  reads('srandmember', -2, randomMembers),
-  elementScan('sscan', 'set', async (set, cursor, count) => {
-    const { elements, next } = await set.scan(cursor, count);
-    return { elements: elements.map(({ name }) => [name]), next };
-  }),
-  writes('sadd', -3, add),
-  writes('srem', -3, remove),
-  writes('spop', -2, pop),
-  writes('smove', 4, move, [1, 2, 1]),
+  define.read('scard', 2, scard),
+  define.read('sismember', 3, sismember),
+  define.read('smismember', -3, smismember),
+  define.read('smembers', 2, smembers),
+  define.read('srandmember', -2, srandmember),
+  define.read('sscan', -3, sscan),
+  define.write('sadd', -3, sadd, { permission: 'write' }),
+  define.write('srem', -3, srem, { permission: 'write', needsDiskSpace: false }),
+  define.write('spop', -2, spop, { needsDiskSpace: false }),
+  define.write('smove', 4, smove, { keys: firstTwoKeys, permission: 'move' }),
   ...setAlgebra,
 ];

@@ -3,9 +3,11 @@ import { newCollection } from '../../shard/values/collections.js';
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../shard/values/value.js';
 import { floatIn, integerIn, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, type Argv, type SlotCommand } from '../command.js';
 import { array, bulk, integer, type Reply } from '../reply.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('generic');
 
 const notSortable = "ERR One or more scores can't be converted into double";
 
@@ -129,18 +131,18 @@ async function sort([key = none, ...words]: readonly Buffer[], keys: Keyspace): 
   return integer(elements.length);
 }
 
-function readOnly(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+function sortRo(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
   if (orderIn(words.slice(1)).store !== undefined) throw new CommandError(syntaxError);
   return sort(words, keys);
 }
 
+/** Returns the key to sort, followed by the destination of the STORE option if there is one. */
+function findSortKeys(argv: Argv): readonly Buffer[] {
+  const store = optionsIn(argv.slice(2)).findLast(({ name }) => name === 'STORE');
+  return [...argv.slice(1, 2), ...(store?.values ?? [])];
+}
+
 export const sortCommands: readonly SlotCommand[] = [
-  {
-    ...writes('sort', -2, sort),
-    keysIn: (words) => [
-      ...words.slice(1, 2),
-      ...(optionsIn(words.slice(2)).findLast(({ name }) => name === 'STORE')?.values ?? []),
-    ],
-  },
-  reads('sort_ro', -2, readOnly),
+  define.write('sort', -2, sort, { findKeys: findSortKeys, permission: 'copy' }),
+  define.read('sort_ro', -2, sortRo),
 ];

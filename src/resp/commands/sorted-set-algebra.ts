@@ -1,13 +1,15 @@
 /** Unions, intersections and differences of sorted sets. Sets take part, too: each member has the score 1. */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
-import type { SetValue } from '../../shard/values/set-value.js';
 import { compareScored, type Scored } from '../../shard/values/score-order.js';
+import type { SetValue } from '../../shard/values/set-value.js';
 import { SortedSetValue } from '../../shard/values/sorted-set-value.js';
 import { countIn, floatIn, integerIn, keysBehindCount, syntaxError, upper } from '../arguments.js';
-import { CommandError, noKeys, type SlotCommand } from '../command.js';
+import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../command.js';
 import { integer } from '../reply.js';
 import { membersReply, store } from './scored-members.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none, type CommandOptions } from './slot-command.js';
+
+const define = createCommandBuilder('sorted-set');
 
 interface Source {
   readonly value: SortedSetValue | SetValue;
@@ -147,39 +149,64 @@ async function combined(
   return { members: await combine(sources, options), withScores: options.withScores };
 }
 
-function replyCommand({ name, combine, options }: Operation): SlotCommand {
+/** Creates the handler of ZUNION, ZINTER or ZDIFF. */
+function createReplyHandler(
+  name: string,
+  combine: Combine,
+  options: readonly string[],
+): SlotHandler {
   const operation = { name, combine, options: [...options, 'WITHSCORES'] };
-  const act: SlotCommand['act'] = async (words, keys) => {
+  return async (words, keys) => {
     const { members, withScores } = await combined(operation, words, keys);
     return membersReply(members.toSorted(compareScored), withScores);
   };
-  return { ...reads(name, -3, act, noKeys), keysIn: keysBehindCount(1) };
 }
 
-function storeCommand(operation: Operation): SlotCommand {
-  const name = `${operation.name}store`;
-  return {
-    ...writes(name, -4, async ([target = none, ...words], keys) => {
-      const { members } = await combined({ ...operation, name }, words, keys);
-      return store(keys, target, members);
-    }),
-    keysIn: (words) => [...words.slice(1, 2), ...keysBehindCount(2)(words)],
+/** Creates the handler of ZUNIONSTORE, ZINTERSTORE or ZDIFFSTORE. */
+function createStoreHandler(
+  name: string,
+  combine: Combine,
+  options: readonly string[],
+): SlotHandler {
+  return async ([target = none, ...words], keys) => {
+    const { members } = await combined({ name, combine, options }, words, keys);
+    return store(keys, target, members);
   };
 }
 
-const countCommon: SlotCommand['act'] = async (words, keys) => {
+const zintercard: SlotHandler = async (words, keys) => {
   const operation = { name: 'zintercard', combine: intersect, options: ['LIMIT'] };
   return integer((await combined(operation, words, keys)).members.length);
 };
 
-const operations: readonly Operation[] = [
-  { name: 'zunion', combine: unite, options: ['WEIGHTS', 'AGGREGATE'] },
-  { name: 'zinter', combine: intersect, options: ['WEIGHTS', 'AGGREGATE'] },
-  { name: 'zdiff', combine: subtract, options: [] },
-];
+const scoringOptionNames = ['WEIGHTS', 'AGGREGATE'];
+const readOptions: CommandOptions<SlotCommand> = { keys: noKeys, findKeys: keysBehindCount(1) };
+const storeOptions: CommandOptions<SlotCommand> = {
+  findKeys: (argv) => [...argv.slice(1, 2), ...keysBehindCount(2)(argv)],
+  permission: 'store',
+};
 
 export const algebraCommands: readonly SlotCommand[] = [
-  ...operations.map(replyCommand),
-  ...operations.map(storeCommand),
-  { ...reads('zintercard', -3, countCommon, noKeys), keysIn: keysBehindCount(1) },
+  define.read('zunion', -3, createReplyHandler('zunion', unite, scoringOptionNames), readOptions),
+  define.write(
+    'zunionstore',
+    -4,
+    createStoreHandler('zunionstore', unite, scoringOptionNames),
+    storeOptions,
+  ),
+  define.read(
+    'zinter',
+    -3,
+    createReplyHandler('zinter', intersect, scoringOptionNames),
+    readOptions,
+  ),
+  define.write(
+    'zinterstore',
+    -4,
+    createStoreHandler('zinterstore', intersect, scoringOptionNames),
+    storeOptions,
+  ),
+  define.read('zdiff', -3, createReplyHandler('zdiff', subtract, []), readOptions),
+  define.write('zdiffstore', -4, createStoreHandler('zdiffstore', subtract, []), storeOptions),
+  define.read('zintercard', -3, zintercard, readOptions),
 ];

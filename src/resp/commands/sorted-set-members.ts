@@ -2,15 +2,29 @@
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { Scored } from '../../shard/values/score-order.js';
 import { scoredOf, type SortedSetValue } from '../../shard/values/sorted-set-value.js';
-import { countIn, floatIn, integerIn, keysBehindCount, syntaxError, upper } from '../arguments.js';
-import { CommandError, noKeys, type SlotCommand } from '../command.js';
+import {
+  countIn,
+  floatIn,
+  integerIn,
+  keysBehindCount,
+  syntaxError,
+  timeoutIn,
+  upper,
+} from '../arguments.js';
+import {
+  allKeysButLast,
+  CommandError,
+  noKeys,
+  type SlotCommand,
+  type SlotHandler,
+} from '../command.js';
+import { array, bulk, double, doubleText, integer, nil, nilArray, type Reply } from '../reply.js';
 import { elementScan } from './element-scan.js';
 import { randomChoice } from './random-choice.js';
-import { array, bulk, double, doubleText, integer, nil, nilArray, type Reply } from '../reply.js';
 import { membersReply, pairOf } from './scored-members.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none, type CommandOptions } from './slot-command.js';
 
-type Act = SlotCommand['act'];
+const define = createCommandBuilder('sorted-set');
 
 const addFlags = ['NX', 'XX', 'GT', 'LT', 'CH', 'INCR'];
 
@@ -37,8 +51,7 @@ function scoreAfter(
   return isRefused ? undefined : score;
 }
 
-/** ZADD. */
-export const add: Act = async ([key = none, ...words], keys) => {
+export const zadd: SlotHandler = async ([key = none, ...words], keys) => {
   const flagsEnd = words.findIndex((word) => !addFlags.includes(upper(word)));
   const flags = new Set(words.slice(0, flagsEnd < 0 ? words.length : flagsEnd).map(upper));
   const pairs = flagsEnd < 0 ? [] : words.slice(flagsEnd);
@@ -60,46 +73,46 @@ export const add: Act = async ([key = none, ...words], keys) => {
   return integer(flags.has('CH') ? added + updated : added);
 };
 
-const increment: Act = ([key = none, ...pair], keys) =>
-  add([key, Buffer.from('INCR'), ...pair], keys);
+const zincrby: SlotHandler = ([key = none, ...pair], keys) =>
+  zadd([key, Buffer.from('INCR'), ...pair], keys);
 
-const remove: Act = async ([key = none, ...members], keys) => {
+const zrem: SlotHandler = async ([key = none, ...members], keys) => {
   const set = keys.find(key, 'zset');
   let removed = 0;
   for (const member of members) if ((await set?.delete(member)) === true) removed++;
   return integer(removed);
 };
 
-const scoreOf: Act = async ([key = none, member = none], keys) => {
+const zscore: SlotHandler = async ([key = none, member = none], keys) => {
   const score = await keys.find(key, 'zset')?.score(member);
   return score === undefined ? nil : double(score);
 };
 
-const scoresOf: Act = async ([key = none, ...members], keys) => {
+const zmscore: SlotHandler = async ([key = none, ...members], keys) => {
   const replies: Reply[] = [];
-  for (const member of members) replies.push(await scoreOf([key, member], keys));
+  for (const member of members) replies.push(await zscore([key, member], keys));
   return array(replies);
 };
 
-const card: Act = ([key = none], keys) => integer(keys.find(key, 'zset')?.size ?? 0);
+const zcard: SlotHandler = ([key = none], keys) => integer(keys.find(key, 'zset')?.size ?? 0);
 
-const rank: Act = async ([key = none, member = none], keys) => {
+const zrank: SlotHandler = async ([key = none, member = none], keys) => {
   const place = await keys.find(key, 'zset')?.rank(member);
   return place === undefined ? nil : integer(place);
 };
 
-const reversedRank: Act = async ([key = none, member = none], keys) => {
+const zrevrank: SlotHandler = async ([key = none, member = none], keys) => {
   const set = keys.find(key, 'zset');
   const place = await set?.rank(member);
   return set === undefined || place === undefined ? nil : integer(set.size - 1 - place);
 };
 
-export type EndOfSet = 'MIN' | 'MAX';
+type EndOfSet = 'MIN' | 'MAX';
 
 const take = (set: SortedSetValue, end: EndOfSet, count: number): Promise<readonly Scored[]> =>
   set.take({ isReversed: end === 'MAX', count });
 
-function popFrom(end: EndOfSet): Act {
+function popFrom(end: EndOfSet): SlotHandler {
   return async ([key = none, count, ...rest], keys) => {
     if (rest.length > 0) throw new CommandError(syntaxError);
     const length =
@@ -110,14 +123,14 @@ function popFrom(end: EndOfSet): Act {
   };
 }
 
-export interface PopRequest {
+interface PopRequest {
   readonly names: readonly Buffer[];
   readonly end: EndOfSet;
   readonly count: number;
 }
 
 /** What ZMPOP is asked for. `words`: without its name. */
-export function popRequest(words: readonly Buffer[]): PopRequest {
+function popRequest(words: readonly Buffer[]): PopRequest {
   const behind = countIn(words[0], 1, 'ERR numkeys should be greater than 0') + 1;
   const [endWord, option, countWord, ...rest] = words.slice(behind);
   const end = upper(endWord);
@@ -131,7 +144,7 @@ export function popRequest(words: readonly Buffer[]): PopRequest {
 }
 
 /** Takes members from the first key that has a sorted set. Undefined: there is none. */
-export async function popFirst(
+async function popFirst(
   { names, end, count }: PopRequest,
   keys: Keyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
@@ -143,12 +156,12 @@ export async function popFirst(
 }
 
 /** The reply of ZMPOP. */
-export async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
+async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
   const popped = await popFirst(request, keys);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);
 }
 
-const randomMember: Act = async ([key = none, countWord, option, ...rest], keys) => {
+const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest], keys) => {
   const count = countWord === undefined ? 1 : integerIn(countWord);
   const withScores = upper(option) === 'WITHSCORES';
   if (rest.length > 0 || (option !== undefined && !withScores)) throw new CommandError(syntaxError);
@@ -160,14 +173,16 @@ const randomMember: Act = async ([key = none, countWord, option, ...rest], keys)
   if (set === undefined) return array([]);
   const { byteLength, size } = set;
   const source = {
-    ...{ size, byteLength, nameOf: ({ member }: Scored) => member },
+    size,
+    byteLength,
+    nameOf: ({ member }: Scored) => member,
     one: (chance: number) => set.any(chance),
     all: () => set.select({}),
   };
   return membersReply(await randomChoice(source, count, keys.random), withScores);
 };
 
-const zscan = elementScan('zscan', 'zset', async (set, cursor, count) => {
+const zscan = elementScan('zset', async (set, cursor, count) => {
   const { elements, next } = await set.scan(cursor, count);
   const members = elements.map(scoredOf);
   return {
@@ -176,21 +191,55 @@ const zscan = elementScan('zscan', 'zset', async (set, cursor, count) => {
   };
 });
 
+/** Creates the handler of BZPOPMIN or BZPOPMAX. The handler only validates the timeout, and replies nil to make the command block. */
+function createBlockingPopHandler(end: EndOfSet): SlotHandler {
+  return async (words, keys) => {
+    timeoutIn(words.at(-1));
+    const popped = await popFirst({ names: words.slice(0, -1), end, count: 1 }, keys);
+    return popped === undefined ? nilArray : array([popped[0], ...popped[1].flat()]);
+  };
+}
+
+const zmpop: SlotHandler = (words, keys) => popSome(popRequest(words), keys);
+
+const bzmpop: SlotHandler = ([timeout, ...words], keys) => {
+  const request = popRequest(words);
+  timeoutIn(timeout);
+  return popSome(request, keys);
+};
+
+const blockingPopOptions: CommandOptions<SlotCommand> = {
+  keys: allKeysButLast,
+  needsDiskSpace: false,
+  forbiddenInScripts: true,
+  blocking: { type: 'zset', keysMax: Infinity, timeoutIndex: -1 },
+};
+
 export const memberCommands: readonly SlotCommand[] = [
-  writes('zadd', -4, add),
-  writes('zincrby', 4, increment),
-  writes('zrem', -3, remove),
-  reads('zscore', 3, scoreOf),
-  reads('zmscore', -3, scoresOf),
-  reads('zcard', 2, card),
-  reads('zrank', 3, rank),
-  reads('zrevrank', 3, reversedRank),
-  writes('zpopmin', -2, popFrom('MIN')),
-  writes('zpopmax', -2, popFrom('MAX')),
-  {
-    ...writes('zmpop', -4, (words, keys) => popSome(popRequest(words), keys), noKeys),
-    keysIn: keysBehindCount(1),
-  },
-  reads('zrandmember', -2, randomMember),
-  zscan,
+  define.write('zadd', -4, zadd, { permission: 'write', revealingOptionsIndex: 2 }),
+  define.write('zincrby', 4, zincrby),
+  define.write('zrem', -3, zrem, { needsDiskSpace: false }),
+  define.read('zscore', 3, zscore),
+  define.read('zmscore', -3, zmscore),
+  define.read('zcard', 2, zcard),
+  define.read('zrank', 3, zrank),
+  define.read('zrevrank', 3, zrevrank),
+  define.read('zrandmember', -2, zrandmember),
+  define.read('zscan', -3, zscan),
+  define.write('zpopmin', -2, popFrom('MIN'), { needsDiskSpace: false }),
+  define.write('zpopmax', -2, popFrom('MAX'), { needsDiskSpace: false }),
+  define.write('zmpop', -4, zmpop, {
+    keys: noKeys,
+    findKeys: keysBehindCount(1),
+    needsDiskSpace: false,
+  }),
+  define.write('bzmpop', -5, bzmpop, {
+    keys: noKeys,
+    findKeys: keysBehindCount(2),
+    needsDiskSpace: false,
+    forbiddenInScripts: true,
+    blocking: { type: 'zset', keysMax: Infinity, timeoutIndex: 1 },
+  }),
+  define.write('bzpopmin', -3, createBlockingPopHandler('MIN'), blockingPopOptions),
+  define.write('bzpopmax', -3, createBlockingPopHandler('MAX'), blockingPopOptions),
 ];

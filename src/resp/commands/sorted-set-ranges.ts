@@ -11,10 +11,12 @@ import {
 } from '../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../shard/values/sorted-set-value.js';
 import { floatIn, integerIn, syntaxError, upper } from '../arguments.js';
-import { CommandError, type SlotCommand } from '../command.js';
+import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../command.js';
 import { integer } from '../reply.js';
 import { membersReply, store } from './scored-members.js';
-import { none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
+
+const define = createCommandBuilder('sorted-set');
 
 type Order = 'rank' | 'score' | 'lex';
 
@@ -121,52 +123,52 @@ function byBytes(all: readonly Scored[], from: LexCut, to: LexCut): ScoreRange {
   return { from: cutAt(rest[0]), to: cutAt(behind) };
 }
 
-function rangeCommand(name: string, fixed: RangeOptions = {}): SlotCommand {
-  return reads(name, -4, async ([key = none, first = none, last = none, ...rest], keys) => {
+function createRangeHandler(fixed: RangeOptions): SlotHandler {
+  return async ([key = none, first = none, last = none, ...rest], keys) => {
     const options = optionsIn(rest, fixed, false);
     const range = rangeIn([first, last], options);
     const set = keys.find(key, 'zset');
     const found = set === undefined ? [] : await set.select(await range(set));
     return membersReply(found, options.withScores === true);
-  });
+  };
 }
 
-const rangeStore = writes(
-  'zrangestore',
-  -5,
-  async ([target = none, key = none, first = none, last = none, ...rest], keys) => {
-    const range = rangeIn([first, last], optionsIn(rest, {}, true));
-    const set = keys.find(key, 'zset');
-    return store(keys, target, set === undefined ? [] : await set.select(await range(set)));
-  },
-  [1, 2, 1],
-);
+const zrangestore: SlotHandler = async (
+  [target = none, key = none, first = none, last = none, ...rest],
+  keys,
+) => {
+  const range = rangeIn([first, last], optionsIn(rest, {}, true));
+  const set = keys.find(key, 'zset');
+  return store(keys, target, set === undefined ? [] : await set.select(await range(set)));
+};
 
-const countCommand = (name: string, order: Order): SlotCommand =>
-  reads(name, 4, async ([key = none, ...ends], keys) => {
+const createCountHandler =
+  (order: Order): SlotHandler =>
+  async ([key = none, ...ends], keys) => {
     const range = rangeIn(ends, { order });
     const set = keys.find(key, 'zset');
     return integer(set === undefined ? 0 : await set.count(await range(set)));
-  });
+  };
 
-const removeCommand = (name: string, order: Order): SlotCommand =>
-  writes(name, 4, async ([key = none, ...ends], keys) => {
+const createRemoveHandler =
+  (order: Order): SlotHandler =>
+  async ([key = none, ...ends], keys) => {
     const range = rangeIn(ends, { order });
     const set = keys.find(key, 'zset');
     return integer(set === undefined ? 0 : (await set.take(await range(set))).length);
-  });
+  };
 
 export const rangeCommands: readonly SlotCommand[] = [
-  rangeCommand('zrange'),
-  rangeCommand('zrevrange', { order: 'rank', isReversed: true }),
-  rangeCommand('zrangebyscore', { order: 'score', isReversed: false }),
-  rangeCommand('zrevrangebyscore', { order: 'score', isReversed: true }),
-  rangeCommand('zrangebylex', { order: 'lex', isReversed: false }),
-  rangeCommand('zrevrangebylex', { order: 'lex', isReversed: true }),
-  rangeStore,
-  countCommand('zcount', 'score'),
-  countCommand('zlexcount', 'lex'),
-  removeCommand('zremrangebyrank', 'rank'),
-  removeCommand('zremrangebyscore', 'score'),
-  removeCommand('zremrangebylex', 'lex'),
+  define.read('zrange', -4, createRangeHandler({})),
+  define.read('zrevrange', -4, createRangeHandler({ order: 'rank', isReversed: true })),
+  define.read('zrangebyscore', -4, createRangeHandler({ order: 'score', isReversed: false })),
+  define.read('zrevrangebyscore', -4, createRangeHandler({ order: 'score', isReversed: true })),
+  define.read('zrangebylex', -4, createRangeHandler({ order: 'lex', isReversed: false })),
+  define.read('zrevrangebylex', -4, createRangeHandler({ order: 'lex', isReversed: true })),
+  define.write('zrangestore', -5, zrangestore, { keys: firstTwoKeys, permission: 'store' }),
+  define.read('zcount', 4, createCountHandler('score')),
+  define.read('zlexcount', 4, createCountHandler('lex')),
+  define.write('zremrangebyrank', 4, createRemoveHandler('rank'), { needsDiskSpace: false }),
+  define.write('zremrangebyscore', 4, createRemoveHandler('score'), { needsDiskSpace: false }),
+  define.write('zremrangebylex', 4, createRemoveHandler('lex'), { needsDiskSpace: false }),
 ];

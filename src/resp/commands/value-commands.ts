@@ -1,15 +1,23 @@
 /** Commands on strings that the leader of the slot carries out. */
+import type { WriteOperation } from '../../shard/apply/command.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper, wrongNumber } from '../arguments.js';
-import { bitCommands } from './bit-commands.js';
-import { CommandError, type SlotCommand } from '../command.js';
-import { hyperLogLogCommands } from './hyperloglog-commands.js';
+import {
+  allKeys,
+  CommandError,
+  type Argv,
+  type ReplyMerger,
+  type SlotCommand,
+  type SlotHandler,
+} from '../command.js';
+import { array, bulk, integer, nil, ok, type Reply } from '../reply.js';
 import { lcsCommand } from './lcs-command.js';
 import { laterMomentIn, type TimeForm } from './moments.js';
 import { numberCommands } from './number-commands.js';
-import { array, bulk, integer, nil, ok, type Reply } from '../reply.js';
-import { allKeys, none, reads, writes } from './slot-command.js';
+import { createCommandBuilder, none } from './slot-command.js';
 import { checkLength, keepExpiry, padded } from './strings.js';
+
+const define = createCommandBuilder('string');
 
 const timeForms: readonly string[] = ['EX', 'PX', 'EXAT', 'PXAT'] satisfies TimeForm[];
 /** Only one of each group may be there. */
@@ -63,13 +71,14 @@ function store(keys: Keyspace, key: Buffer, value: Buffer, expiresAtMs = 0): voi
   keys.setExpiry(key, expiresAtMs);
 }
 
-const setFor = (name: string, form: TimeForm): SlotCommand =>
-  writes(name, 4, ([key = none, time, value = none], keys) => {
+const createSetexHandler =
+  (name: string, form: TimeForm): SlotHandler =>
+  ([key = none, time, value = none], keys) => {
     store(keys, key, value, laterMomentIn(time, { form, nowMs: keys.nowMs, command: name }));
     return ok;
-  });
+  };
 
-function getAndExpire([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
+function getex([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
   const options = optionsIn(words, ['PERSIST']);
   const value = keys.find(key, 'string');
   if (value === undefined) return nil;
@@ -78,7 +87,7 @@ function getAndExpire([key = none, ...words]: readonly Buffer[], keys: Keyspace)
   return bulk(value);
 }
 
-function setRange([key = none, place, bytes = none]: readonly Buffer[], keys: Keyspace): Reply {
+function setrange([key = none, place, bytes = none]: readonly Buffer[], keys: Keyspace): Reply {
   const offset = integerIn(place);
   if (offset < 0) throw new CommandError('ERR offset is out of range');
   const old = keys.find(key, 'string') ?? none;
@@ -91,7 +100,7 @@ function setRange([key = none, place, bytes = none]: readonly Buffer[], keys: Ke
 }
 
 /** Bytes from `first` to `last`, both included; negative places count from the end. */
-function getRange([key = none, from, to]: readonly Buffer[], keys: Keyspace): Reply {
+function getrange([key = none, from, to]: readonly Buffer[], keys: Keyspace): Reply {
   const [first, last] = [integerIn(from), integerIn(to)];
   const value = keys.find(key, 'string') ?? none;
   if (first < 0 && last < 0 && first > last) return bulk(none);
@@ -108,56 +117,90 @@ function setAll(words: readonly Buffer[], keys: Keyspace, isNew: boolean): boole
   return true;
 }
 
-export const valueCommands: readonly SlotCommand[] = [
-  reads('get', 2, ([key = none], keys) => valueOf(keys.find(key, 'string'))),
-  reads('strlen', 2, ([key = none], keys) => integer(keys.find(key, 'string')?.byteLength ?? 0)),
-  reads('getrange', 4, getRange),
-  reads('substr', 4, getRange),
-  reads(
-    'mget',
-    -2,
-    (words, keys) =>
-      array(
-        words.map((key) => {
-          const value = keys.get(key);
-          return Buffer.isBuffer(value) ? bulk(value) : nil;
-        }),
-      ),
-    allKeys,
-  ),
-  writes('set', -3, set),
-  setFor('setex', 'EX'),
-  setFor('psetex', 'PX'),
-  writes('setnx', 3, (words, keys) => integer(setAll(words, keys, true) ? 1 : 0)),
-  writes('msetnx', -3, (words, keys) => integer(setAll(words, keys, true) ? 1 : 0), pairs),
-  writes(
-    'mset',
-    -3,
-    (words, keys) => {
-      setAll(words, keys, false);
-      return ok;
-    },
-    pairs,
-  ),
-  writes('getset', 3, ([key = none, value = none], keys) => {
-    const old = valueOf(keys.find(key, 'string'));
-    keys.set(key, value);
-    return old;
+const get: SlotHandler = ([key = none], keys) => valueOf(keys.find(key, 'string'));
+
+const strlen: SlotHandler = ([key = none], keys) =>
+  integer(keys.find(key, 'string')?.byteLength ?? 0);
+
+const mget: SlotHandler = (words, keys) =>
+  array(
+    words.map((key) => {
+      const value = keys.get(key);
+      return Buffer.isBuffer(value) ? bulk(value) : nil;
+    }),
+  );
+
+const setnx: SlotHandler = (words, keys) => integer(setAll(words, keys, true) ? 1 : 0);
+
+const msetnx: SlotHandler = (words, keys) => integer(setAll(words, keys, true) ? 1 : 0);
+
+const mset: SlotHandler = (words, keys) => {
+  setAll(words, keys, false);
+  return ok;
+};
+
+const getset: SlotHandler = ([key = none, value = none], keys) => {
+  const old = valueOf(keys.find(key, 'string'));
+  keys.set(key, value);
+  return old;
+};
+
+const getdel: SlotHandler = ([key = none], keys) => {
+  const old = valueOf(keys.find(key, 'string'));
+  keys.delete(key);
+  return old;
+};
+
+const append: SlotHandler = ([key = none, bytes = none], keys) => {
+  const value = Buffer.concat([keys.find(key, 'string') ?? none, bytes]);
+  keepExpiry(keys, key, value);
+  return integer(value.byteLength);
+};
+
+const unconditional = { kind: 'none' } as const;
+
+/** Converts a SET without options, or an MSET of one key, to a put operation of the log. */
+function toPutOperation(argv: Argv): WriteOperation | undefined {
+  const key = argv[1];
+  const value = argv[2];
+  if (key === undefined || value === undefined || argv.length !== 3) return undefined;
+  return { kind: 'put', key, value, ttlMs: 0, condition: unconditional, returnPrevious: false };
+}
+
+const mergeMgetReplies: ReplyMerger = (parts) => {
+  const items: Reply[] = [];
+  for (const { reply, keyIndexes } of parts)
+    for (const [indexInPart, keyIndex] of keyIndexes.entries())
+      items[keyIndex] = reply.kind === 'array' ? (reply.items[indexInPart] ?? nil) : nil;
+  return array(items);
+};
+
+export const stringCommands: readonly SlotCommand[] = [
+  define.read('get', 2, get, { isPointRead: true }),
+  define.read('strlen', 2, strlen),
+  define.read('getrange', 4, getrange),
+  define.read('substr', 4, getrange),
+  define.read('mget', -2, mget, { keys: allKeys, mergeReplies: mergeMgetReplies }),
+  define.write('set', -3, set, {
+    permission: 'write',
+    revealingOptionsIndex: 3,
+    toWriteOperation: toPutOperation,
   }),
-  writes('getdel', 2, ([key = none], keys) => {
-    const old = valueOf(keys.find(key, 'string'));
-    keys.delete(key);
-    return old;
+  define.write('setex', 4, createSetexHandler('setex', 'EX'), { permission: 'write' }),
+  define.write('psetex', 4, createSetexHandler('psetex', 'PX'), { permission: 'write' }),
+  define.write('setnx', 3, setnx),
+  define.write('msetnx', -3, msetnx, { keys: pairs }),
+  define.write('mset', -3, mset, {
+    keys: pairs,
+    permission: 'write',
+    toWriteOperation: toPutOperation,
+    mergeReplies: () => ok,
   }),
-  writes('getex', -2, getAndExpire),
-  writes('append', 3, ([key = none, bytes = none], keys) => {
-    const value = Buffer.concat([keys.find(key, 'string') ?? none, bytes]);
-    keepExpiry(keys, key, value);
-    return integer(value.byteLength);
-  }),
-  writes('setrange', 4, setRange),
+  define.write('getset', 3, getset),
+  define.write('getdel', 2, getdel, { needsDiskSpace: false }),
+  define.write('getex', -2, getex),
+  define.write('append', 3, append),
+  define.write('setrange', 4, setrange),
   lcsCommand,
   ...numberCommands,
-  ...bitCommands,
-  ...hyperLogLogCommands,
 ];

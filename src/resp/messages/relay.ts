@@ -71,7 +71,9 @@ export class Relay {
       words: [Buffer.from(isSharded ? 'SPUBLISH' : 'PUBLISH'), channel, payload],
     }));
     const call = {
-      ...{ deadlineMs: clock.monotonicMs() + callMsMax, forwarded: false, ended: false },
+      deadlineMs: clock.monotonicMs() + callMsMax,
+      forwarded: false,
+      ended: false,
       mayHaveApplied: false,
     };
     const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, expected: [] });

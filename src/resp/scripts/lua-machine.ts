@@ -62,10 +62,38 @@ declare const WebAssembly: {
 /** A function table takes no JavaScript function. This module turns one into a WebAssembly function by exporting it. */
 const adapter = new WebAssembly.Module(
   Uint8Array.from([
-    ...[0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The header.
-    ...[1, 6, 1, 0x60, 1, 0x7f, 1, 0x7f], // (type (func (param i32) (result i32)))
-    ...[2, 7, 1, 1, 0x65, 1, 0x66, 0, 0], // (import "e" "f" (func (type 0)))
-    ...[7, 5, 1, 1, 0x66, 0, 0], // (export "f" (func 0))
+    0,
+    0x61,
+    0x73,
+    0x6d,
+    1,
+    0,
+    0,
+    0, // The header.
+    1,
+    6,
+    1,
+    0x60,
+    1,
+    0x7f,
+    1,
+    0x7f, // (type (func (param i32) (result i32)))
+    2,
+    7,
+    1,
+    1,
+    0x65,
+    1,
+    0x66,
+    0,
+    0, // (import "e" "f" (func (type 0)))
+    7,
+    5,
+    1,
+    1,
+    0x66,
+    0,
+    0, // (export "f" (func 0))
   ]),
 );
 

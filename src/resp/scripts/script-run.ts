@@ -1,12 +1,10 @@
 /** A run of a script: what it calls works on the values of the keys that it was given. */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
-import { wrongNumber } from '../arguments.js';
-import { CommandError, keysOf, noKeys, type SlotCommand } from '../command.js';
+import { CommandError, keysOf, matchesArity, type Command } from '../command.js';
+import { doubleText, error, ok, type Reply, type RespVersion } from '../reply.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
-import { array, bulk, doubleText, error, ok, type Reply, type RespVersion } from '../reply.js';
 import { luaReply, replyOf } from './script-replies.js';
-import { reads } from '../commands/slot-command.js';
 
 export interface ScriptRun {
   readonly code: string;
@@ -17,36 +15,8 @@ export interface ScriptRun {
   readonly isReadOnly: boolean;
   readonly keyspace: Keyspace;
   /** The commands that it may call. */
-  readonly commandOf: (name: string) => SlotCommand | undefined;
+  readonly commandOf: (name: string) => Command | undefined;
 }
-
-/** These commands block, belong to a connection, administer the server, or run scripts. */
-const refused: ReadonlySet<string> = new Set(
-  `eval evalsha eval_ro evalsha_ro script multi exec discard watch unwatch client subscribe psubscribe
-  ssubscribe unsubscribe punsubscribe sunsubscribe auth hello quit reset acl config cluster function
-  blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop`.split(/\s+/),
-);
-
-/** The time against which keys expire. */
-const time = reads(
-  'time',
-  1,
-  (_, { nowMs }) => array([Math.floor(nowMs / 1000), (nowMs % 1000) * 1000].map(String).map(bulk)),
-  noKeys,
-);
-
-const ping = reads(
-  'ping',
-  -1,
-  ([text, ...more]) => {
-    if (more.length > 0) throw wrongNumber('ping');
-    return text === undefined ? { kind: 'status', text: 'PONG' } : bulk(text);
-  },
-  noKeys,
-);
-
-/** Clients get these commands from their node, and scripts from the leader that runs them. */
-const withoutKeys = new Map([time, ping].map((command) => [command.name, command]));
 
 const latin1 = (word: Buffer): string => word.toString('latin1');
 
@@ -95,27 +65,22 @@ class ScriptHost {
     const [first] = words;
     if (first === undefined)
       throw new CommandError('ERR Please specify at least one argument for this redis lib call');
-    const command = this.commandOf(latin1(first).toLowerCase());
-    const { arity } = command;
-    if (arity > 0 ? words.length !== arity : words.length < -arity)
+    const command = this.run.commandOf(latin1(first).toLowerCase());
+    if (command?.forbiddenInScripts === true)
+      throw new CommandError('ERR This Redis command is not allowed from script');
+    const execute = command?.kind === 'slot' ? command.execute : command?.executeInScript;
+    if (command === undefined || execute === undefined)
+      throw new CommandError('ERR Unknown Redis command called from script');
+    if (this.run.isReadOnly && command.flags.includes('write'))
+      throw new CommandError('ERR Write commands are not allowed from read-only scripts.');
+    if (!matchesArity(command, words))
       throw new CommandError('ERR Wrong number of args calling Redis command from script');
     const other = keysOf(command, words).find((key) => !this.names.has(latin1(key)));
     if (other !== undefined)
       throw new CommandError(
         `ERR Script attempted to access the key '${other.toString()}', which it was not given: name it among the keys`,
       );
-    return command.act(words.slice(1), this.run.keyspace);
-  }
-
-  private commandOf(name: string): SlotCommand {
-    if (refused.has(name))
-      throw new CommandError('ERR This Redis command is not allowed from script');
-    const command = withoutKeys.get(name) ?? this.run.commandOf(name);
-    if (command === undefined)
-      throw new CommandError('ERR Unknown Redis command called from script');
-    if (this.run.isReadOnly && command.flags.includes('write'))
-      throw new CommandError('ERR Write commands are not allowed from read-only scripts.');
-    return command;
+    return execute(words.slice(1), this.run.keyspace);
   }
 }
 

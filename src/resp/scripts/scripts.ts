@@ -4,20 +4,27 @@
  */
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
-import { integerIn, anyKeysBehindCount, upper, wrongNumber } from '../arguments.js';
-import { CommandError, noKeys, type SlotCommand } from '../command.js';
+import {
+  anyKeysBehindCount,
+  integerIn,
+  isFlushMode,
+  unknownAction,
+  upper,
+  wrongNumber,
+} from '../arguments.js';
+import { CommandError, noKeys, type Command, type SlotHandler } from '../command.js';
+import { createCommandBuilder, none } from '../commands/slot-command.js';
+import { array, bulk, integer, ok, type Reply } from '../reply.js';
 import { sha1hex } from './lua-library.js';
 import { compileLua } from './lua.js';
-import { array, bulk, integer, ok } from '../reply.js';
 import { runScript, type ScriptRun } from './script-run.js';
-import { none, reads, writes } from '../commands/slot-command.js';
+
+const define = createCommandBuilder('scripting');
 
 interface Script extends Pick<ScriptRun, 'code' | 'hash' | 'isReadOnly'> {
   /** As the client has sent it. */
   readonly source: Buffer;
 }
-
-type Act = SlotCommand['act'];
 
 const scripts = new LRUCache<string, Script>({
   maxSize: 32 * MiB,
@@ -83,7 +90,7 @@ function keysAndWords([countWord, ...rest]: readonly Buffer[]): Pick<ScriptRun, 
   return { keys: rest.slice(0, count), words: rest.slice(count) };
 }
 
-const manage: Act = async ([action, ...words]) => {
+const scriptCommand: SlotHandler = async ([action, ...words]) => {
   const name = upper(action);
   if (name === 'LOAD') {
     if (words.length !== 1) throw wrongNumber('script|load');
@@ -102,26 +109,47 @@ const manage: Act = async ([action, ...words]) => {
   throw new CommandError(`ERR unknown subcommand '${action?.toString() ?? ''}'. Try SCRIPT HELP.`);
 };
 
-/** `commandOf`: the commands that scripts may call. */
-export function scriptCommands(commandOf: ScriptRun['commandOf']): readonly SlotCommand[] {
-  const running =
-    (find: (word?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): Act =>
+/** There are no functions, so all are gone. */
+function functionCommand([action, ...rest]: readonly Buffer[]): Reply {
+  if (upper(action) !== 'FLUSH') throw unknownAction(action, 'FUNCTION FLUSH');
+  if (isFlushMode(rest)) return ok;
+  throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
+}
+
+/** Defines the scripting commands. Scripts look up the commands that they call with `commandOf`. */
+export function createScriptingCommands(commandOf: ScriptRun['commandOf']): readonly Command[] {
+  const createEvalHandler =
+    (findScript: (word?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
     async ([word, ...rest], keyspace) => {
       const given = keysAndWords(rest);
-      const script = await find(word);
-      const frame = { keyspace, commandOf, isReadOnly: isReadOnly || script.isReadOnly };
-      return runScript({ ...script, ...given, ...frame });
+      const found = await findScript(word);
+      return runScript({
+        ...found,
+        ...given,
+        keyspace,
+        commandOf,
+        isReadOnly: isReadOnly || found.isReadOnly,
+      });
     };
-  const keysIn = anyKeysBehindCount(2);
-  const byHash = (name: string): Pick<SlotCommand, 'keysIn' | 'spelledOut'> => ({
-    keysIn,
-    spelledOut: withSource(name),
-  });
+  const options = { keys: noKeys, findKeys: anyKeysBehindCount(2), forbiddenInScripts: true };
   return [
-    { ...writes('eval', -3, running(remember, false), noKeys), keysIn },
-    { ...reads('eval_ro', -3, running(remember, true), noKeys), keysIn },
-    { ...writes('evalsha', -3, running(recall, false), noKeys), ...byHash('eval') },
-    { ...reads('evalsha_ro', -3, running(recall, true), noKeys), ...byHash('eval_ro') },
-    reads('script', -2, manage, noKeys),
+    define.write('eval', -3, createEvalHandler(remember, false), options),
+    define.read('eval_ro', -3, createEvalHandler(remember, true), options),
+    define.write('evalsha', -3, createEvalHandler(recall, false), {
+      ...options,
+      rewriteForLeader: withSource('eval'),
+    }),
+    define.read('evalsha_ro', -3, createEvalHandler(recall, true), {
+      ...options,
+      rewriteForLeader: withSource('eval_ro'),
+    }),
+    define.read('script', -2, scriptCommand, {
+      keys: noKeys,
+      permission: 'user',
+      // SCRIPT FLUSH removes the scripts of all users.
+      subcommandPermissions: new Map([['flush', 'writeAll']]),
+      forbiddenInScripts: true,
+    }),
+    define.node('function', -2, functionCommand, { forbiddenInScripts: true }),
   ];
 }

@@ -1,0 +1,36 @@
+/** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
+import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
+import { array, error, integer, ok } from '../reply.js';
+import { createCommandBuilder } from './slot-command.js';
+
+const define = createCommandBuilder('transactions');
+
+const multi: NodeHandler = (_, { caller }) => caller.transaction.begin();
+
+/** Handles an EXEC without MULTI. Inside MULTI, the connection's `Transaction` intercepts EXEC. */
+const exec: NodeHandler = () => error('ERR EXEC without MULTI');
+
+const discard: NodeHandler = (_, { caller }) => caller.transaction.discard();
+
+/** Returns the revision of each key. EXEC repeats this command to find out whether a watched key has changed. */
+const watch: SlotHandler = (keys, keyspace) =>
+  array(keys.map((key) => integer(keyspace.revisionOf(key))));
+
+const unwatch: NodeHandler = (_, { caller }) => {
+  caller.transaction.unwatch();
+  return ok;
+};
+
+const controlOptions = {
+  permission: 'user',
+  bypassesMulti: true,
+  forbiddenInScripts: true,
+} as const;
+
+export const transactionCommands: readonly Command[] = [
+  define.node('multi', 1, multi, controlOptions),
+  define.node('exec', 1, exec, controlOptions),
+  define.node('discard', 1, discard, controlOptions),
+  define.read('watch', -2, watch, { keys: allKeys, bypassesMulti: true, forbiddenInScripts: true }),
+  define.node('unwatch', 1, unwatch, { permission: 'user', forbiddenInScripts: true }),
+];
