@@ -2,7 +2,7 @@
 import { tests, type Mutant } from './mutant.js';
 
 const budget = tests('auth/connection-budget');
-const admission = tests('resp/admission');
+const admission = tests('resp/connection/admission');
 
 export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -24,7 +24,7 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'large-command-before-the-login',
     breaks: 'A Redis client without a login holds megabytes of an unfinished command (D77)',
-    file: 'src/resp/admission.ts',
+    file: 'src/resp/connection/admission.ts',
     find: 'bytes > commandBytesMax',
     replace: 'bytes > 1024 * commandBytesMax',
     checks: [admission],

@@ -1,10 +1,10 @@
 /** Bugs of blocking commands, WATCH, SCAN and the order within a Redis connection. */
 import { tests, type Mutant } from './mutant.js';
 
-const unblocking = tests('resp/unblocking');
-const watch = tests('resp/watch');
-const keyPages = tests('resp/key-pages');
-const order = tests('resp/connection', 'D69');
+const unblocking = tests('resp/execution/unblocking');
+const watch = tests('resp/connection/watch');
+const keyPages = tests('resp/commands/key-scan');
+const order = tests('resp/connection/connection', 'D69');
 
 export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
@@ -26,7 +26,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'pipeline-of-gone-client-runs',
     breaks: 'The commands behind a blocking one run after their client has gone (D66)',
-    file: 'src/resp/connection.ts',
+    file: 'src/resp/connection/connection.ts',
     find: 'if (reply === silence) this.isLeaving = true;',
     replace: '',
     checks: [unblocking],
@@ -66,7 +66,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'scan-follows-leadership',
     breaks: 'SCAN leaves out the slots that the node has stopped leading (D68)',
-    file: 'src/resp/commands/scan-commands.ts',
+    file: 'src/resp/commands/generic/scan.ts',
     find: '{ slots, prefix: glob.prefix, cursor, lengthMax }',
     replace: '{ slots: slotsToWalk(context), prefix: glob.prefix, cursor, lengthMax }',
     checks: [keyPages],
@@ -74,7 +74,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'partial-flush-not-applied',
     breaks: 'FLUSHALL says that nothing was applied after it has deleted keys (D04)',
-    file: 'src/resp/commands/server-commands.ts',
+    file: 'src/resp/commands/server/server.ts',
     find: 'hasDeleted ||= keys.length > 0;',
     replace: 'hasDeleted = keys.length < 0;',
     checks: [keyPages],
@@ -82,7 +82,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'ordered-by-pin',
     breaks: 'Writes of one connection to a key overtake each other when it is pinned (D69)',
-    file: 'src/resp/connection.ts',
+    file: 'src/resp/connection/connection.ts',
     find: 'keys.map((key) => slotOf(key));',
     replace: 'keys.map((key) => this.context.store.slotOf(key));',
     checks: [order],
@@ -90,7 +90,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'publish-overtakes-write',
     breaks: 'PUBLISH overtakes the write before it (D69)',
-    file: 'src/resp/connection.ts',
+    file: 'src/resp/connection/connection.ts',
     find: 'isAlone || publishes ? undefined : slots',
     replace: 'isAlone ? undefined : slots',
     checks: [order],

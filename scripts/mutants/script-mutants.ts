@@ -8,7 +8,7 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/scripts/lua-prelude.ts',
     find: 'globals[name] = readonly(library)',
     replace: 'globals[name] = library',
-    checks: [tests('resp/lua-isolation', 'D64')],
+    checks: [tests('resp/scripts/lua-isolation', 'D64')],
   },
   {
     name: 'replay-repeats-commands',
@@ -16,6 +16,6 @@ export const scriptMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/resp/scripts/lua.ts',
     find: 'return recorded.reply;',
     replace: 'return this.host(name, values);',
-    checks: [tests('resp/lua-isolation', 'D65')],
+    checks: [tests('resp/scripts/lua-isolation', 'D65')],
   },
 ];

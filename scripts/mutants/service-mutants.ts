@@ -91,10 +91,10 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'exec-over-a-watched-change',
     breaks: 'EXEC carries out its commands although a watched key has changed',
-    file: 'src/resp/slot-work.ts',
+    file: 'src/resp/execution/slot-job.ts',
     find: 'if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;',
     replace: 'void wanted;',
-    checks: [tests('resp/transaction')],
+    checks: [tests('resp/connection/transaction')],
   },
   {
     name: 'last-client-served-first',
@@ -102,7 +102,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/blocked-jobs.ts',
     find: 'jobs.toSpliced(place + 1, 0, job)',
     replace: 'jobs.toSpliced(place * 0, 0, job)',
-    checks: [tests('resp/waiting')],
+    checks: [tests('resp/execution/blocking')],
   },
   {
     name: 'waits-because-of-a-plan-that-failed',
@@ -110,7 +110,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/shard/executor/optimistic-executor.ts',
     find: 'return [...left, ...this.wake(asleep), ...later];',
     replace: 'return [...left, ...later];',
-    checks: [tests('resp/never-hangs')],
+    checks: [tests('resp/execution/never-hangs')],
   },
   {
     name: 'expiry-without-a-revision',

@@ -114,10 +114,10 @@ export const speedMutants: readonly Mutant[] = [
     name: 'lone-command-overtaken',
     section: 'service',
     breaks: 'A Redis command overtakes the one before it on its slot',
-    file: 'src/resp/slot-order.ts',
+    file: 'src/resp/connection/slot-order.ts',
     find: 'return [];\n    this.listOnly();',
     replace: 'return [];',
-    checks: [tests('resp/slot-order')],
+    checks: [tests('resp/connection/slot-order')],
   },
   {
     name: 'paused-socket-reads-on',

@@ -17,9 +17,9 @@ import type { NodeComponents } from './node-parts.js';
 import type { Slot } from '../slots/slot.js';
 import { startOf } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
-import { commandMethod } from '../resp/command-service.js';
-import { Messages } from '../resp/messages/messages.js';
-import { Relay } from '../resp/messages/relay.js';
+import { commandMethod } from '../resp/execution/command-service.js';
+import { Messages } from '../resp/pubsub/broker.js';
+import { Relay } from '../resp/pubsub/relay.js';
 
 export interface ClientServicesOptions {
   readonly components: NodeComponents;

@@ -7,15 +7,15 @@
 import type { AccessControl } from '../auth/access.js';
 import type { WriteOperation } from '../shard/apply/command.js';
 import type { Keyspace } from '../shard/values/keyspace.js';
-import type { ClusterTopology } from './cluster-topology.js';
-import type { Reply, RespVersion } from './reply.js';
-import type { KeyCount } from './key-count.js';
-import type { Listening } from './messages/listening.js';
-import type { Messages } from './messages/messages.js';
-import type { Login } from './login.js';
-import type { Parameters } from './parameters.js';
-import type { ScanCursors } from './commands/scan-cursors.js';
-import type { Store } from './store.js';
+import type { ClusterTopology } from './cluster/cluster-topology.js';
+import type { Reply, RespVersion } from './protocol/reply.js';
+import type { KeyCount } from './commands/server/key-count.js';
+import type { Listening } from './pubsub/subscriptions.js';
+import type { Messages } from './pubsub/broker.js';
+import type { Login } from './connection/login.js';
+import type { Parameters } from './commands/server/config-parameters.js';
+import type { ScanCursors } from './commands/generic/scan-cursors.js';
+import type { Store } from './execution/store.js';
 
 /** Part of INFO: values by their names. */
 export type Section = Readonly<Record<string, string | number>>;

@@ -5,8 +5,15 @@ import { serverOf } from '../../src/cli/redis/redis-commands.js';
 import { Connection } from '../../src/cli/redis/connection.js';
 import { runImport } from '../../src/cli/redis/import-command.js';
 import { Store } from '../../src/cli/redis/store.js';
-import { CommandReader } from '../../src/resp/command-reader.js';
-import { array, bulk, encodeReply, error, integer, type Reply } from '../../src/resp/reply.js';
+import { CommandReader } from '../../src/resp/protocol/command-reader.js';
+import {
+  array,
+  bulk,
+  encodeReply,
+  error,
+  integer,
+  type Reply,
+} from '../../src/resp/protocol/reply.js';
 
 type Answer = string | number | readonly Answer[];
 

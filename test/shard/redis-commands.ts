@@ -1,8 +1,8 @@
 /** Redis commands on a shard, without a connection. */
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
-import { encodeReply } from '../../src/resp/reply.js';
-import { workRequest } from '../../src/resp/slot-work.js';
+import { encodeReply } from '../../src/resp/protocol/reply.js';
+import { workRequest } from '../../src/resp/execution/slot-job.js';
 import { Call, type ServedShard } from './served-shard.js';
 
 /** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */

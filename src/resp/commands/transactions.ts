@@ -1,7 +1,7 @@
 /** MULTI, EXEC, DISCARD, WATCH and UNWATCH. The connection's `Transaction` holds their state and executes the queued commands. */
 import { allKeys, type Command, type NodeHandler, type SlotHandler } from '../command.js';
-import { array, error, integer, ok } from '../reply.js';
-import { createCommandBuilder } from './slot-command.js';
+import { array, error, integer, ok } from '../protocol/reply.js';
+import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('transactions');
 

@@ -5,7 +5,7 @@
  * A run cannot leave anything behind (D64). Every table that it can reach was created for it: its globals, and a
  * read-only proxy of each library. The real globals are empty, and code of a script never runs outside its coroutines.
  */
-import { redisVersion } from '../node-facts.js';
+import { redisVersion } from '../commands/server/info.js';
 
 const versionNumber = redisVersion.split('.').reduce((sum, part) => sum * 256 + Number(part), 0);
 

@@ -1,5 +1,5 @@
 /** Lua values as JavaScript sees them, and Lua's rules for converting them. They can be sent between threads. */
-import { doubleText } from '../reply.js';
+import { doubleText } from '../protocol/reply.js';
 
 /** A string has one character for each byte. `undefined` is nil, and `null` is `cjson.null`. */
 export type LuaValue = string | number | boolean | null | undefined | LuaTable | LuaOpaque;

@@ -10,7 +10,7 @@ import {
   nil,
   type Reply,
   type RespVersion,
-} from '../reply.js';
+} from '../protocol/reply.js';
 
 /** `version`: the one that the script has asked for. */
 export function luaReply(reply: Reply, version: RespVersion): LuaValue {

@@ -1,7 +1,7 @@
 /** A run of a script: what it calls works on the values of the keys that it was given. */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
 import { CommandError, keysOf, matchesArity, type Command } from '../command.js';
-import { doubleText, error, ok, type Reply, type RespVersion } from '../reply.js';
+import { doubleText, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
 import { luaReply, replyOf } from './script-replies.js';

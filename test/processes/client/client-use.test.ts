@@ -12,7 +12,7 @@ import { PipelineSender, UnarySender, type Sender } from '../../../src/client/ba
 import { silentError } from '../../../src/client/unary-call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
-import { isInstalled, RealRedis } from '../../resp/real-redis.js';
+import { isInstalled, RealRedis } from '../../resp/support/real-redis.js';
 import { Line } from '../../support/line.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { bytes, text } from '../support/fixture.js';

@@ -10,7 +10,7 @@ import { dump, formatLine, load, parseLine } from '../../../src/cli/kv/load-dump
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
 import { QuorateClient } from '../../../src/client/index.js';
-import { isInstalled, RealRedis } from '../../resp/real-redis.js';
+import { isInstalled, RealRedis } from '../../resp/support/real-redis.js';
 import { bytes } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
 

@@ -6,7 +6,7 @@ import { serverOf } from '../../../src/cli/redis/redis-commands.js';
 import { Connection } from '../../../src/cli/redis/connection.js';
 import { Import } from '../../../src/cli/redis/import.js';
 import { Store } from '../../../src/cli/redis/store.js';
-import { RealRedis, isInstalled } from '../../resp/real-redis.js';
+import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';

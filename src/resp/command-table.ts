@@ -1,0 +1,67 @@
+/** The command table, which maps the name of every supported Redis command to its definition. */
+import type { Command } from './command.js';
+import { bitmapCommands } from './commands/bitmap/bitmap.js';
+import { clusterCommands } from './commands/cluster.js';
+import { connectionCommands } from './commands/connection.js';
+import { geoCommands } from './commands/geo/geo.js';
+import { hashCommands } from './commands/hash.js';
+import { hyperLogLogCommands } from './commands/hyperloglog/hyperloglog.js';
+import { createIntrospectionCommand } from './commands/server/introspection.js';
+import { genericCommands } from './commands/generic/generic.js';
+import { listCommands } from './commands/list.js';
+import { pubSubCommands } from './commands/pubsub.js';
+import { serverCommands } from './commands/server/server.js';
+import { setCommands } from './commands/set/set.js';
+import { sortedSetCommands } from './commands/zset/zset.js';
+import { transactionCommands } from './commands/transactions.js';
+import { stringCommands } from './commands/string/string.js';
+import { createScriptingCommands } from './commands/scripting.js';
+
+export const commands: ReadonlyMap<string, Command> = new Map(
+  [
+    ...bitmapCommands,
+    ...clusterCommands,
+    ...connectionCommands,
+    ...genericCommands,
+    ...geoCommands,
+    ...hashCommands,
+    ...hyperLogLogCommands,
+    ...listCommands,
+    ...pubSubCommands,
+    ...createScriptingCommands((name) => commands.get(name)),
+    ...serverCommands,
+    createIntrospectionCommand(() => commands),
+    ...setCommands,
+    ...sortedSetCommands,
+    ...stringCommands,
+    ...transactionCommands,
+  ].map((command) => [command.name, command]),
+);
+
+/** Looks up a command by its name as a client sent it, in any letter case. */
+export function findCommand(name: Buffer | undefined): Command | undefined {
+  return commands.get(nameOf(name));
+}
+
+/** As Redis says it: clients compare the beginning. */
+export function unknownCommand(words: readonly Buffer[]): string {
+  const [name = '', ...rest] = words.map((word) => word.toString('latin1').slice(0, 128));
+  const quoted = rest.slice(0, 10).map((word) => `'${word}' `);
+  return `ERR unknown command '${name}', with args beginning with: ${quoted.join('')}(COMMAND LIST has all)`;
+}
+
+/** The command that any client sent last. Most often the next one is the same. */
+let last = { spelling: '', name: '' };
+
+/** Returns the first word of a command in lower case. */
+export function nameOf(word: Buffer | undefined): string {
+  if (word === undefined) return '';
+  let same = 0;
+  if (word.length === last.spelling.length)
+    while (same < word.length && word[same] === last.spelling.charCodeAt(same)) same++;
+  if (same > 0 && same === word.length) return last.name;
+  const spelling = word.toString('latin1');
+  const name = spelling.toLowerCase();
+  if (commands.has(name)) last = { spelling, name };
+  return name;
+}

@@ -1,0 +1,187 @@
+/** CLUSTER, and what clients of Redis Cluster tell a connection. */
+import { countSlots } from '../../slots/slot-spans.js';
+import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
+import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
+import { CommandError, type CommandContext, type NodeCommand } from '../command.js';
+import { array, bulk, error, integer, ok, type Reply } from '../protocol/reply.js';
+import { createCommandBuilder } from './support/command-builder.js';
+
+const define = createCommandBuilder('cluster');
+
+/** GETKEYSINSLOT returns no more than this. */
+const pageLength = 10_000;
+const noPrefix = new Uint8Array();
+
+const map = (fields: Readonly<Record<string, Reply>>): Reply => ({
+  kind: 'map',
+  entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
+});
+
+/** Throws CommandError on a port without cluster mode, with the text that clients know. */
+function clusterOf({ cluster }: CommandContext): ClusterTopology {
+  if (cluster === undefined)
+    throw new CommandError('ERR This instance has cluster support disabled');
+  return cluster;
+}
+
+function slots(cluster: ClusterTopology): Reply {
+  const ranges = cluster.masters().flatMap((master) => {
+    const { host, port, node } = master;
+    const server = array([bulk(host), integer(port), bulk(cluster.idOf(node)), map({})]);
+    return master.slots.map(({ first, last }) => ({ first, last, server }));
+  });
+  return array(
+    ranges
+      .sort((a, b) => a.first - b.first)
+      .map(({ first, last, server }) => array([integer(first), integer(last), server])),
+  );
+}
+
+function shards(cluster: ClusterTopology): Reply {
+  const described = ({ host, port, node, slots: spans }: Master): Reply =>
+    map({
+      slots: array(spans.flatMap(({ first, last }) => [integer(first), integer(last)])),
+      nodes: array([
+        map({
+          id: bulk(cluster.idOf(node)),
+          port: integer(port),
+          ip: bulk(host),
+          endpoint: bulk(host),
+          role: bulk('master'),
+          'replication-offset': integer(0),
+          health: bulk('online'),
+        }),
+      ]),
+    });
+  return array(cluster.masters().map(described));
+}
+
+/** One line for each node. There is no port between nodes that clients could use. */
+function nodes(cluster: ClusterTopology): Reply {
+  const lines = cluster.masters().map(({ host, port, node, slots: spans }) => {
+    const flags = node === cluster.own ? 'myself,master' : 'master';
+    const ranges = spans.map(({ first, last }) => (first === last ? first : `${first}-${last}`));
+    const place = `${cluster.idOf(node)} ${host}:${port}@0 ${flags} -`;
+    return `${[place, 0, 0, node, 'connected', ...ranges].join(' ')}\n`;
+  });
+  return bulk(lines.join(''));
+}
+
+function info(cluster: ClusterTopology): Reply {
+  const masters = cluster.masters();
+  const fields = {
+    cluster_state: cluster.isWhole ? 'ok' : 'fail',
+    cluster_slots_assigned: slotCount,
+    cluster_slots_ok: masters.reduce((sum, { slots: spans }) => sum + countSlots(spans), 0),
+    cluster_slots_pfail: 0,
+    cluster_slots_fail: 0,
+    cluster_known_nodes: masters.length,
+    cluster_size: masters.filter(({ slots: spans }) => spans.length > 0).length,
+    cluster_current_epoch: Math.max(...masters.map(({ node }) => node)),
+    cluster_my_epoch: cluster.own,
+  };
+  const lines = Object.entries(fields).map(([name, value]) => `${name}:${value}\r\n`);
+  return bulk(lines.join(''));
+}
+
+/** The keys of a slot, in pages. */
+async function* keysIn(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
+  let cursor: Uint8Array | undefined;
+  for (let isDone = false; !isDone;) {
+    const page = await store.scan({ prefix: noPrefix, slot, cursor, lengthMax: pageLength });
+    yield page.kvs.map(({ key }) => key);
+    ({ cursor, done: isDone } = page);
+  }
+}
+
+async function countKeys([word]: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const slot = slotNumber(numberFrom(word, slotCount - 1, 'ERR Invalid slot'));
+  let count = 0;
+  for await (const page of keysIn(slot, context)) count += page.length;
+  return integer(count);
+}
+
+async function getKeys([word, most]: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const mistake = 'ERR Invalid slot or number of keys';
+  const slot = slotNumber(numberFrom(word, slotCount - 1, mistake));
+  const lengthMax = Math.min(pageLength, numberFrom(most, Number.MAX_SAFE_INTEGER, mistake));
+  const keys: Uint8Array[] = [];
+  for await (const page of keysIn(slot, context)) {
+    keys.push(...page);
+    if (keys.length >= lengthMax) break;
+  }
+  return array(keys.slice(0, lengthMax).map(bulk));
+}
+
+function numberFrom(word: Buffer | undefined, max: number, mistake: string): number {
+  const number = Number(word?.toString('latin1') || NaN);
+  if (Number.isInteger(number) && number >= 0 && number <= max) return number;
+  throw new CommandError(mistake);
+}
+
+interface Subcommand {
+  readonly words: number;
+  readonly run: (
+    cluster: ClusterTopology,
+    words: readonly Buffer[],
+    context: CommandContext,
+  ) => Reply | Promise<Reply>;
+}
+
+const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>([
+  ['slots', { words: 0, run: slots }],
+  ['shards', { words: 0, run: shards }],
+  ['nodes', { words: 0, run: nodes }],
+  ['info', { words: 0, run: info }],
+  ['myid', { words: 0, run: (cluster) => bulk(cluster.idOf(cluster.own)) }],
+  ['keyslot', { words: 1, run: (_, [key]) => integer(slotOf(key ?? noPrefix)) }],
+  ['countkeysinslot', { words: 1, run: (_, words, context) => countKeys(words, context) }],
+  ['getkeysinslot', { words: 2, run: (_, words, context) => getKeys(words, context) }],
+]);
+
+function cluster([action, ...words]: readonly Buffer[], context: CommandContext) {
+  const topology = clusterOf(context);
+  const name = action?.toString('latin1').slice(0, 128) ?? '';
+  const subcommand = subcommands.get(name.toLowerCase());
+  if (subcommand === undefined)
+    return error(
+      `ERR unknown subcommand '${name}'. Try CLUSTER ${[...subcommands.keys()].join(', ').toUpperCase()}. ` +
+        'Nodes and slots are changed with the command quorate',
+    );
+  if (words.length !== subcommand.words)
+    return error(`ERR wrong number of arguments for 'cluster|${name.toLowerCase()}' command`);
+  return subcommand.run(topology, words, context);
+}
+
+function readonly(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  context.caller.readsReplicas = true;
+  return ok;
+}
+
+function readwrite(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  context.caller.readsReplicas = false;
+  return ok;
+}
+
+/** ASKING has no effect, because the node that owns a pinned key serves that key in any case. */
+function asking(_: readonly Buffer[], context: CommandContext): Reply {
+  clusterOf(context);
+  return ok;
+}
+
+export const clusterCommands: readonly NodeCommand[] = [
+  define.node('cluster', -2, cluster, {
+    flags: [],
+    permission: 'user',
+    subcommandPermissions: new Map([
+      ['getkeysinslot', 'readAll'],
+      ['countkeysinslot', 'readAll'],
+    ]),
+    forbiddenInScripts: true,
+  }),
+  define.node('readonly', 1, readonly, { permission: 'user' }),
+  define.node('readwrite', 1, readwrite, { permission: 'user' }),
+  define.node('asking', 1, asking, { permission: 'user' }),
+];

@@ -1,0 +1,188 @@
+/** Commands on the connection and the node itself. */
+import { integerIn, upper, wrongNumber } from '../protocol/arguments.js';
+import {
+  CommandError,
+  type Caller,
+  type CommandContext,
+  type NodeCommand,
+  type NodeHandler,
+} from '../command.js';
+import { redisVersion } from './server/info.js';
+import { array, bulk, error, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
+import { createCommandBuilder } from './support/command-builder.js';
+
+const define = createCommandBuilder('connection');
+
+function hello(words: readonly Buffer[], { caller, cluster }: CommandContext): Reply {
+  const [version, ...options] = words.map((word) => word.toString('latin1').toUpperCase());
+  if (version !== undefined && version !== '2' && version !== '3')
+    return error('NOPROTO unsupported protocol version');
+  for (let at = 0; at < options.length; at++) {
+    if (options[at] === 'SETNAME' && at + 1 < options.length)
+      caller.name = words[++at + 1]?.toString('utf8') ?? '';
+    else if (options[at] === 'AUTH' && at + 2 < options.length) {
+      const reply = auth(words.slice(at + 2, at + 4), { caller });
+      if (reply.kind === 'error') return reply;
+      at += 2;
+    } else throw new CommandError('ERR syntax error in HELLO');
+  }
+  if (!isKnown(caller)) return error(helloNeedsAuth);
+  if (version !== undefined) caller.version = version === '3' ? 3 : 2;
+  const fields: Readonly<Record<string, Reply>> = {
+    server: bulk('redis'),
+    version: bulk(redisVersion),
+    proto: integer(caller.version),
+    id: integer(caller.id),
+    mode: bulk(cluster === undefined ? 'standalone' : 'cluster'),
+    role: bulk('master'),
+    modules: array([]),
+  };
+  return {
+    kind: 'map',
+    entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
+  };
+}
+
+/** Clients compare this text, and continue. */
+const noPassword =
+  'ERR AUTH <password> called without any password configured for the default user. ' +
+  'Are you sure your configuration is correct?';
+
+const wrongPassword = error('WRONGPASS invalid username-password pair or user is disabled.');
+
+const helloNeedsAuth =
+  'NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> ' +
+  'option can be used to authenticate the client and select the RESP protocol version at the same time';
+
+/**
+ * `AUTH USER TOKEN`, or `AUTH TOKEN`. While rights are off, any password of the default user is right, as in Redis: a
+ * token counts once they are on.
+ */
+function auth(
+  words: readonly Buffer[],
+  { caller: { login } }: Pick<CommandContext, 'caller'>,
+): Reply {
+  const [first = '', second] = words.map((word) => word.toString('latin1'));
+  if (!login.isNeeded && second === undefined) return error(noPassword);
+  const [user, token] = second === undefined ? ['default', first] : [first, second];
+  return login.enter(user, token) ? ok : wrongPassword;
+}
+
+function isKnown({ login }: Caller): boolean {
+  try {
+    login.access();
+    return true;
+  } catch {
+    return false;
+  }
+}
+
+/** Ends the wait of a client for a value, as if its time was over, or with an error. */
+async function clientUnblock(
+  [id, word]: readonly Buffer[],
+  { unblock }: CommandContext,
+): Promise<Reply> {
+  const client = integerIn(id);
+  const reason = word === undefined ? 'TIMEOUT' : upper(word);
+  if (reason !== 'TIMEOUT' && reason !== 'ERROR')
+    throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
+  const reply =
+    reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
+  return integer((await unblock?.(client, reply)) === true ? 1 : 0);
+}
+
+function client(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const { caller } = context;
+  const [action = '', value = Buffer.alloc(0)] = words;
+  switch (action.toString('latin1').toUpperCase()) {
+    case 'ID':
+      return integer(caller.id);
+    case 'GETNAME':
+      return caller.name === '' ? nil : bulk(caller.name);
+    case 'SETNAME':
+      if (/[^!-~]/.test(value.toString('latin1')))
+        throw new CommandError(
+          'ERR Client names cannot contain spaces, newlines or special characters.',
+        );
+      caller.name = value.toString('latin1');
+      return ok;
+    case 'SETINFO':
+    case 'NO-EVICT':
+    case 'NO-TOUCH':
+      return ok;
+    case 'UNBLOCK':
+      return clientUnblock(words.slice(1), context);
+    case 'INFO':
+      return bulk(infoOf(caller));
+    default:
+      throw new CommandError(
+        `ERR unknown subcommand '${action.toString('latin1').slice(0, 128)}'. Try CLIENT ID, GETNAME, SETNAME, UNBLOCK or INFO.`,
+      );
+  }
+}
+
+const infoOf = ({ id, name, version }: Caller): string =>
+  `id=${id} name=${name} db=0 resp=${version}`;
+
+function ping(args: readonly Buffer[], { caller }: CommandContext): Reply {
+  const reply = pingInScript(args);
+  const isSubscribed = caller.version === 2 && caller.listening.isActive;
+  return isSubscribed ? array([bulk('pong'), bulk(args[0] ?? '')]) : reply;
+}
+
+function pingInScript([message, ...extraArgs]: readonly Buffer[]): Reply {
+  if (extraArgs.length > 0) throw wrongNumber('ping');
+  return message === undefined ? { kind: 'status', text: 'PONG' } : bulk(message);
+}
+
+const echo: NodeHandler = ([message]) => bulk(message ?? '');
+
+const select: NodeHandler = ([database]) =>
+  database?.toString('latin1') === '0'
+    ? ok
+    : error('ERR DB index is out of range: there is only 0');
+
+const quit: NodeHandler = (_, { caller }) => {
+  caller.isLeaving = true;
+  return ok;
+};
+
+const reset: NodeHandler = (_, { caller }) => {
+  caller.transaction.forget();
+  caller.listening.endAll();
+  caller.version = 2;
+  caller.name = '';
+  caller.readsReplicas = false;
+  caller.login.leave();
+  return { kind: 'status', text: 'RESET' };
+};
+
+export const connectionCommands: readonly NodeCommand[] = [
+  define.node('ping', -1, ping, {
+    permission: 'user',
+    allowedWhileSubscribed: true,
+    executeInScript: pingInScript,
+  }),
+  define.node('echo', 2, echo, { permission: 'user' }),
+  define.node('hello', -1, hello, { permission: 'open', forbiddenInScripts: true }),
+  define.node('client', -2, client, {
+    permission: 'user',
+    // CLIENT UNBLOCK interrupts another client's command.
+    subcommandPermissions: new Map([['unblock', 'operate']]),
+    forbiddenInScripts: true,
+  }),
+  define.node('select', 2, select, { permission: 'user' }),
+  define.node('auth', -2, auth, { permission: 'open', forbiddenInScripts: true }),
+  define.node('quit', -1, quit, {
+    permission: 'open',
+    bypassesMulti: true,
+    forbiddenInScripts: true,
+    allowedWhileSubscribed: true,
+  }),
+  define.node('reset', 1, reset, {
+    permission: 'open',
+    bypassesMulti: true,
+    forbiddenInScripts: true,
+    allowedWhileSubscribed: true,
+  }),
+];

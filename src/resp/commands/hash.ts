@@ -1,0 +1,164 @@
+/** Commands on hashes. */
+import { newCollection } from '../../shard/values/collections.js';
+import type { Field, HashValue } from '../../shard/values/hash-value.js';
+import type { Keyspace } from '../../shard/values/keyspace.js';
+import { integerIn, isLong, longIn, notFloat, syntaxError, upper } from '../protocol/arguments.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
+import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../protocol/reply.js';
+import { elementScan } from './support/element-scan.js';
+import { LongDouble } from './support/long-double.js';
+import { randomChoice } from './support/random-sample.js';
+import { createCommandBuilder, none } from './support/command-builder.js';
+
+const define = createCommandBuilder('hash');
+
+/** The hash of a key that is read or made smaller; an empty one where there is none. */
+function hashOf(keys: Keyspace, key = none): HashValue {
+  return keys.find(key, 'hash') ?? newCollection('hash');
+}
+
+/** Sets fields to the values behind them. Returns how many are new. */
+async function setFields(
+  name: string,
+  [key = none, ...fields]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<number> {
+  if (fields.length % 2 === 1)
+    throw new CommandError(`ERR wrong number of arguments for '${name}' command`);
+  const hash = keys.open(key, 'hash');
+  let added = 0;
+  for (let at = 0; at < fields.length; at += 2)
+    if (await hash.set(fields[at] ?? none, fields[at + 1] ?? none)) added++;
+  return added;
+}
+
+async function hsetnx(
+  [key = none, field = none, value = none]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<Reply> {
+  const hash = keys.open(key, 'hash');
+  if ((await hash.get(field)) !== undefined) return integer(0);
+  await hash.set(field, value);
+  return integer(1);
+}
+
+async function hdel([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+  const hash = hashOf(keys, key);
+  let removed = 0;
+  for (const field of fields) if (await hash.delete(field)) removed++;
+  return integer(removed);
+}
+
+async function hincrby(
+  [key = none, field = none, increment]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<Reply> {
+  const added = longIn(increment);
+  const hash = keys.open(key, 'hash');
+  const old = (await hash.get(field)) ?? Buffer.from('0');
+  const sum = longIn(old, 'ERR hash value is not an integer') + added;
+  if (!isLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
+  await hash.set(field, Buffer.from(String(sum)));
+  return integer(sum);
+}
+
+async function hincrbyfloat(
+  [key = none, field = none, increment]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<Reply> {
+  const added = LongDouble.parse(String(increment));
+  if (added === undefined) throw new CommandError(notFloat);
+  if (!added.isFinite) throw new CommandError('ERR value is NaN or Infinity');
+  const hash = keys.open(key, 'hash');
+  const old = LongDouble.parse(String((await hash.get(field)) ?? 0));
+  if (old === undefined) throw new CommandError('ERR hash value is not a float');
+  const sum = old.plus(added);
+  if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
+  const value = Buffer.from(String(sum));
+  await hash.set(field, value);
+  return bulk(value);
+}
+
+async function hmget([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+  const hash = hashOf(keys, key);
+  const values: Reply[] = [];
+  for (const field of fields) values.push(bulkOrNil(await hash.get(field)));
+  return array(values);
+}
+
+async function hrandfield(
+  [key, word, ...options]: readonly Buffer[],
+  keys: Keyspace,
+): Promise<Reply> {
+  const { random } = keys;
+  if (word === undefined) return bulkOrNil((await hashOf(keys, key).any(random()))?.[0]);
+  const count = integerIn(word);
+  const withValues = upper(options[0]) === 'WITHVALUES';
+  if (options.length > (withValues ? 1 : 0)) throw new CommandError(syntaxError);
+  const hash = hashOf(keys, key);
+  const { size, byteLength } = hash;
+  const source = {
+    size,
+    byteLength,
+    nameOf: ([name]: Field) => name,
+    one: (chance: number) => hash.any(chance),
+    all: () => hash.entries(),
+  };
+  const fields = await randomChoice(source, count, random);
+  return withValues
+    ? { kind: 'pairs', entries: fields.map(([name, value]) => [bulk(name), bulk(value)]) }
+    : array(fields.map(([name]) => bulk(name)));
+}
+
+const hget: SlotHandler = async ([key, field = none], keys) =>
+  bulkOrNil(await hashOf(keys, key).get(field));
+
+const hexists: SlotHandler = async ([key, field = none], keys) =>
+  integer((await hashOf(keys, key).get(field)) === undefined ? 0 : 1);
+
+const hstrlen: SlotHandler = async ([key, field = none], keys) =>
+  integer((await hashOf(keys, key).get(field))?.byteLength ?? 0);
+
+const hlen: SlotHandler = ([key], keys) => integer(hashOf(keys, key).size);
+
+const hkeys: SlotHandler = async ([key], keys) =>
+  array((await hashOf(keys, key).entries()).map(([name]) => bulk(name)));
+
+const hvals: SlotHandler = async ([key], keys) =>
+  array((await hashOf(keys, key).entries()).map(([, value]) => bulk(value)));
+
+const hgetall: SlotHandler = async ([key], keys) => ({
+  kind: 'map',
+  entries: (await hashOf(keys, key).entries()).map(([name, value]) => [bulk(name), bulk(value)]),
+});
+
+const hscan = elementScan('hash', async (hash, cursor, count) => {
+  const { elements, next } = await hash.scan(cursor, count);
+  return { elements: elements.map(({ name, content }) => [name, content]), next };
+});
+
+const hset: SlotHandler = async (words, keys) => integer(await setFields('hset', words, keys));
+
+const hmset: SlotHandler = async (words, keys) => {
+  await setFields('hmset', words, keys);
+  return ok;
+};
+
+export const hashCommands: readonly SlotCommand[] = [
+  define.read('hget', 3, hget),
+  define.read('hmget', -3, hmget),
+  define.read('hexists', 3, hexists),
+  define.read('hstrlen', 3, hstrlen),
+  define.read('hlen', 2, hlen),
+  define.read('hkeys', 2, hkeys),
+  define.read('hvals', 2, hvals),
+  define.read('hgetall', 2, hgetall),
+  define.read('hrandfield', -2, hrandfield),
+  define.read('hscan', -3, hscan),
+  define.write('hset', -4, hset, { permission: 'write' }),
+  define.write('hmset', -4, hmset, { permission: 'write' }),
+  define.write('hsetnx', 4, hsetnx),
+  define.write('hdel', -3, hdel, { permission: 'write', needsDiskSpace: false }),
+  define.write('hincrby', 4, hincrby),
+  define.write('hincrbyfloat', 4, hincrbyfloat),
+];

@@ -1,0 +1,67 @@
+/**
+ * Parameters of CONFIG, as tools and clients ask for them. Those of Redis' encodings can be set, and change nothing
+ * here: Quorate has a layout of its own.
+ */
+import type { Glob } from '../../protocol/glob.js';
+
+/** With Redis' defaults. */
+const encodings = {
+  'hash-max-listpack-entries': '512',
+  'hash-max-listpack-value': '64',
+  'list-max-listpack-size': '-2',
+  'list-compress-depth': '0',
+  'set-max-intset-entries': '512',
+  'zset-max-listpack-entries': '128',
+  'zset-max-listpack-value': '64',
+};
+/** What they say of this server is always so. */
+const fixed = {
+  appendfsync: 'always',
+  appendonly: 'yes',
+  databases: '1',
+  maxmemory: '0',
+  'maxmemory-policy': 'noeviction',
+  'notify-keyspace-events': '',
+  requirepass: '',
+  save: '',
+  timeout: '0',
+};
+
+export class Parameters {
+  private values: ReadonlyMap<string, string> = new Map(Object.entries({ ...fixed, ...encodings }));
+
+  /** By their names of today and by those before them. */
+  find(patterns: readonly Glob[]): readonly (readonly [name: string, value: string])[] {
+    const named = [...this.values].flatMap(([name, value]) =>
+      [...new Set([name, name.replace('listpack', 'ziplist')])].map(
+        (each) => [each, value] as const,
+      ),
+    );
+    return named.filter(([name]) => patterns.some((pattern) => pattern.matches(Buffer.from(name))));
+  }
+
+  /** Sets all, or none: then it returns the error. */
+  set(pairs: Iterable<readonly [name: string, value: string]>): string | undefined {
+    const values = new Map(this.values);
+    for (const [given, value] of pairs) {
+      const name = given.toLowerCase().replace('ziplist', 'listpack');
+      const old = values.get(name);
+      if (old === undefined)
+        return `ERR Unknown option or number of arguments for CONFIG SET - '${given}'`;
+      const problem = value === old ? undefined : problemOf(name, value);
+      if (problem !== undefined)
+        return `ERR CONFIG SET failed (possibly related to argument '${given}') - ${problem}`;
+      values.set(name, value);
+    }
+    this.values = values;
+    return undefined;
+  }
+}
+
+function problemOf(name: string, value: string): string | undefined {
+  if (!(name in encodings)) return "can't set immutable config";
+  if (!/^-?\d{1,18}$/.test(value)) return "argument couldn't be parsed into an integer";
+  if (value.startsWith('-') && name !== 'list-max-listpack-size')
+    return `argument must be between 0 and ${2n ** 63n - 1n} inclusive`;
+  return undefined;
+}

@@ -1,0 +1,76 @@
+/** INFO: facts about this node, in sections. */
+import type { CommandStats } from '../../../observe/command-counts.js';
+import type { CommandContext, Section } from '../../command.js';
+import { bulk, type Reply } from '../../protocol/reply.js';
+
+/** The version whose behaviour clients may expect. */
+export const redisVersion = '7.0.15';
+
+const everything = ['all', 'everything'];
+/** Told only when it is asked for. */
+const longSection = 'commandstats';
+
+export function info(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const wanted = words.map((word) => word.toString('latin1').toLowerCase());
+  const isAll = everything.some((each) => wanted.includes(each));
+  const isDefault = wanted.length === 0 || wanted.includes('default');
+  const isWanted = (section: string): boolean =>
+    isAll || wanted.includes(section) || (isDefault && section !== longSection);
+  const reply = (keys?: number): Reply => {
+    // Like Redis, INFO has no line for an empty database. No shard counts its keys that expire.
+    const Keyspace: Section = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
+    const sections = Object.entries({ ...sectionsOf(context), Keyspace });
+    const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
+    return bulk(shown.map(([name, section]) => textOf(name, section)).join('\r\n'));
+  };
+  return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
+}
+
+/** The totals of the section Stats. */
+export function commandTotals(
+  counted: Iterable<readonly [command: string, figures: CommandStats]>,
+): Section {
+  let [processed, errors] = [0, 0];
+  for (const [, { calls, rejected, failed }] of counted) {
+    processed += calls;
+    errors += rejected + failed;
+  }
+  // Nothing is ever evicted.
+  return { total_commands_processed: processed, total_error_replies: errors, evicted_keys: 0 };
+}
+
+/** The time of a command is that from its arrival to its reply. */
+export function commandStatistics(
+  counted: Iterable<readonly [command: string, figures: CommandStats]>,
+): Section {
+  const lines = [...counted].map(([command, { calls, seconds, rejected, failed }]) => {
+    const us = Math.round(seconds * 1e6);
+    const each = (calls === 0 ? 0 : us / calls).toFixed(2);
+    return [
+      `cmdstat_${command}`,
+      `calls=${calls},usec=${us},usec_per_call=${each},rejected_calls=${rejected},failed_calls=${failed}`,
+    ];
+  });
+  return Object.fromEntries(lines) as Section;
+}
+
+function sectionsOf({ info: facts, cluster }: CommandContext): Record<string, Section> {
+  const { Server, ...others } = facts();
+  const isCluster = cluster !== undefined;
+  return {
+    Server: {
+      redis_version: redisVersion,
+      redis_mode: isCluster ? 'cluster' : 'standalone',
+      ...Server,
+    },
+    ...others,
+    Persistence: { loading: 0, rdb_bgsave_in_progress: 0, aof_rewrite_in_progress: 0 },
+    Replication: { role: 'master', connected_slaves: 0, master_repl_offset: 0 },
+    Cluster: { cluster_enabled: Number(isCluster) },
+  };
+}
+
+function textOf(name: string, section: Section): string {
+  const lines = Object.entries(section).map(([field, value]) => `${field}:${value}\r\n`);
+  return `# ${name}\r\n${lines.join('')}`;
+}

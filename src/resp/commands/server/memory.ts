@@ -1,0 +1,24 @@
+/** MEMORY USAGE: how much room a key takes in the store. */
+import { upper, wrongNumber } from '../../protocol/arguments.js';
+import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
+import { integer, nil } from '../../protocol/reply.js';
+import { createCommandBuilder } from '../support/command-builder.js';
+
+const define = createCommandBuilder('server');
+
+/** Head of the record, with its revision and expiry. */
+const headBytes = 24;
+
+const memory: SlotHandler = ([action, key, ...samples], keys) => {
+  if (upper(action) !== 'USAGE')
+    throw new CommandError(
+      `ERR unknown subcommand '${action?.toString('latin1').slice(0, 128) ?? ''}'. Try MEMORY USAGE.`,
+    );
+  // SAMPLES and a number change nothing: the size is known.
+  if (key === undefined || (samples.length !== 0 && samples.length !== 2))
+    throw wrongNumber('memory|usage');
+  const value = keys.get(key);
+  return value === undefined ? nil : integer(headBytes + key.byteLength + value.byteLength);
+};
+
+export const memoryCommand: SlotCommand = define.read('memory', -2, memory, { keys: [2, 2, 1] });

@@ -1,0 +1,90 @@
+/** Builds command definitions. A definition states only the properties that differ from the defaults in this file. */
+import {
+  firstKey,
+  noKeys,
+  type Command,
+  type CommandGroup,
+  type NodeCommand,
+  type SlotCommand,
+} from '../../command.js';
+
+export type CommandOptions<C extends Command> = Partial<
+  Omit<C, 'kind' | 'name' | 'group' | 'arity' | 'execute'>
+>;
+
+type DefineCommand<C extends Command> = (
+  name: string,
+  arity: number,
+  execute: C['execute'],
+  options?: CommandOptions<C>,
+) => C;
+
+export interface CommandBuilder {
+  /** Defines a read-only slot command. By default, its first argument is its only key. */
+  readonly read: DefineCommand<SlotCommand>;
+  /** Defines a slot command that writes. By default, the command needs disk space and the permission `readWrite`. */
+  readonly write: DefineCommand<SlotCommand>;
+  /** Defines a node command. By default, the command is `fast`, has no keys, and needs the permission `operate`. */
+  readonly node: DefineCommand<NodeCommand>;
+}
+
+/** A default value for arguments that the arity check guarantees, which the type checker cannot know. */
+export const none: Buffer = Buffer.alloc(0);
+
+/** Returns the functions that define the commands of one Redis group. */
+export function createCommandBuilder(group: CommandGroup): CommandBuilder {
+  // Each literal lists every field, so that all commands of a kind share one V8 hidden class.
+  const read: CommandBuilder['read'] = (name, arity, execute, options) => ({
+    kind: 'slot',
+    name,
+    group,
+    arity,
+    execute,
+    flags: ['readonly'],
+    keys: firstKey,
+    findKeys: undefined,
+    permission: 'read',
+    subcommandPermissions: undefined,
+    revealingOptionsIndex: undefined,
+    findPrefixes: undefined,
+    bypassesMulti: false,
+    forbiddenInScripts: false,
+    allowedWhileSubscribed: false,
+    publishes: false,
+    needsDiskSpace: false,
+    isPointRead: false,
+    toWriteOperation: undefined,
+    mergeReplies: undefined,
+    rewriteForLeader: undefined,
+    blocking: undefined,
+    ...options,
+  });
+  const write: CommandBuilder['write'] = (name, arity, execute, options) =>
+    read(name, arity, execute, {
+      flags: ['write'],
+      permission: 'readWrite',
+      needsDiskSpace: true,
+      ...options,
+    });
+  const node: CommandBuilder['node'] = (name, arity, execute, options) => ({
+    kind: 'node',
+    name,
+    group,
+    arity,
+    execute,
+    flags: ['fast'],
+    keys: noKeys,
+    findKeys: undefined,
+    permission: 'operate',
+    subcommandPermissions: undefined,
+    revealingOptionsIndex: undefined,
+    findPrefixes: undefined,
+    bypassesMulti: false,
+    forbiddenInScripts: false,
+    allowedWhileSubscribed: false,
+    publishes: false,
+    executeInScript: undefined,
+    ...options,
+  });
+  return { read, write, node };
+}

@@ -1,0 +1,11 @@
+/** Commands on sorted sets. */
+import type { SlotCommand } from '../../command.js';
+import { algebraCommands } from './algebra.js';
+import { memberCommands } from './members.js';
+import { rangeCommands } from './ranges.js';
+
+export const sortedSetCommands: readonly SlotCommand[] = [
+  ...memberCommands,
+  ...rangeCommands,
+  ...algebraCommands,
+];

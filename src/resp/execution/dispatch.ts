@@ -1,0 +1,179 @@
+/**
+ * The command dispatcher, which chooses how a command executes from the fields of its definition.
+ *
+ * - On the cluster port, a command whose slot another node leads is redirected with MOVED or ASK.
+ * - A node command, such as PING, executes on this node.
+ * - GET, plain SET and the counters take a fast path: one read or one log operation, batched with those of other clients.
+ * - Any other slot command, such as HSET, becomes a job for the leader of its slot.
+ * - On the plain port, a multi-key command such as MGET is split by slot, and the replies are merged.
+ *
+ * The dispatcher uses callbacks, so that the fast paths allocate no promise per command.
+ */
+import { KvError } from '../../errors.js';
+import type { WriteOperation } from '../../shard/apply/command.js';
+import type { Slot } from '../../slots/slot.js';
+import { toKvError } from '../../wire/status.js';
+import {
+  CommandError,
+  keysOf,
+  type Argv,
+  type Command,
+  type CommandContext,
+  type ReplyMerger,
+  type SlotCommand,
+} from '../command.js';
+import { none } from '../commands/support/command-builder.js';
+import { errorReply } from '../protocol/errors.js';
+import { all, promised } from './partial-failure.js';
+import { redirect } from '../cluster/redirects.js';
+import { readReply } from '../protocol/reply-reader.js';
+import { bulk, error, integer, nil, ok, type Reply } from '../protocol/reply.js';
+import { executeSlotJob } from './slot-job.js';
+import { waitForReply } from './blocking.js';
+
+type ResultCallback = (result: Reply | Error) => void;
+
+/** Errors of the log's increment operation after which the handler may still succeed, because it counts with 64 bits. */
+const counterErrorCodes: ReadonlySet<string> = new Set(['KV_NOT_INTEGER', 'KV_OUT_OF_RANGE']);
+
+/** Executes or redirects a command. Calls `done` exactly once and never synchronously. Failures become error replies. */
+export function dispatchCommand(
+  command: Command,
+  argv: Argv,
+  context: CommandContext,
+  done: (reply: Reply) => void,
+): void {
+  const onResult: ResultCallback = (result) => {
+    done(result instanceof Error ? toErrorReply(command, result) : result);
+  };
+  const redirection = redirect(command, argv, context);
+  if (redirection === undefined) executeCommand(command, argv, context, onResult);
+  else
+    void Promise.resolve(redirection).then((reply) => {
+      if (reply === undefined) executeCommand(command, argv, context, onResult);
+      else done(reply);
+    });
+}
+
+/** Calls `dispatchCommand` and returns the reply as a promise, which never rejects. */
+export function dispatchCommandAsync(
+  command: Command,
+  argv: Argv,
+  context: CommandContext,
+): Promise<Reply> {
+  return new Promise((resolve) => {
+    dispatchCommand(command, argv, context, resolve);
+  });
+}
+
+function executeCommand(
+  command: Command,
+  argv: Argv,
+  context: CommandContext,
+  done: ResultCallback,
+): void {
+  try {
+    if (command.kind === 'node')
+      forwardResult(Promise.resolve(command.execute(argv.slice(1), context)), done);
+    else if (command.blocking !== undefined)
+      forwardResult(waitForReply(command.blocking, argv, context), done);
+    // Redis Cluster clients split multi-key commands themselves.
+    else if (command.mergeReplies !== undefined && context.cluster === undefined)
+      forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
+    else executeInSlot(command, argv, context, done);
+  } catch (cause) {
+    queueMicrotask(() => {
+      done(toErrorReply(command, cause));
+    });
+  }
+}
+
+/** Executes a command whose keys share a slot, on a fast path if possible. Throws KvError for an invalid key. */
+function executeInSlot(
+  command: SlotCommand,
+  argv: Argv,
+  context: CommandContext,
+  done: ResultCallback,
+): void {
+  if (command.isPointRead) {
+    executePointRead(argv, context, done);
+    return;
+  }
+  const operation = command.toWriteOperation?.(argv);
+  if (operation === undefined) forwardResult(executeOnLeader(argv, context), done);
+  else executeWriteOperation(operation, argv, context, done);
+}
+
+async function executeOnLeader(argv: Argv, { store, caller }: CommandContext): Promise<Reply> {
+  const [reply] = await executeSlotJob({ commands: [argv], version: caller.version }, store);
+  return reply ?? error('ERR internal error: no reply');
+}
+
+function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
+  context.store.read(argv[1] ?? none, (entry) => {
+    if (entry === undefined || entry instanceof KvError) done(entry ?? nil);
+    // Only the leader can decide whether a key with a TTL has expired by now.
+    else if (entry.expiresAtMs > 0) forwardResult(executeOnLeader(argv, context), done);
+    else done(bulk(entry.value));
+  });
+}
+
+function executeWriteOperation(
+  operation: WriteOperation,
+  argv: Argv,
+  context: CommandContext,
+  done: ResultCallback,
+): void {
+  context.store.write(operation, (result) => {
+    if (!(result instanceof KvError))
+      done(result.kind === 'increment' ? integer(result.value) : ok);
+    // The command's handler supports Redis' 64-bit counters, and produces Redis' error messages.
+    else if (result.outcome === 'notApplied' && counterErrorCodes.has(result.code))
+      forwardResult(executeOnLeader(argv, context), done);
+    else done(result);
+  });
+}
+
+/** Splits a multi-key command by slot and executes the parts independently. The command as a whole is not atomic. */
+async function executeAcrossSlots(
+  command: SlotCommand,
+  argv: Argv,
+  context: CommandContext,
+  mergeReplies: ReplyMerger,
+): Promise<Reply> {
+  const [name = none] = argv;
+  const [, , step] = command.keys;
+  const keyIndexesBySlot = new Map<Slot, number[]>();
+  for (const [index, key] of keysOf(command, argv).entries()) {
+    const slot = context.store.slotOf(key);
+    const keyIndexes = keyIndexesBySlot.get(slot);
+    if (keyIndexes === undefined) keyIndexesBySlot.set(slot, [index]);
+    else keyIndexes.push(index);
+  }
+  const executePart = (partArgv: Argv): Promise<Reply> =>
+    promised((done) => {
+      executeInSlot(command, partArgv, context, done);
+    });
+  if (keyIndexesBySlot.size <= 1 || (argv.length - 1) % step !== 0) return executePart(argv);
+  const sliceKeyArgs = (index: number): readonly Buffer[] =>
+    argv.slice(1 + index * step, 1 + (index + 1) * step);
+  const parts = await all(
+    [...keyIndexesBySlot.values()].map(async (keyIndexes) => ({
+      keyIndexes,
+      reply: readReply(await executePart([name, ...keyIndexes.flatMap(sliceKeyArgs)])),
+    })),
+  );
+  return parts.find(({ reply }) => reply.kind === 'error')?.reply ?? mergeReplies(parts);
+}
+
+/** Passes the promise's reply, or its rejection as an Error, to the callback. */
+function forwardResult(promise: Promise<Reply>, done: ResultCallback): void {
+  promise.then(done, (reason: unknown) => {
+    done(reason instanceof Error ? reason : toKvError(reason));
+  });
+}
+
+function toErrorReply({ flags }: Command, cause: unknown): Reply {
+  if (cause instanceof CommandError) return error(cause.message);
+  return errorReply(toKvError(cause), flags.includes('readonly'));
+}

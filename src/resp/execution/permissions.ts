@@ -1,0 +1,89 @@
+/** The rights that a command needs. */
+import type { Access } from '../../auth/access.js';
+import { toKvError } from '../../wire/status.js';
+import { keysOf, type Argv, type Command, type CommandPermission } from '../command.js';
+import { errorReply } from '../protocol/errors.js';
+import type { Login } from '../connection/login.js';
+
+/** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
+const revealingOptions: ReadonlySet<string> = new Set([
+  'GET',
+  'NX',
+  'XX',
+  'GT',
+  'LT',
+  'CH',
+  'INCR',
+]);
+
+/** Returns the permission that the command needs with this subcommand and these options. */
+function resolvePermission(command: Command, argv: Argv): CommandPermission {
+  const { permission, subcommandPermissions, revealingOptionsIndex } = command;
+  if (
+    revealingOptionsIndex !== undefined &&
+    argv.slice(revealingOptionsIndex).some(isRevealingOption)
+  )
+    return 'readWrite';
+  return subcommandPermissions?.get(argv[1]?.toString('latin1').toLowerCase() ?? '') ?? permission;
+}
+
+function isRevealingOption(arg: Buffer): boolean {
+  return arg.length < 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
+}
+
+/** Throws KvError if the user has no right to the command. */
+export function checkCommand(access: Access, command: Command, words: readonly Buffer[]): void {
+  const right = resolvePermission(command, words);
+  switch (right) {
+    case 'open':
+    case 'user':
+      return;
+    case 'operate':
+      access.need('operate');
+      return;
+    case 'readAll':
+    case 'writeAll':
+      access.needKey(right === 'readAll' ? 'read' : 'write', emptyPrefix);
+      return;
+    case 'readPrefix':
+      for (const prefix of command.findPrefixes?.(words.slice(1)) ?? [emptyPrefix])
+        access.needKey('read', prefix);
+      return;
+    case 'publish':
+      access.needKey('write', words[1] ?? emptyPrefix);
+      return;
+    default:
+  }
+  const uses = keyUses[right];
+  for (const [at, key] of keysOf(command, words).entries())
+    for (const use of at === 0 ? uses.first : uses.others) access.needKey(use, key);
+}
+
+const emptyPrefix = new Uint8Array();
+
+/** What a command does with the first of its keys, and with the others. */
+const keyUses = {
+  read: { first: ['read'], others: ['read'] },
+  write: { first: ['write'], others: ['write'] },
+  readWrite: { first: ['write', 'read'], others: ['write', 'read'] },
+  store: { first: ['write'], others: ['read'] },
+  copy: { first: ['read'], others: ['write'] },
+  move: { first: ['write', 'read'], others: ['write'] },
+} as const;
+
+/** The error for a client without the right to the command; undefined: it has the right. */
+export function refusalOf(
+  command: Command,
+  words: readonly Buffer[],
+  { login }: { readonly login: Login },
+): string | undefined {
+  if (!login.isNeeded || command.permission === 'open') return undefined;
+  try {
+    const access = login.access();
+    if (access !== undefined) checkCommand(access, command, words);
+    return undefined;
+  } catch (problem) {
+    const reply = errorReply(toKvError(problem), true);
+    return reply.kind === 'error' ? reply.text : undefined;
+  }
+}

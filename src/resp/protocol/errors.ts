@@ -1,0 +1,42 @@
+/** Errors of the service as Redis clients know them: by the first word. */
+import type { KvError } from '../../errors.js';
+import { WrongType } from '../../shard/values/keyspace.js';
+import { error, type Reply } from './reply.js';
+
+/** The client has gone, and does not see it. */
+export const connectionClosed = error('ERR the connection is closed');
+
+/** `TRYAGAIN` and `CLUSTERDOWN` mean that nothing was applied: clients may repeat the command. */
+export function errorReply(problem: KvError, isRead: boolean): Reply {
+  const { code, message, outcome } = problem;
+  switch (code) {
+    case 'KV_NOT_INTEGER':
+      return error('ERR value is not an integer or out of range');
+    case 'KV_OUT_OF_RANGE':
+      return error('ERR increment or decrement would overflow');
+    case 'KV_WRONG_TYPE':
+      return error(new WrongType().message);
+    case 'KV_UNAUTHENTICATED':
+      return error('NOAUTH Authentication required.');
+    case 'KV_FORBIDDEN':
+      return error(`NOPERM ${message}`);
+    default:
+  }
+  if (outcome === 'unknown' && !isRead)
+    return error(`UNKNOWN the write may have been applied: read to find out (${message})`);
+  switch (code) {
+    case 'KV_DISK_FULL':
+      return error(`OOM command not allowed: ${message}`);
+    case 'KV_MOVING':
+    case 'KV_OVERLOADED':
+      return error(`TRYAGAIN ${message}`);
+    case 'KV_UNAVAILABLE':
+    case 'KV_NOT_LEADER':
+    case 'KV_WRONG_SHARD':
+    case 'KV_DEADLINE':
+    case 'KV_UNKNOWN_OUTCOME':
+      return error(`CLUSTERDOWN ${message}`);
+    default:
+      return error(`ERR ${message}`);
+  }
+}

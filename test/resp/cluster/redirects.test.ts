@@ -1,0 +1,277 @@
+import { Socket } from 'node:net';
+import { expect } from 'chai';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { groupId, nodeId, replicaId } from '../../../raft/index.js';
+import { ClusterView } from '../../../src/cluster/cluster-view.js';
+import { emptyTopology, type PinRecord, type ShardRecord } from '../../../src/meta/topology.js';
+import { clusterCommands } from '../../../src/resp/commands/cluster.js';
+import { ClusterTopology, type Peer } from '../../../src/resp/cluster/cluster-topology.js';
+import type { CommandContext } from '../../../src/resp/command.js';
+import { commands } from '../../../src/resp/command-table.js';
+import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { redirect } from '../../../src/resp/cluster/redirects.js';
+import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
+import { Login } from '../../../src/resp/connection/login.js';
+import { Listening } from '../../../src/resp/pubsub/subscriptions.js';
+import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { Transaction } from '../../../src/resp/connection/transaction.js';
+import { anySlot } from '../../../src/slots/slot.js';
+import { ManualClock } from '../../support/manual-clock.js';
+
+const shard = (id: number, nodes: readonly number[]): ShardRecord => {
+  const replicas = nodes.map((node) => ({ replica: replicaId(node), node: nodeId(node) }));
+  return { id: groupId(id), replicas, replication: 3, founders: replicas, birthSlots: [] };
+};
+
+const pinned: PinRecord = {
+  slot: anySlot(16_384),
+  key: Buffer.from('{b}hot').toString('base64'),
+  isPrefix: false,
+  state: 'pinned',
+  shard: 2,
+  epoch: 2,
+  target: 2,
+  migration: 1,
+  sinceMs: 0,
+};
+
+const unused = (): never => {
+  throw new Error('only the way of a command is tested');
+};
+
+/** Node 1 of 4. Of `b` (slot 3300) and shard 1 it has a replica, of `a` (slot 15495) and shard 3 none. */
+class Stage {
+  readonly clock = new ManualClock();
+  readonly leaders = new Map<number, number>([
+    [1, 1],
+    [2, 2],
+    [3, 4],
+  ]);
+  readonly peers = new Map<number, Peer>();
+  readonly context: CommandContext;
+  /** The client has closed its connection. */
+  isGone = false;
+
+  constructor() {
+    for (const node of [2, 3, 4])
+      this.peers.set(node, {
+        node,
+        connected: true,
+        redisAddress: { host: `n${node}`, port: 7379 },
+      });
+    const view = new ClusterView(nodeId(1));
+    view.update({
+      ...emptyTopology,
+      version: 1,
+      shards: [shard(1, [1, 2, 3]), shard(2, [1, 2, 3]), shard(3, [2, 3, 4])],
+      slots: [
+        { first: 0, last: 4095, shard: 1, epoch: 1 },
+        { first: 4096, last: 8191, shard: 2, epoch: 1 },
+        { first: 8192, last: 16_383, shard: 3, epoch: 1 },
+      ],
+      pins: [pinned],
+      next: { ...emptyTopology.next, pin: 16_385 },
+    });
+    const cluster = new ClusterTopology({
+      clock: this.clock,
+      own: { node: 1, redisAddress: { host: 'n1', port: 7379 } },
+      view,
+      peers: () => [...this.peers.values()],
+      leaderOf: ({ id }) => this.leaders.get(id),
+      directoryOf: (node) => Buffer.alloc(16, node),
+    });
+    const isGone = (): boolean => this.isGone;
+    const messages = new Messages(unused);
+    this.context = {
+      store: {
+        slotOf: (key) => view.findKeySlot(key),
+        read: unused,
+        write: unused,
+        scan: unused,
+        perform: unused,
+        limits: defaultLimits,
+        monotonicMs: unused,
+      },
+      cursors: new ScanCursors(),
+      messages,
+      caller: {
+        id: 1,
+        version: 2,
+        name: '',
+        readsReplicas: false,
+        isLeaving: false,
+        transaction: new Transaction(1000),
+        farewell: ok,
+        unblocked: undefined,
+        login: new Login(undefined, new Socket()),
+        listening: new Listening(messages, { version: 2, tell: unused }),
+        get isGone(): boolean {
+          return isGone();
+        },
+      },
+      cluster,
+      parameters: new Parameters(),
+      mayFlush: false,
+      countKeys: unused,
+      info: () => ({}),
+      wallMs: () => 0,
+    };
+  }
+
+  /** What a client hears instead of the command's reply; 'here' where it runs. */
+  async ask(line: string): Promise<string> {
+    const words = line.split(' ').map((word) => Buffer.from(word));
+    const command = commands.get(line.split(' ')[0]?.toLowerCase() ?? '');
+    if (command === undefined) throw new Error(`there is no ${line}`);
+    const reply = await redirect(command, words, this.context);
+    return reply === undefined ? 'here' : encodeReply(reply, 2).toString().trim();
+  }
+
+  /** The reply to a cluster command, as a client sees it. */
+  async run(line: string): Promise<string> {
+    const [name = '', ...words] = line.split(' ');
+    const command = clusterCommands.find((each) => each.name === name.toLowerCase());
+    if (command === undefined) throw new Error(`there is no ${line}`);
+    const bytes = words.map((word) => Buffer.from(word));
+    return encodeReply(await command.execute(bytes, this.context), 2).toString();
+  }
+
+  isolate(node: number): void {
+    this.peers.set(node, { node, connected: false, redisAddress: undefined });
+  }
+}
+
+describe('a command on the port for Redis Cluster', () => {
+  let stage: Stage;
+  beforeEach(() => {
+    stage = new Stage();
+  });
+
+  it('runs where its slot is led, and is sent there from other nodes', async () => {
+    expect(await stage.ask('GET b')).to.equal('here');
+    expect(await stage.ask('GET c')).to.equal('-MOVED 7365 n2:7379');
+    expect(await stage.ask('GET a')).to.equal('-MOVED 15495 n4:7379');
+    expect(await stage.ask('PING')).to.equal('here');
+  });
+
+  it('is refused when its keys are in several slots, before anybody looks for a leader', async () => {
+    stage.leaders.clear();
+    expect(await stage.ask('MGET b c')).to.match(/^-CROSSSLOT Keys in request don't hash/);
+  });
+
+  it('with a pinned key asks the node that has the pin, and only from the leader of its hash slot', async () => {
+    expect(await stage.ask('GET {b}hot')).to.equal('-ASK 3300 n2:7379');
+    expect(await stage.ask('GET {b}cold')).to.equal('here');
+    stage.leaders.set(1, 3);
+    expect(await stage.ask('GET {b}hot')).to.equal('-MOVED 3300 n3:7379');
+    stage.leaders.set(2, 1);
+    expect(await stage.ask('GET {b}hot')).to.equal('here');
+    stage.leaders.set(1, 1);
+    stage.leaders.set(2, 2);
+    expect(await stage.ask('MGET {b}hot {b}cold'), 'this node splits them').to.equal('here');
+  });
+
+  it('that only reads is answered by a follower after READONLY, until READWRITE', async () => {
+    expect(await stage.run('READONLY')).to.equal('+OK\r\n');
+    expect(await stage.ask('GET c')).to.equal('here');
+    expect(await stage.ask('SET c 1')).to.equal('-MOVED 7365 n2:7379');
+    expect(await stage.ask('GET a'), 'no replica here').to.equal('-MOVED 15495 n4:7379');
+    await stage.run('READWRITE');
+    expect(await stage.ask('GET c')).to.equal('-MOVED 7365 n2:7379');
+  });
+
+  it('waits for a leader, and then runs here or is sent there', async () => {
+    for (const [leader, heard] of [
+      [1, 'here'],
+      [3, '-MOVED 7365 n3:7379'],
+    ] as const) {
+      stage.leaders.delete(2);
+      let reply: string | undefined;
+      const asked = stage.ask('GET c').then((text) => (reply = text));
+      for (let ms = 0; ms < 1400; ms += 100) {
+        stage.clock.jump(100);
+        await stage.clock.settle();
+      }
+      expect(reply).to.equal(undefined);
+      stage.leaders.set(2, leader);
+      stage.clock.jump(100);
+      expect(await asked).to.equal(heard);
+    }
+  });
+
+  it('is told after 1.5 s that there is no leader, and is never sent to a node that is away', async () => {
+    stage.isolate(2);
+    const asked = stage.ask('GET c');
+    await stage.clock.settle();
+    stage.clock.jump(1500);
+    expect(await asked).to.match(/^-CLUSTERDOWN Hash slot not served/);
+    expect(stage.clock.timersSet).to.equal(0);
+  });
+
+  it('does not begin any more when its client has gone while it waited', async () => {
+    stage.leaders.delete(2);
+    const asked = stage.ask('SET c 1');
+    stage.isGone = true;
+    stage.leaders.set(2, 1);
+    stage.clock.jump(100);
+    expect(await asked).to.match(/^-CLUSTERDOWN/);
+  });
+
+  it('is forwarded by any node when clients cannot reach the leader', async () => {
+    stage.peers.set(2, { node: 2, connected: true, redisAddress: undefined });
+    expect(await stage.ask('SET c 1')).to.equal('here');
+    expect(await stage.run('CLUSTER NODES')).to.not.contain('n2:');
+  });
+});
+
+describe('the cluster that clients of Redis Cluster are told of', () => {
+  const idOf = async (stage: Stage): Promise<string> =>
+    (await stage.run('CLUSTER MYID')).split('\r\n')[1] ?? '';
+
+  it('has all slots, and each node that is there once, as a master', async () => {
+    const stage = new Stage();
+    const places = async (): Promise<readonly string[]> =>
+      (await stage.run('CLUSTER NODES'))
+        .split('\n')
+        .filter((line) => line.includes('master'))
+        .map((line) => line.replace(/^\w{40} (\S+)@0 (\S+) - 0 0 \d connected/, '$1 $2'));
+    expect(await places()).to.deep.equal([
+      'n1:7379 myself,master 0-4095',
+      'n2:7379 master 4096-8191',
+      'n3:7379 master',
+      'n4:7379 master 8192-16383',
+    ]);
+    // Its shard is served by a node with a replica until there is a leader.
+    stage.isolate(4);
+    stage.leaders.delete(3);
+    expect(await places()).to.deep.equal([
+      'n1:7379 myself,master 0-4095',
+      'n2:7379 master 4096-16383',
+      'n3:7379 master',
+    ]);
+    expect(await stage.run('CLUSTER INFO')).to.contain('cluster_state:fail');
+  });
+
+  it('names nodes by their data directories, the same in all replies', async () => {
+    const stage = new Stage();
+    const id = await idOf(stage);
+    expect(id).to.match(/^[0-9a-f]{40}$/);
+    for (const command of ['SLOTS', 'SHARDS', 'NODES'])
+      expect(await stage.run(`CLUSTER ${command}`)).to.contain(id);
+  });
+
+  it('refuses what only the quorate command can do, and wrong arguments', async () => {
+    const stage = new Stage();
+    expect(await stage.run('CLUSTER MEET n5 7379')).to.match(/^-ERR unknown subcommand 'MEET'/);
+    expect(await stage.run('CLUSTER KEYSLOT')).to.equal(
+      "-ERR wrong number of arguments for 'cluster|keyslot' command\r\n",
+    );
+    expect(await stage.run('CLUSTER KEYSLOT {b}hot')).to.equal(':3300\r\n');
+    for (const [line, mistake] of [
+      ['COUNTKEYSINSLOT 16384', 'ERR Invalid slot'],
+      ['GETKEYSINSLOT 1 -1', 'ERR Invalid slot or number of keys'],
+    ])
+      expect(await stage.run(`CLUSTER ${line}`).catch(String)).to.contain(mistake);
+  });
+});

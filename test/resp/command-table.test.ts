@@ -1,0 +1,32 @@
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect } from 'chai';
+import { projectRoot } from '../../scripts/project-root.js';
+import type { CommandContext } from '../../src/resp/command.js';
+import { commands } from '../../src/resp/command-table.js';
+import { array, bulk } from '../../src/resp/protocol/reply.js';
+
+describe('COMMAND LIST', () => {
+  const list = (text: string): unknown => {
+    const command = commands.get('command');
+    if (command?.kind !== 'node') throw new Error('COMMAND is missing');
+    const words = text.split(' ').map((word) => Buffer.from(word));
+    return command.execute(words, {} as CommandContext);
+  };
+
+  it('filters by pattern, and refuses other words', () => {
+    expect(list('list filterby pattern GETE?')).to.deep.equal(array([bulk('getex')]));
+    expect(list('list filterby module json')).to.deep.equal(array([]));
+    expect(() => list('list filterby other x')).to.throw('ERR syntax error');
+  });
+});
+
+describe('the page on Redis clients', () => {
+  it('names every command', () => {
+    const words = new Set(
+      readFileSync(join(projectRoot, 'docs/redis.md'), 'utf8').match(/\b[A-Z_]+\b/g),
+    );
+    const missing = [...commands.keys()].filter((name) => !words.has(name.toUpperCase()));
+    expect(missing).to.deep.equal([]);
+  });
+});

@@ -1,0 +1,115 @@
+import { expect } from 'chai';
+import { Random } from '../../../raft/random.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { KvError } from '../../../src/errors.js';
+import { commands } from '../../../src/resp/command-table.js';
+import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { Call, ServedShard } from '../../shard/served-shard.js';
+
+const keys = ['{1}k', '{1}l', '{1}m'];
+/** At the edges of what there is. */
+const numbers = [
+  '0',
+  '1',
+  '-1',
+  '2',
+  '10',
+  '1.5',
+  '-0',
+  'inf',
+  '-inf',
+  'nan',
+  '1e300',
+  '4294967296',
+  '9223372036854775807',
+  '-9223372036854775808',
+  '9007199254740993',
+  '9007199254740',
+];
+const options = [
+  'f',
+  'x',
+  '',
+  'NX',
+  'XX',
+  'GT',
+  'LT',
+  'EX',
+  'PX',
+  'EXAT',
+  'PXAT',
+  'KEEPTTL',
+  'PERSIST',
+  'GET',
+  'CH',
+  'INCR',
+  'COUNT',
+  'WITHSCORES',
+  'BYSCORE',
+  'BYLEX',
+  'REV',
+  'LIMIT',
+  'LEFT',
+  'RIGHT',
+  'MIN',
+  'MAX',
+  'BEFORE',
+  'AFTER',
+  'MATCH',
+  '*',
+  '[a',
+  '(1',
+  '+',
+  '-',
+  'WEIGHTS',
+  'AGGREGATE',
+  'SUM',
+  'u63',
+  'i64',
+  'SET',
+  'INCRBY',
+  'OVERFLOW',
+  'SAT',
+  'REPLACE',
+  'ABSTTL',
+  'BY',
+  'STORE',
+];
+
+describe('any command on the values of a slot', () => {
+  it('is answered, whatever its words are, and leaves a log that every replica can apply', async function () {
+    this.timeout(60_000);
+    const random = new Random(7);
+    const served = ServedShard.leading();
+    const slotCommands = [...commands.values()].filter(
+      ({ kind, name }) => kind === 'slot' && !/^(eval|script|fcall)/.test(name),
+    );
+    const outcomes = { done: 0, refused: 0 };
+    for (let round = 0; round < 15_000; round++) {
+      const { name = '', arity = 1 } = slotCommands[random.below(slotCommands.length)] ?? {};
+      const length = Math.abs(arity) - 1 + (arity < 0 ? random.below(6) : 0);
+      const word = (from: readonly string[]): Buffer =>
+        Buffer.from(from[random.below(from.length)] ?? '');
+      const picked = Array.from({ length }, (_, at) =>
+        at === 0 ? word(keys) : word([keys, numbers, numbers, options][random.below(4)] ?? keys),
+      );
+      const command = [Buffer.from(name), ...picked];
+      const said = command.join(' ');
+      try {
+        const { work, isRead } = workRequest({ commands: [command], version: 3 }, defaultLimits);
+        if (work.keys.some((key) => key.byteLength === 0 || key.byteLength > 100)) continue;
+        const done = isRead ? served.shard.look(work) : served.shard.perform(work, new Call());
+        await Promise.all([done, served.settle()]);
+        outcomes.done++;
+      } catch (problem) {
+        if (!(problem instanceof KvError))
+          throw new Error(`${said}: ${String(problem)}`, { cause: problem });
+        expect(problem.code, said).to.be.oneOf(['KV_INVALID', 'KV_TOO_LARGE']);
+        outcomes.refused++;
+      }
+      if (round % 500 === 0) served.clock.jump(10_000);
+    }
+    expect(outcomes.done).to.be.above(5000);
+    expect(served.fatal).to.deep.equal([]);
+  });
+});

@@ -1,0 +1,83 @@
+import { expect } from 'chai';
+import fc from 'fast-check';
+import { scoresAround } from '../../../src/resp/commands/geo/search-area.js';
+import { distanceInside, type Shape } from '../../../src/resp/commands/geo/search-options.js';
+import {
+  latitudes,
+  longitudes,
+  placeOf,
+  scoreOf,
+  type Place,
+} from '../../../src/resp/commands/geo/geohash.js';
+
+/** Also at the edges of the map. */
+const within = ([min, max]: readonly [number, number]): fc.Arbitrary<number> =>
+  fc.oneof(fc.double({ min, max, noNaN: true }), fc.constantFrom(min, max, 0, max - 1e-6));
+const places = fc.record({ longitude: within(longitudes), latitude: within(latitudes) });
+/** From less than a cell to all of the earth. */
+const lengths = fc.oneof(
+  fc.double({ min: -3, max: 8, noNaN: true }).map((power) => 10 ** power),
+  fc.constantFrom(0, 20_015_000, Infinity),
+);
+const shapes: fc.Arbitrary<Shape> = fc.oneof(
+  fc.record({ kind: fc.constant('circle' as const), radiusM: lengths }),
+  fc.record({ kind: fc.constant('box' as const), widthM: lengths, heightM: lengths }),
+);
+
+/** A place about as far from the center as the edge of the shape. */
+function nearEdge(center: Place, shape: Shape, [across, up]: readonly [number, number]): Place {
+  const [width, height] =
+    shape.kind === 'circle' ? [shape.radiusM, shape.radiusM] : [shape.widthM, shape.heightM];
+  const degrees = 1 / 111_226;
+  const latitude = center.latitude + up * Math.min(height, 4e7) * degrees;
+  const parallel = Math.cos((Math.min(Math.abs(latitude), 85) * Math.PI) / 180);
+  const longitude = center.longitude + (across * Math.min(width, 4e7) * degrees) / parallel;
+  return {
+    longitude: ((((longitude + 180) % 360) + 360) % 360) - 180,
+    latitude: Math.max(latitudes[0], Math.min(latitudes[1], latitude)),
+  };
+}
+const share = fc.double({ min: -1.01, max: 1.01, noNaN: true });
+const directions = fc.array(fc.tuple(share, share), { maxLength: 30 });
+/** Also those that no place has, but that count as one: ZADD takes any. */
+const scores = fc.array(fc.double({ min: 0, max: 4 ** 27, noNaN: true }), { maxLength: 10 });
+
+describe('the scores around a place', () => {
+  it('have all places in the shape', () => {
+    let inside = 0;
+    fc.assert(
+      fc.property(places, shapes, directions, scores, (center, shape, near, any) => {
+        const spans = scoresAround(shape, center);
+        const edges = near.map((direction) => scoreOf(nearEdge(center, shape, direction)));
+        for (const score of [...edges, ...any, scoreOf(center)]) {
+          const place = placeOf(score);
+          if (place === undefined || distanceInside(shape, center, place) === undefined) continue;
+          inside++;
+          expect(spans.some(([from, to]) => from <= score && score < to)).to.equal(true);
+        }
+      }),
+      { numRuns: 3000 },
+    );
+    expect(inside).to.be.above(10_000);
+  });
+
+  it('are few ranges, one behind the other', () =>
+    fc.assert(
+      fc.property(places, shapes, (center, shape) => {
+        const spans = scoresAround(shape, center);
+        expect(spans.length).to.be.within(1, 48);
+        for (const [n, [from, to]] of spans.entries()) {
+          expect(from).to.be.below(to);
+          expect(from).to.be.above(spans[n - 1]?.[1] ?? -1);
+        }
+      }),
+    ));
+
+  it('are little of the map for a small shape', () => {
+    const size = scoresAround({ kind: 'circle', radiusM: 1000 }, { longitude: 13, latitude: 52 })
+      .map(([from, to]) => to - from)
+      .reduce((sum, each) => sum + each, 0);
+    // The map has 4 ** 26 cells, and about 5e14 square metres.
+    expect(size / 4 ** 26).to.be.below(1e-7);
+  });
+});

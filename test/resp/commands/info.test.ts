@@ -1,0 +1,52 @@
+import { expect } from 'chai';
+import type { CommandContext } from '../../../src/resp/command.js';
+import { CommandCounts } from '../../../src/observe/command-counts.js';
+import { commandStatistics, info } from '../../../src/resp/commands/server/info.js';
+
+describe('INFO', () => {
+  const counts = new CommandCounts();
+  const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
+  // It asks for nothing else.
+  const context = {
+    info: () => ({ ...facts, Commandstats: commandStatistics(counts.stats()) }),
+  } as unknown as CommandContext;
+  const ask = (...sections: string[]): string => {
+    const words = sections.map((each) => Buffer.from(each));
+    const reply = info(words, context);
+    if (reply instanceof Promise) throw new Error('there are no keys to count');
+    return reply.kind === 'bulk' ? Buffer.from(reply.value).toString() : reply.kind;
+  };
+
+  it('tells the sections that are asked for, whatever their case', () => {
+    expect(ask('cpu')).to.equal('# CPU\r\nused_cpu_user:0.5\r\n');
+    expect(ask('CLUSTER', 'cpu', 'none').split('\r\n\r\n').length).to.equal(2);
+    expect(ask('none')).to.equal('');
+  });
+
+  it('tells everything when no section is named', () => {
+    expect(ask()).to.equal(ask('default'));
+    expect(ask()).to.include('redis_version:7.0.15\r\nredis_mode:standalone\r\nquorate_node:7\r\n');
+  });
+
+  it('counts the commands since the last reset where that is asked for, as /metrics does', () => {
+    counts.add('get', '', 0.000_010);
+    counts.add('get', 'WRONGTYPE', 0.000_005);
+    counts.add('get', 'MOVED', 0);
+    counts.addMalformed('get');
+    const get =
+      'cmdstat_get:calls=2,usec=15,usec_per_call=7.50,rejected_calls=2,failed_calls=1\r\n';
+    expect(ask('commandstats')).to.equal(`# Commandstats\r\n${get}`);
+    expect(ask('everything')).to.equal(ask('all')).and.to.include(get);
+    expect(ask()).not.to.include('cmdstat');
+    counts.reset();
+    expect(ask('commandstats')).to.equal('# Commandstats\r\n');
+    counts.add('get', '', 0.000_002);
+    expect(ask('commandstats')).to.include('cmdstat_get:calls=1,usec=2,usec_per_call=2.00,');
+    expect([...counts.replies()]).to.deep.equal([
+      ['get', '', 2],
+      ['get', 'WRONGTYPE', 1],
+      ['get', 'MOVED', 1],
+      ['get', 'ERR', 1],
+    ]);
+  });
+});

@@ -1,0 +1,27 @@
+import { expect } from 'chai';
+import { KeyCount } from '../../../src/resp/commands/server/key-count.js';
+import { ManualClock } from '../../support/manual-clock.js';
+
+describe('the count of keys in INFO', () => {
+  it('is the last known one while a shard does not answer, and after a failure', async () => {
+    const clock = new ManualClock();
+    const asked: { resolve: (keys: number) => void; reject: (error: Error) => void }[] = [];
+    const count = new KeyCount(
+      clock,
+      () => new Promise((resolve, reject) => asked.push({ resolve, reject })),
+    );
+    const both = Promise.all([count.read(), count.read()]);
+    asked[0]?.resolve(7);
+    expect(await both).to.deep.equal([7, 7]);
+
+    const overdue = count.read();
+    clock.jump(500);
+    expect([await overdue, await count.read(), asked.length]).to.deep.equal([7, 7, 2]);
+    asked[1]?.reject(new Error('no leader'));
+    expect(await count.read()).to.equal(7);
+
+    const again = count.read();
+    asked[2]?.resolve(8);
+    expect(await again).to.equal(8);
+  });
+});

@@ -1,0 +1,52 @@
+import { expect } from 'chai';
+import { Random } from '../../../raft/random.js';
+import { randomChoice, type Choosable } from '../../../src/resp/commands/support/random-sample.js';
+
+describe('the choice of random elements', () => {
+  const all = ['a', 'b', 'c', 'd'];
+  const generator = new Random(1);
+  const random = (): number => generator.below(2 ** 30) / 2 ** 30;
+  const from = (elements: readonly string[]): Choosable<string> => ({
+    size: elements.length,
+    byteLength: 2 * elements.length,
+    one: (chance) => elements[Math.floor(chance * elements.length)],
+    all: () => elements,
+    nameOf: (element) => Buffer.from(element),
+  });
+  const choose = (count: number, elements = all): Promise<readonly string[]> =>
+    randomChoice(from(elements), count, random);
+
+  for (const count of [0, 1, 2, 3, 4, 5])
+    it(`of ${count} brings different ones, each as often as others`, async () => {
+      const draws = 2000;
+      const times = new Map(all.map((each) => [each, 0]));
+      for (let draw = 0; draw < draws; draw++) {
+        const chosen = await choose(count);
+        expect(new Set(chosen)).to.have.property('size', Math.min(count, all.length));
+        for (const each of chosen) times.set(each, (times.get(each) ?? 0) + 1);
+      }
+      const expected = (draws * Math.min(count, all.length)) / all.length;
+      for (const found of times.values()) expect(found).to.be.closeTo(expected, 100);
+    });
+
+  it('of a negative count brings exactly so many, and all in turn', async () => {
+    const chosen = await choose(-400);
+    expect(chosen).to.have.length(400);
+    for (const each of all)
+      expect(chosen.filter((other) => other === each).length).to.be.closeTo(100, 40);
+    expect(await choose(-5, [])).to.deep.equal([]);
+  });
+
+  it('reads no more of many than it needs, and brings different ones of them', async () => {
+    const many = Array.from({ length: 5000 }, (_, n) => `e${n}`);
+    const all = (): never => expect.fail('all were read');
+    const chosen = await randomChoice({ ...from(many), all }, 1000, random);
+    expect(new Set(chosen)).to.have.property('size', 1000);
+    expect(await randomChoice({ ...from(many), all }, -1000, random)).to.have.length(1000);
+  });
+
+  it('refuses a count that would fill the memory', async () => {
+    const error = await choose(-1_000_000).catch((reason: unknown) => reason);
+    expect(String(error)).to.include('take more than 16777216 bytes');
+  });
+});

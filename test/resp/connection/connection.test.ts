@@ -1,0 +1,427 @@
+import { once } from 'node:events';
+import { expect } from 'chai';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
+import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import {
+  RespListener,
+  type RespListenerOptions,
+} from '../../../src/resp/connection/resp-listener.js';
+import type { Store, WorkParts } from '../../../src/resp/execution/store.js';
+import type { WriteOperation } from '../../../src/shard/apply/command.js';
+import { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { RedisClient } from '../../support/redis-client.js';
+import { waitUntil } from '../../api/client-port.js';
+
+const limits = {
+  argumentBytesMax: 1000,
+  commandBytesMax: 10_000,
+  argumentsMax: 100,
+  runningMax: 16,
+  unreadBytesMax: 100_000,
+};
+const valueBytes = 1000;
+
+/** A store in memory that answers when the test says so, or a turn later. */
+class HeldStore {
+  readonly values = new Map<string, string>();
+  /** Reads and writes that have begun, and those that are not answered. */
+  begun = 0;
+  running = 0;
+  runningMost = 0;
+  hold: (key: string) => Promise<void> = () => new Promise(setImmediate);
+  fails: KvError | undefined;
+
+  slotOf = slotOf;
+  readonly monotonicMs = (): number => 0;
+  readonly limits = defaultLimits;
+  readonly scan = (): never => {
+    throw new Error('no scan is tested');
+  };
+
+  readonly read: Store['read'] = (key, done) => void this.valueAt(key).then(done, done);
+  readonly write: Store['write'] = (operation, done) => void this.apply(operation).then(done, done);
+
+  private async valueAt(key: Uint8Array) {
+    const name = Buffer.from(key).toString();
+    await this.answer(name);
+    const value = this.values.get(name);
+    return value === undefined
+      ? undefined
+      : { key, value: Buffer.from(value), revision: 1, expiresAtMs: 0 };
+  }
+
+  async perform({ work }: WorkParts) {
+    await this.answer('');
+    const found = work.keys.map((key) => {
+      const value = this.values.get(Buffer.from(key).toString());
+      return [
+        key,
+        value === undefined ? value : { value: Buffer.from(value), expiresAtMs: 0 },
+      ] as const;
+    });
+    const keyspace = new Keyspace({ nowMs: 1, random: () => 0, found });
+    const replies = await work.act(keyspace);
+    for (const change of keyspace.changes())
+      if (change.kind === 'store' && Buffer.isBuffer(change.held.value))
+        this.values.set(Buffer.from(change.key).toString(), change.held.value.toString());
+    return replies;
+  }
+
+  private async apply(operation: WriteOperation) {
+    const name = Buffer.from(operation.key).toString();
+    await this.answer(name);
+    if (operation.kind === 'delete') throw new Error('no delete is tested');
+    if (operation.kind === 'increment') {
+      const value = Number(this.values.get(name) ?? 0) + operation.delta;
+      this.values.set(name, String(value));
+      return { kind: 'increment', value, revision: 1 } as const;
+    }
+    this.values.set(name, Buffer.from(operation.value).toString());
+    return { kind: 'put', applied: true, revision: 1, previous: undefined } as const;
+  }
+
+  private async answer(name: string): Promise<void> {
+    this.begun++;
+    this.runningMost = Math.max(this.runningMost, ++this.running);
+    await this.hold(name);
+    this.running--;
+    if (this.fails !== undefined) throw this.fails;
+  }
+}
+
+/** Client and server share this event loop, so its turns measure their progress on a machine of any speed. */
+async function passTurns(): Promise<void> {
+  for (let turn = 0; turn < 1000; turn++) await new Promise(setImmediate);
+}
+
+describe('the connection of a Redis client', () => {
+  let store: HeldStore;
+  let listener: RespListener;
+  let client: RedisClient;
+
+  let counted: string[];
+
+  async function untilIdle(): Promise<void> {
+    let before = -1;
+    while (before !== store.begun) {
+      before = store.begun;
+      await passTurns();
+    }
+  }
+
+  const listenerOptions = (): RespListenerOptions => ({
+    address: { host: '127.0.0.1', port: 0 },
+    limits,
+    context: {
+      store,
+      cursors: new ScanCursors(),
+      messages: new Messages(() => undefined),
+      info: () => ({}),
+      wallMs: () => 0,
+      onCommand: (name) => (problem) => {
+        counted.push(`${name} ${problem}`.trim());
+      },
+      parameters: new Parameters(),
+      mayFlush: false,
+      countKeys: () => Promise.resolve(0),
+    },
+  });
+
+  beforeEach(async () => {
+    store = new HeldStore();
+    counted = [];
+    listener = await RespListener.open(listenerOptions());
+    client = new RedisClient(listener.port);
+  });
+  afterEach(async () => {
+    client.close();
+    await listener.close();
+  });
+
+  it('gets its replies in the order of its commands, whichever is done first', async () => {
+    let letFirst: () => void = () => undefined;
+    store.hold = (key) =>
+      key === 'a'
+        ? new Promise((resolve) => {
+            letFirst = resolve;
+          })
+        : Promise.resolve();
+    const replies = client.askAll(['SET a 1', 'SET b 2', 'PING']);
+    while (!store.values.has('b')) await new Promise(setImmediate);
+    letFirst();
+    expect(await replies).to.deep.equal(['OK', 'OK', 'PONG']);
+  });
+
+  for (const [what, commands] of [
+    ['keeps its half of a closed connection', 'QUIT\r\n'],
+    ['reads no replies', 'GET large\r\n'.repeat(64)],
+  ] as const)
+    it(`is cut off when it ${what}, while an idle client stays`, async () => {
+      const strict = await RespListener.open({
+        ...listenerOptions(),
+        limits: { ...limits, silentMsMax: 20 },
+      });
+      const [idle, silent] = [new RedisClient(strict.port), new RedisClient(strict.port)];
+      try {
+        store.values.set('large', 'v'.repeat(1024 * 1024));
+        for (const each of [idle, silent]) await each.askAll(['PING']);
+        silent.socket
+          .on('error', () => undefined)
+          .pause()
+          .write(commands);
+        await waitUntil('one client is cut off', () => strict.connections < 2);
+        expect(await idle.askAll(['PING'])).to.deep.equal(['PONG']);
+      } finally {
+        for (const each of [idle, silent]) each.close();
+        await strict.close();
+      }
+    });
+
+  it('gets the replies that are ready together in one piece', async () => {
+    let pieces = 0;
+    client.socket.on('data', () => pieces++);
+    const replies = await client.askAll(Array.from({ length: 16 }, (_, n) => `SET k${n} ${n}`));
+    expect([new Set(replies), pieces]).to.deep.equal([new Set(['OK']), 1]);
+  });
+
+  it('sees its own writes: a command waits for earlier ones of its slot', async () => {
+    const replies = await client.askAll(['SET a 1', 'GET a', 'SET a 2', 'GET a', 'MGET b a']);
+    expect(replies).to.deep.equal(['OK', '1', 'OK', '2', [null, '2']]);
+  });
+
+  /** Keeps the first read or write back until the returned function is called. */
+  function holdFirst(): () => void {
+    let release: () => void = () => undefined;
+    const held = new Promise<void>((resolve) => (release = resolve));
+    store.hold = () => (store.begun === 1 ? held : Promise.resolve());
+    return release;
+  }
+
+  it('D69: keeps the order of its writes to a key that is pinned meanwhile', async () => {
+    const release = holdFirst();
+    const first = client.ask('SET a 1');
+    await waitUntil('the first write', () => store.begun === 1);
+    store.slotOf = () => anySlot(16_384);
+    const later = client.askAll(['SET a 2', 'SET b 1']);
+    await waitUntil('the last write', () => store.values.has('b'));
+    release();
+    await Promise.all([first, later]);
+    expect(store.values.get('a')).to.equal('2');
+  });
+
+  it('D69: publishes in order and after its earlier writes, and holds up no later write', async () => {
+    const subscriber = new RedisClient(listener.port);
+    await subscriber.ask('SUBSCRIBE c');
+    const heard = Promise.all([1, 2, 3].map(() => subscriber.reply()));
+    const release = holdFirst();
+    const replies = client.askAll([
+      'SET a 1',
+      'PUBLISH c 1',
+      'MULTI',
+      'PUBLISH c 2',
+      'EXEC',
+      'PUBLISH c 3',
+      'SET b 1',
+    ]);
+    await waitUntil('the last write', () => store.values.has('b'));
+    expect(counted).to.not.include('publish').and.not.include('exec');
+    release();
+    await replies;
+    expect((await heard).map(String)).to.deep.equal([1, 2, 3].map((n) => `message,c,${n}`));
+    subscriber.close();
+  });
+
+  it('has the commands of a pipeline on one slot carried out together, in their order', async () => {
+    const replies = await client.askAll([
+      'SET a 0',
+      ...Array.from({ length: 50 }, () => 'INCR a'),
+      'SET b 7',
+      'GET a',
+      'MGET a b',
+      'INCR a',
+    ]);
+    expect(replies).to.deep.equal([
+      'OK',
+      ...Array.from({ length: 50 }, (_, n) => n + 1),
+      'OK',
+      '50',
+      ['50', '7'],
+      51,
+    ]);
+    expect(store.begun).to.be.below(10);
+  });
+
+  it('can send any number of commands at once, of which a limited number run', async () => {
+    const commands = Array.from({ length: 5000 }, (_, n) => `SET k${n} ${n}`);
+    const replies = await client.askAll(commands);
+    expect(new Set(replies)).to.deep.equal(new Set(['OK']));
+    expect(store.runningMost).to.equal(limits.runningMax);
+  });
+
+  it('that reads no replies is served no further than the limit', async () => {
+    store.values.set('k', 'v'.repeat(valueBytes));
+    client.socket.pause();
+    void client.askAll(Array.from({ length: 50_000 }, () => 'GET k'));
+    await untilIdle();
+    // Sockets hold some megabytes on their way.
+    expect(store.begun * valueBytes).to.be.within(limits.unreadBytesMax, 20_000_000);
+  });
+
+  it('that has gone leaves nothing behind: what has not begun is dropped', async () => {
+    void client.askAll(Array.from({ length: 1000 }, () => 'GET k'));
+    while (store.begun === 0) await new Promise(setImmediate);
+    client.close();
+    await listener.close();
+    const { begun } = store;
+    for (let turn = 0; turn < 100; turn++) await new Promise(setImmediate);
+    expect(store.begun - begun).to.be.at.most(1);
+  });
+
+  it('gets a reply to each applied write when the node stops, while it goes on sending', async () => {
+    let replies = '';
+    let turn = 0;
+    const sendMore = (): void => {
+      if (client.socket.writable) client.socket.write(`INCR n${turn++ % 7}\r\n`.repeat(3));
+    };
+    client.socket.on('data', (piece) => {
+      replies += piece.toString();
+      sendMore();
+    });
+    for (let n = 0; n < 30; n++) sendMore();
+    await waitUntil('writes are under way', () => store.begun > 100);
+    await Promise.all([listener.close(), once(client.socket, 'end')]);
+    await waitUntil('the store is idle', () => store.running === 0);
+    const applied = [...store.values.values()].reduce((sum, value) => sum + Number(value), 0);
+    expect(replies.match(/^:\d+\r$/gm)).to.have.length(applied);
+  });
+
+  it('has a share of the limit for the replies that all clients have not read', async () => {
+    store.values.set('k', 'v'.repeat(valueBytes));
+    const own = { ...limits, unreadBytesMax: 1_000_000_000 };
+    const options = { ...listenerOptions(), limits: own, allUnreadBytesMax: 1_000_000 };
+    const shared = await RespListener.open(options);
+    const clients = [1, 2].map(() => new RedisClient(shared.port));
+    for (const each of clients) {
+      each.socket.pause();
+      void each.askAll(Array.from({ length: 50_000 }, () => 'GET k'));
+    }
+    await untilIdle();
+    expect(store.begun * valueBytes).to.be.lessThan(40_000_000);
+    for (const each of clients) each.close();
+    await shared.close();
+  });
+
+  it('that has gone leaves the rest of its pipeline undone', async () => {
+    let letFirst: () => void = () => undefined;
+    store.hold = () =>
+      new Promise((resolve) => {
+        letFirst = resolve;
+      });
+    void client.askAll(['SET a 1', 'APPEND a 2', 'APPEND a 3']);
+    while (store.begun === 0) await new Promise(setImmediate);
+    client.socket.resetAndDestroy();
+    while (listener.connections > 0) await new Promise(setImmediate);
+    store.hold = () => Promise.resolve();
+    letFirst();
+    await passTurns();
+    expect([store.begun, store.values.get('a')]).to.deep.equal([1, '1']);
+  });
+
+  it('that has said its last word gets all replies', async () => {
+    const replies = client.askAll(['SET a 1', 'GET a']);
+    client.socket.end();
+    expect(await replies).to.deep.equal(['OK', '1']);
+  });
+
+  it('ends behind QUIT, and behind bytes that are no command', async () => {
+    const ended = new Promise((resolve) => client.socket.once('end', resolve));
+    const replies = [client.reply(), client.reply()];
+    client.socket.write('PING\r\nQUIT\r\nSET a 1\r\n');
+    expect(await Promise.all(replies)).to.deep.equal(['PONG', 'OK']);
+    await ended;
+    expect(store.begun).to.equal(0);
+  });
+
+  it('is cut off when it goes on behind its last reply', async () => {
+    const { socket } = client;
+    socket.on('error', () => undefined);
+    const closed = new Promise((resolve) => socket.once('close', resolve));
+    const reply = client.reply();
+    socket.write('*x\r\n');
+    expect(await reply).to.equal('-ERR Protocol error: invalid multibulk length');
+    const writing = setInterval(() => socket.write('more'), 1);
+    await closed;
+    clearInterval(writing);
+  });
+
+  it('hears of a command that is too large without harm to others in its pipeline', async () => {
+    const replies = await client.askAll(['SET a 1', 'INCR a', 'SETRANGE {a}b 1500000 x', 'INCR a']);
+    expect(replies.map((reply) => String(reply).slice(0, 12))).to.deep.equal([
+      'OK',
+      '2',
+      '-ERR size of',
+      '3',
+    ]);
+  });
+
+  it('has its commands counted, with the first word of each error', async () => {
+    await client.askAll(['SET a x', 'INCR a', 'LPOP a', 'PING']);
+    expect(counted.sort()).to.deep.equal(['incr ERR', 'lpop WRONGTYPE', 'ping', 'set']);
+  });
+
+  it('is told which words of a command are keys', async () => {
+    const asked = [
+      ['GETKEYS ZUNIONSTORE to 2 a b WEIGHTS 1 2', ['to', 'a', 'b']],
+      ['GETKEYS EVAL return 0', []],
+      ['GETKEYS MSET a 1 b 2', ['a', 'b']],
+      ['GETKEYS PING x', '-ERR The command has no key arguments'],
+      ['GETKEYS GET a b', '-ERR Invalid number of arguments specified for command'],
+      ['GETKEYS NONE x', '-ERR Invalid command specified'],
+      ['INFO ZUNION', [['zunion', -3, ['readonly', 'movablekeys'], 0, 0, 0]]],
+    ] as const;
+    expect(await client.askAll(asked.map(([words]) => `COMMAND ${words}`))).to.deep.equal(
+      asked.map(([, reply]) => reply),
+    );
+  });
+
+  it('chooses its version of the protocol', async () => {
+    const [, missing, hello] = await client.askAll(['HELLO 3', 'GET none', 'HELLO 2']);
+    expect([missing, hello]).to.deep.equal([
+      null,
+      [
+        'server',
+        'redis',
+        'version',
+        '7.0.15',
+        'proto',
+        2,
+        'id',
+        1,
+        'mode',
+        'standalone',
+        'role',
+        'master',
+        'modules',
+        [],
+      ],
+    ]);
+  });
+
+  for (const [code, outcome, first] of [
+    ['KV_MOVING', 'notApplied', '-TRYAGAIN'],
+    ['KV_UNAVAILABLE', 'notApplied', '-CLUSTERDOWN'],
+    ['KV_DEADLINE', 'notApplied', '-CLUSTERDOWN'],
+    ['KV_DEADLINE', 'unknown', '-UNKNOWN'],
+    ['KV_UNKNOWN_OUTCOME', 'unknown', '-UNKNOWN'],
+    ['KV_DISK_FULL', 'notApplied', '-OOM'],
+    ['KV_NOT_INTEGER', 'notApplied', '-ERR'],
+  ] as readonly (readonly [ErrorCode, Outcome, string])[])
+    it(`hears ${first.slice(1)} for ${code}, ${outcome}`, async () => {
+      store.fails = new KvError('as the test says', { code, outcome });
+      expect(String(await client.ask('SET a 1')).split(' ')[0]).to.equal(first);
+    });
+});

@@ -1,0 +1,24 @@
+import { expect } from 'chai';
+import { SlotOrder } from '../../../src/resp/connection/slot-order.js';
+import { slot, type Slot } from '../../../src/slots/slot.js';
+
+describe('the order of commands on slots', () => {
+  const [a, b, c] = [slot(1), slot(2), slot(3)];
+
+  it('lets a command wait for the last one of each of its slots, and for no other', async () => {
+    const order = new SlotOrder();
+    const free: Slot[] = [];
+    const first = order.begin([a, b]);
+    expect(order.earlier([a])).to.have.length(1);
+    const second = order.begin([b]);
+    expect(order.earlier([c])).to.have.length(0);
+    const ended: number[] = [];
+    for (const [n, end] of order.earlier([a, b]).entries()) void end.then(() => ended.push(n));
+    order.end(first, (each) => free.push(each));
+    await new Promise(setImmediate);
+    expect([ended, free, order.earlier().length]).to.deep.equal([[0], [a], 1]);
+    order.end(second, (each) => free.push(each));
+    await new Promise(setImmediate);
+    expect([ended, free, order.earlier().length]).to.deep.equal([[0, 1], [a, b], 0]);
+  });
+});

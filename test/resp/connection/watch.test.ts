@@ -1,0 +1,159 @@
+import { expect } from 'chai';
+import { removalsMax } from '../../../src/shard/apply/recent-removals.js';
+import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
+import { openHistory } from '../../../src/shard/executor/slot-history.js';
+import type { SlotHistory } from '../../../src/shard/values/keyspace.js';
+import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { bytes, put, remove, write } from '../../shard/command-texts.js';
+import { pinAt, unpinAt } from '../../shard/pinning.js';
+import { Replica } from '../../shard/replica.js';
+import { TwoShards } from '../../shard/two-shards.js';
+import type { RedisClient, RedisValue } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+const lock = '{t}lock';
+const comeAndGo = (key: string) => [write(put(key, 'v')), write(remove(key))];
+
+describe('WATCH of a key that has no value', () => {
+  let redis: ShardRedis;
+  let client: RedisClient;
+  let other: RedisClient;
+  beforeEach(async () => {
+    redis = await ShardRedis.open();
+    [client, other] = [redis.client(), redis.client()];
+  });
+  afterEach(() => redis.close());
+
+  const exec = async (command = 'SET {t}stock 1'): Promise<RedisValue | undefined> =>
+    (await client.askAll(['MULTI', command, 'EXEC'])).at(-1);
+
+  for (const commands of [
+    [`SET ${lock} 1`, `DEL ${lock}`],
+    [`RPUSH ${lock} 1`, `LPOP ${lock}`],
+    [`SET ${lock} 1`, `RENAME ${lock} {t}other`],
+    ['MULTI', `SET ${lock} 1`, `DEL ${lock}`, 'EXEC'],
+    ['MULTI', `SADD ${lock} 1`, `SREM ${lock} 1`, 'EXEC'],
+  ])
+    it(`D67: aborts EXEC after ${commands.join(', ')}`, async () => {
+      for (const queued of ['SET {t}stock 1', 'GET {t}stock']) {
+        await client.ask(`WATCH ${lock}`);
+        for (const command of commands) await other.ask(command);
+        expect(await exec(queued)).to.equal(null);
+      }
+      expect(await other.askAll(['GET {t}stock', `EXISTS ${lock}`])).to.deep.equal([null, 0]);
+    });
+
+  for (const isRemoved of [false, true])
+    it(`D67: aborts EXEC when the key came and expired, and is ${isRemoved ? 'removed' : 'still stored'}`, async () => {
+      const { served } = redis;
+      await client.ask(`WATCH ${lock}`);
+      await other.ask(`SET ${lock} 1 PX 1000`);
+      if (isRemoved) await served.pass(5000);
+      // No timer fires, so the expiry sweep does not run.
+      else served.clock.stall(5000);
+      await served.until('the stored keys', () => served.shard.keys === (isRemoved ? 0 : 1));
+      expect(await exec()).to.equal(null);
+    });
+
+  it('ignores other keys, earlier values, commands without an effect, and a new leader', async () => {
+    await other.askAll([`SET ${lock} 1`, `DEL ${lock}`, `SET ${lock} 1 PX 1`]);
+    await redis.served.pass(2);
+    await client.ask(`WATCH ${lock}`);
+    await redis.served.pass(5000);
+    const idle = [`DEL ${lock}`, `ZADD ${lock} XX 1 a`, `LPUSHX ${lock} a`, `SREM ${lock} a`];
+    for (const command of [...idle, 'SET {t}a 1', 'DEL {t}a']) await other.ask(command);
+    redis.served.group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+    redis.served.group.lead();
+    expect(await exec()).to.deep.equal(['OK']);
+  });
+
+  it('D67: aborts EXEC when the key comes and goes in entries that are not applied yet', async () => {
+    const { served } = redis;
+    await client.ask(`WATCH ${lock}`);
+    await exec();
+    await client.ask(`WATCH ${lock}`);
+    served.group.atOnce = false;
+    served.write(...comeAndGo(lock));
+    const reply = exec();
+    await served.until('a second entry', () => served.group.waiting.length === 2);
+    served.group.atOnce = true;
+    await served.group.applyWaiting();
+    expect(await reply).to.equal(null);
+  });
+
+  it('D67: lets no write to the slot overtake a transaction that is being planned', async () => {
+    const { served } = redis;
+    const act = (): Promise<void> => {
+      served.write(...comeAndGo(lock));
+      return served.settle().then(() => {
+        expect(served.replica.machine.slotState(slotOf(bytes(lock))).change).to.equal(0);
+      });
+    };
+    const work = { keys: [bytes(lock)], act, isExclusive: true };
+    await served.shard.perform(work, { mayHaveApplied: false });
+    await served.until('the writes', () => historyOf(served.replica).position().endsWith('@2'));
+  });
+
+  it('D67: plans a transaction again if another node may have led meanwhile', async () => {
+    const { group, shard } = redis.served;
+    let plans = 0;
+    const act = (): Promise<number> => {
+      if (++plans === 1) {
+        group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+        group.lead();
+      }
+      return Promise.resolve(plans);
+    };
+    const work = { keys: [bytes(lock)], act, isExclusive: true };
+    expect(await shard.perform(work, { mayHaveApplied: false })).to.equal(2);
+  });
+});
+
+function historyOf({ machine }: { readonly machine: ShardMachine }): SlotHistory {
+  const slot = machine.slotOf(bytes(lock));
+  return openHistory(machine, slot, machine.slotState(slot));
+}
+
+describe('the history of a slot', function () {
+  this.timeout(30_000);
+  const hadValue = (replica: Replica, position: string): boolean =>
+    historyOf(replica).hadValueSince(position, bytes(lock), 0);
+
+  it('D67: misses no key after a restart, and doubts only earlier positions', async () => {
+    const replica = Replica.fresh();
+    const before = historyOf(replica).position();
+    await replica.write(comeAndGo(lock));
+    const after = historyOf(replica).position();
+    const restarted = await replica.crash(0);
+    expect([hadValue(restarted, before), hadValue(restarted, after)]).to.deep.equal([true, false]);
+  });
+
+  it('D67: misses no key that it has forgotten, and is not disturbed by other slots', async () => {
+    const replica = Replica.fresh();
+    const before = historyOf(replica).position();
+    await replica.write(comeAndGo(lock));
+    const after = historyOf(replica).position();
+    const keys = Array.from({ length: 2 * removalsMax + 1 }, (_, n) => `{other}${n}`);
+    await replica.write(keys.flatMap(comeAndGo));
+    expect([hadValue(replica, before), hadValue(replica, after)]).to.deep.equal([true, false]);
+  });
+
+  it('D67: misses no key that came and went before a migration', async () => {
+    const shards = new TwoShards([slotOf(bytes(lock))]);
+    const before = historyOf(shards.source).position();
+    await shards.source.write(comeAndGo(lock));
+    await shards.migrate();
+    expect(hadValue(shards.target, before)).to.equal(true);
+    expect(hadValue(shards.target, historyOf(shards.target).position())).to.equal(false);
+  });
+
+  it('D67: misses no key that came and went in a pin', async () => {
+    const replica = Replica.fresh();
+    const pin = { slot: anySlot(16_384), key: bytes(lock), isPrefix: false };
+    const before = historyOf(replica).position();
+    await pinAt(replica, pin, 1);
+    await replica.write(comeAndGo(lock));
+    await unpinAt(replica, pin);
+    expect(hadValue(replica, before)).to.equal(true);
+  });
+});

@@ -1,0 +1,254 @@
+import { expect } from 'chai';
+import { Random } from '../../../raft/random.js';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { KvError } from '../../../src/errors.js';
+import type { Reply } from '../../../src/resp/protocol/reply.js';
+import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { isPassing } from '../../../src/router/dispatch.js';
+import type { Work } from '../../../src/shard/shard.js';
+import { noTerms, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
+import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { bytes, put, write } from '../../shard/command-texts.js';
+import { pinAt, unpinAt } from '../../shard/pinning.js';
+import { Call, ServedShard } from '../../shard/served-shard.js';
+import { reportOf } from '../../shard/two-shards.js';
+
+const keys = ['{t}a', '{t}b', '{t}c'];
+/** Other clients write it all the time: work that has read it is planned again. */
+const busyKey = '{t}busy';
+const pin = { slot: anySlot(16_384), key: bytes('{t}a'), isPrefix: false };
+
+class EndingCall extends Call<unknown> {
+  ended = false;
+}
+
+type Replies = readonly Reply[];
+
+function workOf(words: readonly string[]): Work<Replies> {
+  const commands = [words.map((word) => Buffer.from(word))];
+  const wait = { ms: 1e9, waitedMs: 0 };
+  return workRequest({ commands, version: 2, wait }, defaultLimits).work;
+}
+
+const textOf = (reply: Reply | undefined): string | undefined =>
+  reply?.kind === 'bulk' ? Buffer.from(reply.value).toString() : undefined;
+
+/** Clients of lists in one slot, and all that can come between them. */
+class Run {
+  readonly served = ServedShard.leading();
+  /** Elements in lists and on their way, by what clients were told. */
+  private readonly stored = new Set<string>();
+  /** The keys of each client that waits. */
+  private readonly waiting = new Map<object, readonly string[]>();
+  /** Clients that were let go: they ask again. */
+  private readonly again: (readonly string[])[] = [];
+  private isPinned = false;
+  private pushed = 0;
+  private readonly random: Random;
+  readonly problems: string[] = [];
+
+  constructor(seed: number) {
+    this.random = new Random(seed);
+  }
+
+  async step(): Promise<void> {
+    for (const names of this.again.splice(0)) this.wait(names);
+    for (let n = this.random.below(7); n >= 0; n--) this.anything();
+    if (this.random.below(12) === 0) {
+      await this.turns(this.random.below(4));
+      this.served.group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+      await this.turns(this.random.below(4));
+      this.served.group.lead();
+    }
+    await this.turns(60);
+    if (this.random.below(8) === 0) await this.movePin();
+    await this.check();
+  }
+
+  private async turns(count: number): Promise<void> {
+    for (let n = 0; n < count; n++) await new Promise((resolve) => setImmediate(resolve));
+  }
+
+  private one(): string {
+    return keys[this.random.below(keys.length)] ?? '';
+  }
+
+  private anything(): void {
+    const kind = this.random.below(9);
+    if (kind < 3) this.wait(this.random.below(2) === 0 ? [this.one()] : [this.one(), this.one()]);
+    else if (kind < 5) this.push(1 + this.random.below(3));
+    else if (kind < 6) this.pop();
+    else if (kind < 7) this.served.write(write(put(busyKey, String(this.random.below(100)))));
+    else this.fail(kind === 7);
+  }
+
+  private push(count: number): void {
+    const elements = Array.from({ length: count }, () => String(++this.pushed));
+    const work = workOf(['RPUSH', this.one(), ...elements]);
+    const isBusy = !this.isPinned && this.random.below(2) === 0;
+    const reading: Work<Replies> = {
+      keys: [...work.keys, bytes(busyKey)],
+      act: (keyspace) => {
+        keyspace.get(bytes(busyKey));
+        return work.act(keyspace);
+      },
+    };
+    // It may be taken before its client knows that it is stored.
+    for (const element of elements) this.stored.add(element);
+    this.served.shard.perform(isBusy ? reading : work, new Call()).catch((error: unknown) => {
+      this.expectPassing(error);
+      for (const element of elements) this.stored.delete(element);
+    });
+  }
+
+  private pop(): void {
+    const work = workOf(['LPOP', this.one()]);
+    this.served.shard.perform(work, new Call()).then(([reply]) => {
+      if (reply?.kind === 'bulk') this.take(reply);
+    }, this.expectPassing);
+  }
+
+  /** Adds or takes an element, and then fails, or its caller is gone before that is logged. */
+  private fail(isGone: boolean): void {
+    const work = workOf(
+      this.random.below(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
+    );
+    const call = new EndingCall();
+    const act: Work<Replies>['act'] = async (keyspace) => {
+      await work.act(keyspace);
+      if (!isGone) throw new Error('fails');
+      call.ended = true;
+      return [];
+    };
+    this.served.shard.perform({ keys: work.keys, act }, call).catch(() => undefined);
+  }
+
+  private wait(names: readonly string[]): void {
+    const client = {};
+    this.waiting.set(client, names);
+    const work = workOf(['BLPOP', ...names, '0']);
+    this.served.shard.perform(work, new Call()).then(
+      ([reply]) => {
+        this.waiting.delete(client);
+        const [, element] = reply?.kind === 'array' ? reply.items : [];
+        this.take(element);
+      },
+      (error: unknown) => {
+        this.waiting.delete(client);
+        // Only some of its keys are pinned now.
+        if (error instanceof KvError && error.code === 'KV_INVALID') return;
+        this.expectPassing(error);
+        this.again.push(names);
+      },
+    );
+  }
+
+  private take(reply: Reply | undefined): void {
+    const element = textOf(reply) ?? 'nothing';
+    if (!this.stored.delete(element))
+      this.problems.push(`${element} was taken twice, or never stored`);
+  }
+
+  private readonly expectPassing = (error: unknown): void => {
+    if (!(error instanceof KvError) || !isPassing(error)) this.problems.push(String(error));
+  };
+
+  private async movePin(): Promise<void> {
+    if (this.isPinned) await unpinAt(this.served.replica, pin);
+    else await pinAt(this.served.replica, pin, ++this.pushed);
+    this.isPinned = !this.isPinned;
+  }
+
+  private async check(): Promise<void> {
+    const left: string[] = [];
+    for (const key of keys) {
+      const [reply] = await this.served.shard.look(workOf(['LRANGE', key, '0', '-1']));
+      const elements = reply?.kind === 'array' ? reply.items : [];
+      left.push(...elements.flatMap((each) => textOf(each) ?? []));
+      const hanging = [...this.waiting.values()].filter((names) => names.includes(key));
+      if (elements.length > 0 && hanging.length > 0)
+        this.problems.push(
+          `${hanging.length} wait for ${key}, which has ${elements.length} elements`,
+        );
+    }
+    expect(left.sort()).to.deep.equal([...this.stored].sort());
+  }
+}
+
+describe('clients that wait for values', () => {
+  it('never wait while there is one, and no element is lost or taken twice, whatever happens', async function () {
+    this.timeout(60_000);
+    for (let seed = 1; seed <= 30; seed++) {
+      const run = new Run(seed);
+      for (let step = 0; step < 30; step++) {
+        await run.step();
+        expect(run.problems, `seed ${seed}, step ${step}`).to.deep.equal([]);
+      }
+      expect(run.served.fatal).to.deep.equal([]);
+    }
+  });
+
+  it('get the value that a client before them would have taken, had it not gone', async () => {
+    const served = ServedShard.leading();
+    const { shard, group } = served;
+    // Both clients come while this is logged, and are planned together behind it.
+    group.atOnce = false;
+    void shard.perform(workOf(['RPUSH', 'l', 'x']), new Call());
+    await served.settle();
+    const call = new EndingCall();
+    const { keys: names, act } = workOf(['LPOP', 'l']);
+    const leaving: Work<Replies> = {
+      keys: names,
+      act: (keyspace) => {
+        call.ended = true;
+        return act(keyspace);
+      },
+    };
+    void shard.perform(leaving, call);
+    const next = shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    await served.settle();
+    group.atOnce = true;
+    await group.applyWaiting();
+    const [reply] = await next;
+    expect(reply?.kind === 'array' && textOf(reply.items[1])).to.equal('x');
+  });
+
+  it('are all served by one command that brings enough for all', async () => {
+    const { shard } = ServedShard.leading();
+    // More keys than are read for one plan.
+    const clients = Array.from({ length: 1000 }, (_, n) =>
+      shard.perform(workOf(['BLPOP', '{t}l', `{t}${n}`, '0']), new Call()),
+    );
+    const elements = clients.map((_, n) => String(n));
+    await shard.perform(workOf(['RPUSH', '{t}l', ...elements]), new Call());
+    const replies = (await Promise.all(clients)).map(([reply]) => reply);
+    expect(replies.map((reply) => reply?.kind === 'array' && textOf(reply.items[1]))).to.deep.equal(
+      elements,
+    );
+  });
+
+  it('get what a former leader has stored, also if that is not applied here yet', async () => {
+    const [former, next] = [ServedShard.leading(), ServedShard.leading()];
+    await former.shard.perform(workOf(['RPUSH', 'l', 'x']), new Call());
+    next.group.readsAtOnce = false;
+    const client = next.shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    await next.settle();
+    await next.replica.apply(former.group.proposed.slice(-1));
+    next.group.releaseReads();
+    const [reply] = await client;
+    expect(reply?.kind).to.equal('array');
+  });
+
+  it('are sent on when their slot has gone to another shard', async () => {
+    const { shard, replica } = ServedShard.leading();
+    const slot = slotOf(bytes('l'));
+    const step = (kind: SlotStepKind, terms = { ...noTerms, slot }): Promise<unknown> =>
+      shard.step({ kind, id: 1, peer: 2, slots: [terms] });
+    const client = shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    const error = client.catch((problem: unknown) => problem);
+    await step('exportBegin');
+    await step('freeze');
+    await step('handover', reportOf(slot, replica.machine.slotState(slot)));
+    expect(await error).to.include({ code: 'KV_WRONG_SHARD', outcome: 'notApplied' });
+  });
+});

@@ -1,0 +1,59 @@
+import { expect } from 'chai';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
+import { readReply } from '../../../src/resp/protocol/reply-reader.js';
+import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { Keyspace } from '../../../src/shard/values/keyspace.js';
+
+const key = Buffer.from('k');
+const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer.from(word));
+
+/** Replies to commands on one key, which holds a string. */
+async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
+  const work = workRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
+  const found = [[key, { value, expiresAtMs: 0 }]] as const;
+  return work.work.act(new Keyspace({ nowMs: 1, random: () => 0, found }));
+}
+
+async function messageOf(work: Promise<unknown>): Promise<string> {
+  return work.then(
+    () => 'done',
+    (error: unknown) => String(error),
+  );
+}
+
+describe('commands on the values of a slot', () => {
+  it('see one another, and one that is refused does not harm the others', async () => {
+    const [first, refused, last] = await replies(Buffer.from('1'), 'INCR k', 'LPOP k', 'GET k');
+    expect(first).to.deep.equal({ kind: 'integer', value: 2n });
+    expect(refused)
+      .to.have.property('text')
+      .that.matches(/^WRONGTYPE /);
+    expect(last).to.deep.equal({ kind: 'bulk', value: Buffer.from('2') });
+  });
+
+  it('are undone together when a value or the reply becomes too large', async () => {
+    const mebibyte = Buffer.alloc(1024 * 1024);
+    expect(await messageOf(replies(mebibyte, 'INCR k', 'APPEND k x'))).to.contain(
+      'size of a value',
+    );
+    const gets = `MGET${' k'.repeat(50)}`;
+    expect(await messageOf(replies(mebibyte, gets))).to.contain('size of the replies');
+  });
+});
+
+describe('the reply of another node', () => {
+  it('can be read again', () => {
+    const items: readonly Reply[] = [
+      { kind: 'integer', value: -1n },
+      { kind: 'bulk', value: Buffer.from('a\r\nb') },
+      { kind: 'nil' },
+      { kind: 'error', text: 'ERR no' },
+      { kind: 'status', text: 'OK' },
+    ];
+    for (const version of [2, 3] as const) {
+      const bytes = encodeReply({ kind: 'array', items }, version);
+      expect(readReply({ kind: 'encoded', bytes })).to.deep.equal({ kind: 'array', items });
+    }
+  });
+});

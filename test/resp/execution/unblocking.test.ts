@@ -1,0 +1,125 @@
+import { once } from 'node:events';
+import { expect } from 'chai';
+import type { KvError } from '../../../src/errors.js';
+import { ForwardedWaits } from '../../../src/resp/execution/forwarded-waits.js';
+import type { Keyspace } from '../../../src/shard/values/keyspace.js';
+import { bytes, put, write } from '../../shard/command-texts.js';
+import { Call } from '../../shard/served-shard.js';
+import type { RedisClient } from '../../support/redis-client.js';
+import { ShardRedis } from '../support/shard-redis.js';
+
+describe('the end of a blocking command', () => {
+  let redis: ShardRedis;
+  let other: RedisClient;
+  beforeEach(async () => {
+    redis = await ShardRedis.open();
+    other = redis.client();
+    // The timer of all deadlines runs from here on.
+    await other.ask('LLEN any');
+  });
+  afterEach(() => redis.close());
+
+  async function block(client: RedisClient, commands: string): Promise<void> {
+    const { served } = redis;
+    const timers = served.clock.timersSet;
+    client.socket.write(commands);
+    await served.until('a client that waits', () => served.clock.timersSet > timers);
+  }
+
+  /** A blocking pop of `l` at the shard; `during` runs each time it has looked at the list. */
+  function pop(signal: AbortSignal | undefined, during: () => void): Promise<string> {
+    const keys = [bytes('l')];
+    const act = async (keyspace: Keyspace): Promise<Buffer | undefined> => {
+      const taken = await keyspace.find(bytes('l'), 'list')?.splice(0, 1);
+      during();
+      return taken?.[0];
+    };
+    const isEmpty = (value: unknown): boolean => value === undefined;
+    const patience = { keys, type: 'list', ms: 1000, waitedMs: 0, signal, isEmpty } as const;
+    return redis.served.shard
+      .perform({ keys, act, patience }, new Call())
+      .then(String, (error: unknown) => `${(error as KvError).code} ${(error as KvError).outcome}`);
+  }
+
+  it('D66: drops the rest of the pipeline of a client that has gone', async () => {
+    await other.ask('RPUSH b 1 2');
+    const client = redis.client();
+    await block(client, 'BLPOP a 0\r\nBLPOP b 0\r\nLPOP b\r\n');
+    client.socket.end();
+    await once(client.socket, 'close');
+    expect(await other.ask('LLEN b')).to.equal(2);
+  });
+
+  it('D66: gives the client an element that is already in the log, and CLIENT UNBLOCK says 0', async () => {
+    const { served } = redis;
+    const client = redis.client();
+    const id = await client.ask('CLIENT ID');
+    const reply = client.reply();
+    await block(client, 'BLPOP l 0\r\n');
+    served.group.atOnce = false;
+    const pushed = redis.client().ask('RPUSH l a');
+    await served.until('the proposal', () => served.group.waiting.length > 0);
+    const unblocked = other.ask(`CLIENT UNBLOCK ${String(id)}`);
+    await redis.client().ask('PING');
+    await served.group.applyWaiting();
+    expect([await pushed, await reply, await unblocked]).to.deep.equal([1, ['l', 'a'], 0]);
+  });
+
+  it('D66: takes nothing when its first attempt failed after the client had gone', async () => {
+    await other.ask('RPUSH l a');
+    const ending = new AbortController();
+    const popped = pop(ending.signal, () => {
+      if (ending.signal.aborted) return;
+      ending.abort();
+      // This write reaches the log first, so the pop is planned again.
+      redis.served.write(write(put('l', 'text')));
+    });
+    expect(await popped).to.equal('KV_CANCELLED notApplied');
+  });
+
+  it('does not begin to wait when the client went while it looked', async () => {
+    const ending = new AbortController();
+    const popped = pop(ending.signal, () => {
+      ending.abort();
+    });
+    expect(await popped).to.equal('undefined');
+  });
+
+  it('does not begin to wait when the leader changed while it looked', async () => {
+    const { group } = redis.served;
+    const popped = pop(undefined, () => {
+      group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
+    });
+    await redis.served.settle();
+    await redis.served.pass(1000);
+    expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
+  });
+
+  it('does not begin to wait when slots moved while it looked', async () => {
+    const popped = pop(undefined, redis.served.replica.machine.onMoves);
+    await redis.served.settle();
+    await redis.served.pass(1000);
+    expect(await popped).to.equal('KV_UNAVAILABLE notApplied');
+  });
+
+  it('D66: ends a forwarded wait, also when the request to end it comes first', () => {
+    const waits = new ForwardedWaits();
+    const controllers = ['early', 'late', 'never'].map((id) => {
+      const controller = new AbortController();
+      if (id === 'early') waits.end(bytes(id));
+      waits.add(bytes(id), controller, { ended: false });
+      return controller;
+    });
+    waits.end(bytes('late'));
+    expect(controllers.map(({ signal }) => signal.aborted)).to.deep.equal([true, true, false]);
+  });
+
+  it('forgets a forwarded wait whose call has ended without an answer', () => {
+    const waits = new ForwardedWaits();
+    const forgotten = new AbortController();
+    waits.add(bytes('old'), forgotten, { ended: true });
+    waits.add(bytes('new'), new AbortController(), { ended: false });
+    waits.end(bytes('old'));
+    expect(forgotten.signal.aborted).to.equal(false);
+  });
+});

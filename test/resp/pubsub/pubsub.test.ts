@@ -1,0 +1,213 @@
+import { expect } from 'chai';
+import { defaultLimits } from '../../../src/config/limits.js';
+import { commandMethod } from '../../../src/resp/execution/command-service.js';
+import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { Relay } from '../../../src/resp/pubsub/relay.js';
+import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { RespListener } from '../../../src/resp/connection/resp-listener.js';
+import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
+import type { UnaryDone } from '../../../src/router/unary.js';
+import { rpc } from '../../../src/wire/rpc.js';
+import { ManualClock } from '../../support/manual-clock.js';
+import { RedisClient } from '../../support/redis-client.js';
+
+const notTested = (): never => {
+  throw new Error('no values are tested');
+};
+const limits = {
+  argumentBytesMax: 1_000_000,
+  commandBytesMax: 2_000_000,
+  argumentsMax: 100,
+  runningMax: 16,
+  unreadBytesMax: 200_000,
+};
+
+async function listenerWith(messages: Messages): Promise<RespListener> {
+  return RespListener.open({
+    address: { host: '127.0.0.1', port: 0 },
+    limits,
+    context: {
+      store: {
+        slotOf: notTested,
+        read: notTested,
+        write: notTested,
+        scan: notTested,
+        perform: notTested,
+        monotonicMs: () => 0,
+        limits: defaultLimits,
+      },
+      cursors: new ScanCursors(),
+      messages,
+      info: () => ({}),
+      wallMs: () => 0,
+      parameters: new Parameters(),
+      mayFlush: false,
+      countKeys: notTested,
+    },
+  });
+}
+
+describe('messages between Redis clients', () => {
+  let listener: RespListener;
+  let clients: RedisClient[];
+  const client = (): RedisClient => {
+    const one = new RedisClient(listener.port);
+    clients.push(one);
+    return one;
+  };
+
+  beforeEach(async () => {
+    clients = [];
+    listener = await listenerWith(new Messages(() => undefined));
+  });
+
+  afterEach(async () => {
+    for (const each of clients) each.close();
+    await listener.close();
+  });
+
+  it('reach those that listen to the channel, or to a pattern of its name', async () => {
+    const [one, other, speaker] = [client(), client(), client()];
+    const confirmed = [one.ask('SUBSCRIBE news sport'), one.reply()];
+    expect(await Promise.all(confirmed)).to.deep.equal([
+      ['subscribe', 'news', 1],
+      ['subscribe', 'sport', 2],
+    ]);
+    expect(await other.ask('PSUBSCRIBE n?ws')).to.deep.equal(['psubscribe', 'n?ws', 1]);
+    const heard = [one.reply(), other.reply()];
+    expect(await speaker.ask('PUBLISH news hello')).to.equal(2);
+    expect(await Promise.all(heard)).to.deep.equal([
+      ['message', 'news', 'hello'],
+      ['pmessage', 'n?ws', 'news', 'hello'],
+    ]);
+    expect(await speaker.ask('PUBLISH other hello')).to.equal(0);
+    expect(await speaker.ask('PUBSUB CHANNELS')).to.have.members(['news', 'sport']);
+    expect(await speaker.ask('PUBSUB CHANNELS s*')).to.deep.equal(['sport']);
+    expect(await speaker.ask('PUBSUB NUMSUB news x')).to.deep.equal(['news', 1, 'x', 0]);
+    expect(await speaker.ask('PUBSUB NUMPAT')).to.equal(1);
+  });
+
+  it('refuse a pattern over 4 KiB, and then subscribe to none of the others', async () => {
+    const subscriber = client();
+    const refusal = await subscriber.ask(`PSUBSCRIBE a* ${'b'.repeat(4097)}`);
+    expect(refusal).to.equal('-ERR pattern is over the limit of 4096 bytes');
+    expect(await subscriber.ask('PUBSUB NUMPAT')).to.equal(0);
+  });
+
+  it('of SPUBLISH reach those of SSUBSCRIBE alone', async () => {
+    const [one, other, speaker] = [client(), client(), client()];
+    expect(await one.ask('SSUBSCRIBE news')).to.deep.equal(['ssubscribe', 'news', 1]);
+    await other.ask('SUBSCRIBE news');
+    const heard = one.reply();
+    expect(await speaker.ask('SPUBLISH news hello')).to.equal(1);
+    expect(await heard).to.deep.equal(['smessage', 'news', 'hello']);
+    expect(await speaker.ask('PUBSUB SHARDCHANNELS')).to.deep.equal(['news']);
+  });
+
+  it('end with UNSUBSCRIBE, RESET and the connection', async () => {
+    const [one, other, speaker] = [client(), client(), client()];
+    await one.ask('SUBSCRIBE a');
+    expect(await one.ask('UNSUBSCRIBE')).to.deep.equal(['unsubscribe', 'a', 0]);
+    expect(await one.ask('UNSUBSCRIBE')).to.deep.equal(['unsubscribe', null, 0]);
+    await one.ask('SUBSCRIBE a');
+    expect(await one.ask('RESET')).to.equal('RESET');
+    await other.ask('SUBSCRIBE a');
+    expect(await speaker.ask('PUBLISH a x')).to.equal(1);
+    other.close();
+    while (String(await speaker.ask('PUBSUB NUMSUB a')) !== 'a,0') await new Promise(setImmediate);
+    expect(await speaker.ask('PUBLISH a x')).to.equal(0);
+  });
+
+  it('leave a client of RESP2 few commands, and one of RESP3 all', async () => {
+    const [old, modern] = [client(), client()];
+    await old.ask('SUBSCRIBE a');
+    expect(await old.ask('ECHO x')).to.match(/^-ERR Can't execute 'echo': only \(P\|S\)SUBSCRIBE/);
+    expect(await old.ask('PING')).to.deep.equal(['pong', '']);
+    await modern.ask('HELLO 3');
+    expect(await modern.ask('SUBSCRIBE a')).to.deep.equal(['subscribe', 'a', 1]);
+    expect(await modern.ask('ECHO x')).to.equal('x');
+    expect(await modern.askAll(['MULTI', 'SUBSCRIBE b'])).to.deep.equal([
+      'OK',
+      '-ERR Command not allowed inside a transaction',
+    ]);
+  });
+
+  it('cut a client off that does not read them', async () => {
+    const [deaf, speaker] = [client(), client()];
+    await deaf.ask('SUBSCRIBE a');
+    deaf.socket.pause();
+    const text = 'x'.repeat(100_000);
+    for (let sent = 0; (await speaker.ask(`PUBLISH a ${text}`)) !== 0; sent++)
+      expect(sent, 'messages that nobody reads').to.be.lessThan(1000);
+  });
+});
+
+/** Calls to other nodes that the test answers. */
+class HeldCalls implements NodeCalls {
+  readonly forwarded = 0;
+  readonly held: { readonly request: ForwardRequest; readonly done: UnaryDone }[] = [];
+
+  forward(request: ForwardRequest, done: UnaryDone): void {
+    this.held.push({ request, done });
+  }
+
+  close(): void {
+    this.held.length = 0;
+  }
+}
+
+describe('messages to other nodes', () => {
+  const message = (text: string) => ({
+    channel: Buffer.from('c'),
+    payload: Buffer.from(text),
+    isSharded: false,
+  });
+
+  it('go one call after the other, in their order, and arrive there', async () => {
+    const [calls, clock, heard] = [new HeldCalls(), new ManualClock(), [] as string[]];
+    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
+    const there = new Messages(() => expect.fail('it is passed on again'));
+    there.add('channel', Buffer.from('c'), {
+      version: 2,
+      tell: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
+    });
+    const answer = commandMethod({ dispatch: {} as never, limits: defaultLimits, messages: there });
+    for (const text of ['1', '2']) relay.send(message(text));
+    await clock.settle();
+    expect(calls.held).to.have.length(1);
+    for (const text of ['3', '4']) relay.send(message(text));
+    await clock.settle();
+    expect(calls.held).to.have.length(1);
+    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift())
+      answer(next.request.request, next.request.call, next.done);
+    expect(heard).to.deep.equal(['1', '2', '3', '4']);
+  });
+
+  it('are dropped also when they are empty, as each takes memory', async () => {
+    const [calls, clock] = [new HeldCalls(), new ManualClock()];
+    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
+    for (let n = 0; n < 200_000; n++) relay.send(message(''));
+    await clock.settle();
+    let sent = 0;
+    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift()) {
+      sent += rpc.command.request.decode(next.request.request).commands?.length ?? 0;
+      next.done(undefined, undefined);
+    }
+    expect(sent).to.be.within(50_000, 100_000);
+  });
+
+  it('are dropped, not kept without end, when a node does not answer', async () => {
+    const [calls, clock] = [new HeldCalls(), new ManualClock()];
+    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
+    for (let n = 0; n < 40; n++) relay.send(message('x'.repeat(2 ** 20)));
+    await clock.settle();
+    let bytes = 0;
+    for (let next = calls.held.shift(); next !== undefined; next = calls.held.shift()) {
+      bytes += next.request.request.byteLength;
+      expect(rpc.command.request.decode(next.request.request).commands).to.have.length(1);
+      next.done(undefined, undefined);
+    }
+    expect(bytes).to.be.within(14 * 2 ** 20, 17 * 2 ** 20);
+  });
+});

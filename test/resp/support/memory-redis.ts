@@ -1,0 +1,117 @@
+/**
+ * The commands of a slot on values in memory. Between two commands each value is encoded and decoded, as on the disk: a
+ * collection as one record, or with a record for each element.
+ */
+import { CommandError, keysOf, type SlotCommand } from '../../../src/resp/command.js';
+import { commands } from '../../../src/resp/command-table.js';
+import {
+  encodeReply,
+  error,
+  type Reply,
+  type RespVersion,
+} from '../../../src/resp/protocol/reply.js';
+import type { CollectionValue } from '../../../src/shard/values/collection-value.js';
+import { decodeCollection } from '../../../src/shard/values/collections.js';
+import { HashValue } from '../../../src/shard/values/hash-value.js';
+import { Keyspace, WrongType, type Held } from '../../../src/shard/values/keyspace.js';
+import { ListValue } from '../../../src/shard/values/list-value.js';
+import { SetValue } from '../../../src/shard/values/set-value.js';
+import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
+import type { Value } from '../../../src/shard/values/value.js';
+import { StoredCollection, type CollectionClass } from '../../shard/values/stored-collection.js';
+import { parse, type RedisValue } from '../../support/redis-client.js';
+
+type Stored = StoredCollection<CollectionValue>;
+
+const classes = { hash: HashValue, list: ListValue, set: SetValue, zset: SortedSetValue } as const;
+
+export class MemoryRedis {
+  nowMs = 1_700_000_000_000;
+  version: RespVersion = 2;
+  private readonly held = new Map<string, Held>();
+  private draws = 0;
+  private readonly hasRecords: boolean;
+  private readonly stored = new Map<string, Stored>();
+
+  /** `hasRecords`: each element of a collection has one, however small it is. */
+  constructor(hasRecords = false) {
+    this.hasRecords = hasRecords;
+  }
+
+  /** The reply of one command, e.g. 'HSET key field value'; no word has a blank. */
+  async ask(command: string): Promise<RedisValue> {
+    const bytes = await this.send(command.split(' ').map((word) => Buffer.from(word, 'latin1')));
+    return parse(bytes.toString('latin1'), 0)?.value ?? null;
+  }
+
+  /** The bytes of the reply. */
+  async send(words: readonly Buffer[]): Promise<Buffer> {
+    const name = words[0]?.toString('latin1').toLowerCase() ?? '';
+    const command = commands.get(name);
+    if (command?.kind !== 'slot') throw new Error(`no command ${name}`);
+    return encodeReply(await this.reply(command, words), this.version);
+  }
+
+  private async reply(command: SlotCommand, words: readonly Buffer[]): Promise<Reply> {
+    const { arity, name } = command;
+    if (arity > 0 ? words.length !== arity : words.length < -arity)
+      return error(`ERR wrong number of arguments for '${name}' command`);
+    try {
+      const keys = keysOf(command, words).map((key) => key.toString('latin1'));
+      const keyspace = new Keyspace({
+        nowMs: this.nowMs,
+        found: keys.map((key) => [Buffer.from(key, 'latin1'), this.find(key)]),
+        // Some numbers that are spread well, and the same in each run.
+        random: () => (this.draws++ * 0.618_033_988_749) % 1,
+      });
+      const reply = await command.execute(words.slice(1), keyspace);
+      await this.keep(keyspace);
+      return reply;
+    } catch (problem) {
+      if (problem instanceof CommandError || problem instanceof WrongType)
+        return error(problem.message);
+      throw problem;
+    }
+  }
+
+  private find(key: string): Held | undefined {
+    const held = this.held.get(key);
+    if (held === undefined) return undefined;
+    const isExpired = held.expiresAtMs !== 0 && held.expiresAtMs <= this.nowMs;
+    if (isExpired) return undefined;
+    const stored = this.stored.get(key);
+    if (stored === undefined) return { ...held, value: restored(held.value) };
+    stored.reopen();
+    // It was made of such a value.
+    return { ...held, value: stored.value as Value };
+  }
+
+  private async keep(keyspace: Keyspace): Promise<void> {
+    const before = [...this.stored.values()];
+    for (const change of keyspace.changes()) {
+      const key = Buffer.from(change.key).toString('latin1');
+      const old = this.held.get(key);
+      if (change.kind !== 'expiry') this.stored.delete(key);
+      if (change.kind === 'remove') this.held.delete(key);
+      else if (change.kind === 'store') {
+        const { value } = change.held;
+        this.held.set(key, change.held);
+        if (!this.hasRecords || Buffer.isBuffer(value)) continue;
+        // Under another key it is the same collection.
+        const kind: CollectionClass<CollectionValue> = classes[value.type];
+        const stored = before.find((each) => each.value === value) ?? new StoredCollection(kind);
+        stored.value = value;
+        await stored.store();
+        this.stored.set(key, stored);
+      } else if (old !== undefined) this.held.set(key, { ...old, expiresAtMs: change.expiresAtMs });
+    }
+  }
+}
+
+function restored(value: Value): Value {
+  if (Buffer.isBuffer(value)) return value;
+  const bytes = value.encode();
+  if (bytes.byteLength !== value.byteLength)
+    throw new Error(`a ${value.type} of ${bytes.byteLength} bytes says ${value.byteLength}`);
+  return decodeCollection(value.type, bytes);
+}

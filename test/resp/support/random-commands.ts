@@ -1,0 +1,99 @@
+/** Random commands that must bring the same bytes from this version's commands as from redis-server. */
+import { strictEqual } from 'node:assert/strict';
+import { Random } from '../../../raft/random.js';
+import type { RespVersion } from '../../../src/resp/protocol/reply.js';
+import { MemoryRedis } from './memory-redis.js';
+import type { RealRedis } from './real-redis.js';
+import { connectToFollower, type CommandTarget } from './through-follower.js';
+
+export interface RandomCommands {
+  readonly seed: number;
+  readonly count: number;
+  readonly version?: RespVersion;
+  /** For example 'SET key value option*'. */
+  readonly commands: readonly string[];
+  /**
+   * Choices for words of `commands`, by name. A choice may have several words, and names in turn. With a star behind it
+   * a name stands for none to three choices.
+   */
+  readonly words: Readonly<Record<string, readonly string[]>>;
+  /** Names of commands that may reply with their elements in another order. */
+  readonly unordered?: readonly string[];
+}
+
+/** Collections with a record for each element have an order and cursors of their own. */
+const ownOrder = /^(H|S|SORT_RO|DUMP)/i;
+const scans = /SCAN$/i;
+
+/** Begins with no keys on either side, first with small collections, then with a record for each of their elements. */
+export async function expectSameReplies(
+  real: RealRedis | undefined,
+  commands: RandomCommands,
+): Promise<void> {
+  if (real === undefined) throw new Error('redis-server does not run');
+  const { version = 2 } = commands;
+  const follower = await connectToFollower(version);
+  if (follower !== undefined) {
+    // Redis promises no order for ZSCAN, and within a pipeline ours is the order of insertion.
+    const unordered = [...(commands.unordered ?? []), 'ZSCAN'];
+    return compare(real, (all) => sendPipelined(follower, all), { ...commands, unordered }, false);
+  }
+  for (const hasRecords of [false, true]) {
+    const memory = new MemoryRedis(hasRecords);
+    memory.version = version;
+    memory.nowMs = Date.now();
+    await compare(real, (all) => sendOneByOne(memory, all), commands, hasRecords);
+  }
+}
+
+type Argvs = readonly (readonly Buffer[])[];
+
+function sendPipelined(target: CommandTarget, argvs: Argvs): Promise<readonly Buffer[]> {
+  return Promise.all(argvs.map((argv) => target.send(argv)));
+}
+
+async function sendOneByOne(target: CommandTarget, argvs: Argvs): Promise<readonly Buffer[]> {
+  const replies: Buffer[] = [];
+  for (const argv of argvs) replies.push(await target.send(argv));
+  return replies;
+}
+
+async function compare(
+  real: RealRedis,
+  sendAll: (argvs: Argvs) => Promise<readonly Buffer[]>,
+  { seed, count, version = 2, commands: all, words, unordered = [] }: RandomCommands,
+  hasRecords: boolean,
+): Promise<void> {
+  const commands = all.filter((text) => !hasRecords || !scans.test(text.split(' ')[0] ?? ''));
+  const random = new Random(seed);
+  await real.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
+  await real.send([Buffer.from('FLUSHALL')]);
+  const one = (choices: readonly string[]): string => choices[random.below(choices.length)] ?? '';
+  const expand = (text: string): readonly string[] =>
+    text.split(' ').flatMap((word) => {
+      const choices = words[word.replace(/\*$/, '')];
+      if (choices === undefined) return [word];
+      const times = word.endsWith('*') ? random.below(4) : 1;
+      return Array.from({ length: times }, () => expand(one(choices))).flat();
+    });
+  const drawn = Array.from({ length: count }, () => expand(one(commands)));
+  const argvs = drawn.map((command) => command.map((word) => Buffer.from(word, 'latin1')));
+  const [theirs, ours] = [await sendPipelined(real, argvs), await sendAll(argvs)];
+  for (const [at, [name = '']] of drawn.entries()) {
+    const isUnordered = unordered.includes(name) || (hasRecords && ownOrder.test(name));
+    const [actual, expected] = [ours, theirs].map((replies) => textOf(replies[at], isUnordered));
+    if (actual === expected) continue;
+    const last = drawn.slice(Math.max(0, at - 19), at + 1).map((command) => command.join(' '));
+    const form = hasRecords ? 'records of elements' : 'small collections';
+    strictEqual(
+      actual,
+      expected,
+      `seed ${seed}, ${form}, the last of ${at + 1}:\n${last.join('\n')}`,
+    );
+  }
+}
+
+function textOf(reply: Buffer | undefined, isUnordered: boolean): string {
+  const text = reply?.toString('latin1') ?? '';
+  return isUnordered ? text.split('\r\n').sort().join('\r\n') : text;
+}

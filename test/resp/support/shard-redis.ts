@@ -1,0 +1,87 @@
+/** A port for Redis clients over one shard, whose group and clock belong to the test. */
+import { defaultLimits } from '../../../src/config/limits.js';
+import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { RespListener } from '../../../src/resp/connection/resp-listener.js';
+import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
+import { Store } from '../../../src/resp/execution/store.js';
+import { Deadlines } from '../../../src/router/deadlines.js';
+import { Dispatch } from '../../../src/router/dispatch.js';
+import { slotOf } from '../../../src/slots/slot.js';
+import { ServedShard } from '../../shard/served-shard.js';
+import { RedisClient } from '../../support/redis-client.js';
+
+const limits = {
+  argumentBytesMax: 10_000,
+  commandBytesMax: 100_000,
+  argumentsMax: 1000,
+  runningMax: 16,
+  unreadBytesMax: 1_000_000,
+};
+
+const notTested = (): never => {
+  throw new Error('not tested here');
+};
+
+export class ShardRedis {
+  readonly served: ServedShard;
+  readonly listener: RespListener;
+  private readonly clients: RedisClient[] = [];
+
+  private constructor(served: ServedShard, listener: RespListener) {
+    this.served = served;
+    this.listener = listener;
+  }
+
+  static async open(): Promise<ShardRedis> {
+    const served = ServedShard.leading();
+    const { clock, shard } = served;
+    const dispatch = new Dispatch({
+      clock,
+      slotOf,
+      clusterId: 'test',
+      forwarder: { forward: notTested },
+      routeOf: () => ({ kind: 'local', shard }),
+      startOf: notTested,
+      addressOf: () => undefined,
+      mapVersion: () => 1,
+      ownerOf: () => undefined,
+      onOwner: () => undefined,
+      onMapVersion: () => undefined,
+      diskFull: () => false,
+    });
+    const deadlines = new Deadlines(clock);
+    const listener = await RespListener.open({
+      address: { host: '127.0.0.1', port: 0 },
+      context: {
+        store: new Store({
+          dispatch,
+          limits: defaultLimits,
+          clock,
+          deadlines,
+          atEndOfTick: clock.atEndOfTick.bind(clock),
+        }),
+        cursors: new ScanCursors(),
+        messages: new Messages(() => undefined),
+        info: () => ({}),
+        wallMs: () => clock.wallMs(),
+        parameters: new Parameters(),
+        mayFlush: false,
+        countKeys: notTested,
+      },
+      limits,
+    });
+    return new ShardRedis(served, listener);
+  }
+
+  client(): RedisClient {
+    const client = new RedisClient(this.listener.port);
+    this.clients.push(client);
+    return client;
+  }
+
+  async close(): Promise<void> {
+    for (const client of this.clients) client.close();
+    await this.listener.close();
+  }
+}

@@ -1,0 +1,70 @@
+/**
+ * Mocha root hooks that send the Redis command tests through the plain port of a real node that does not lead, instead of
+ * to values in memory: `mocha --require ./dist/test/resp/through-follower.js FILES`.
+ */
+import type { Context, RootHookObject } from 'mocha';
+import { CommandError, keysOf } from '../../../src/resp/command.js';
+import { findCommand } from '../../../src/resp/command-table.js';
+import type { RespVersion } from '../../../src/resp/protocol/reply.js';
+import { followerOf, startCluster, type RunningCluster } from '../../processes/support/fixture.js';
+import { RawConnection } from './raw-connection.js';
+
+export interface CommandTarget {
+  /** Returns the bytes of the reply. */
+  send(argv: readonly Buffer[]): Promise<Buffer>;
+}
+
+let fixture: RunningCluster | undefined;
+let connection: RawConnection | undefined;
+let tags = 0;
+
+export const mochaHooks: RootHookObject = {
+  async beforeAll(this: Context): Promise<void> {
+    this.timeout(60_000);
+    fixture = await startCluster({ redis: true });
+  },
+  async afterAll(): Promise<void> {
+    connection?.close();
+    await fixture?.stop();
+  },
+};
+
+/**
+ * Connects to a follower, or returns undefined when these hooks are not in use. All keys get a new hash tag, which the
+ * replies lose again: so a test begins without keys, and its keys share a slot.
+ */
+export async function connectToFollower(version: RespVersion): Promise<CommandTarget | undefined> {
+  if (fixture === undefined) return undefined;
+  const { redisPlainAddress = '' } = fixture.cluster.node(await followerOf(fixture.cluster));
+  connection?.close();
+  const opened = RawConnection.toPort(Number(redisPlainAddress.split(':').at(-1)));
+  connection = opened;
+  await opened.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
+  const tag = `{tag${tags++}}`;
+  const taggedKey = new RegExp(`\\$(\\d+)\r\n\\${tag}`, 'g');
+  return {
+    send: async (argv) => {
+      const keys = findKeys(argv);
+      const sent = argv.map((arg) =>
+        keys.includes(arg) ? Buffer.concat([Buffer.from(tag), arg]) : arg,
+      );
+      const reply = (await opened.send(sent)).toString('latin1');
+      const untagged = reply.replace(
+        taggedKey,
+        (_, length) => `$${Number(length) - tag.length}\r\n`,
+      );
+      return Buffer.from(untagged, 'latin1');
+    },
+  };
+}
+
+function findKeys(argv: readonly Buffer[]): readonly Buffer[] {
+  const command = findCommand(argv[0]);
+  try {
+    return command?.kind === 'slot' ? keysOf(command, argv) : [];
+  } catch (error) {
+    // The node answers a command whose keys cannot be found with this same error.
+    if (error instanceof CommandError) return [];
+    throw error;
+  }
+}
