@@ -1,9 +1,9 @@
 /**
- * Broken invariants. An assertion that fails means that this member's state can no longer be
- * trusted: the driver stops the process, and nothing more is said to anybody.
+ * Assertions of the Raft core. A failed assertion means that the state of this replica can no longer be
+ * trusted, so the driver stops the process without sending further messages.
  */
 
-/** A local bug, never remote input. `message` states the rule and the values that break it. */
+/** Signals a local bug; remote input never causes it. The message states the rule and the offending values. */
 export class RaftInvariantError extends Error {
   override readonly name = 'RaftInvariantError';
 }
@@ -16,7 +16,7 @@ export function assert(condition: boolean, message: () => string): asserts condi
   if (!condition) throw new RaftInvariantError(message());
 }
 
-/** Closes a union: compiles only when every kind has been dealt with. */
+/** Marks the end of an exhaustive `switch`: the call compiles only if every case is handled. */
 export function assertNever(value: never): never {
   throw new RaftInvariantError(`unreachable: ${String(value)}`);
 }

@@ -1,21 +1,21 @@
 /**
- * A candidate (paper §5.2), or one who only asks whether it could win (thesis §9.6, pre-vote).
+ * The candidate role (paper §5.2) and the pre-candidate role (thesis §9.6).
  *
- * The two differ in what an answer costs: a vote is given once in a term and survives crashes, a
- * pre-vote is an opinion. So only votes of this term make a leader, and pre-votes only a candidate.
- * Answers to the one never count for the other: they are messages of their own (`core.ts`).
+ * A voter grants one vote per term and persists it, while a pre-vote is not binding. So a majority of votes
+ * makes a leader, and a majority of pre-votes only makes a candidate. The two kinds of reply are separate
+ * message types and never count for each other (core.ts).
  */
 import type { Replica } from './replica.js';
 import { voteResult, type VoteResult } from './quorum.js';
 import type { ReplicaId } from './types.js';
 
-/** Built anew for every campaign: votes of an earlier one are forgotten with it. */
+/** Tallies the votes of one campaign. Each campaign gets a new object, so earlier votes never count. */
 export class Candidate {
   readonly kind: 'preCandidate' | 'candidate';
   elapsed = 0;
-  /** As `Follower.timeout`; then another campaign begins, one term higher if this was a true one. */
+  /** The randomized election timeout in ticks. When it expires, a new campaign starts. */
   readonly timeout: number;
-  /** Own answer included: for a candidate it comes when the own vote is durable (D02). */
+  /** The votes received so far. A candidate's own vote is added only once it is durable (D02). */
   private readonly answers = new Map<ReplicaId, boolean>();
   private readonly replica: Replica;
 
@@ -26,16 +26,16 @@ export class Candidate {
     this.timeout = electionTicks + replica.random.below(electionTicks);
   }
 
-  /** The first answer counts; a late duplicate changes nothing. */
+  /** Records a vote and returns the tally. Only the first reply of each voter counts. */
   record(from: ReplicaId, granted: boolean): VoteResult {
     if (!this.answers.has(from)) this.answers.set(from, granted);
     return this.result();
   }
 
   /**
-   * Only members of the active voter sets are counted, even if others have answered: learners answer
-   * like anybody, and so do members that do not know yet that they were removed. The sets
-   * are those of the log's last membership, and a log does not change while its owner campaigns.
+   * Returns the result of the election so far. Only current voters are counted, although learners and members
+   * unaware of their removal also reply. The voter sets cannot change during a campaign, because a
+   * candidate's log does not change.
    */
   result(): VoteResult {
     return voteResult(this.replica.membership, (id) => this.answers.get(id));

@@ -1,35 +1,37 @@
 /**
- * Lets the followers of a busy group apply up to three ticks later. No write waits for a follower to learn of its commit or to
- * apply it, yet for each entry this costs two messages and an engine batch on every follower.
+ * Throttles commit notifications and follower applies in a busy group, which delays followers by up to three
+ * ticks. No write waits for a follower to learn of a commit or to apply it, yet each entry would cost two
+ * messages and an engine batch on every follower.
  *
- * So only the first few commits of a tick are told and applied at once, and only one while the group stays busy. Later ones
- * travel with the next append or wait for the next tick, and are applied together. Safety never depends on this: it looks
- * like a slow network, or a slow disk.
+ * Only the first few commits of a tick are announced and applied immediately, and only one while the group
+ * stays busy. Later commits travel with the next append or tick, and are applied together. Safety does not
+ * depend on this, because the delay is indistinguishable from a slow network or disk.
  */
 import type { RaftOptions } from './options.js';
 
 export class CommitPace {
   private readonly options: RaftOptions;
-  /** Commits that this tick has told, or applied. */
+  /** The number of commits announced or applied in this tick. */
   private used = 0;
-  /** The last tick reached `busyAfter`. */
+  /** True if the previous tick reached `busyAfter` commits. */
   private wasBusy = false;
-  /** Ticks for which nothing is put off. */
+  /** The remaining ticks during which throttling is suspended. */
   private hurriedTicks = 0;
 
   constructor(options: RaftOptions) {
     this.options = options;
   }
 
-  /** The next commit is to be told, or applied, at once. */
+  /** True if the next commit should be announced or applied immediately. */
   get isPrompt(): boolean {
     const { busyAfter = Infinity } = this.options;
     return this.used < busyAfter || this.hurriedTicks > 0;
   }
 
   /**
-   * Even a prompt apply waits while the log is written: the leader waits for that acknowledgement, and not for the apply.
-   * A tick without any apply ends this, so a log that is always written cannot starve it.
+   * True if applying should wait for a log write in progress, because the leader is waiting for that
+   * acknowledgement. A tick without any apply clears this, so continuous log writes cannot starve the state
+   * machine.
    */
   get yieldsToLog(): boolean {
     return this.wasBusy && this.hurriedTicks === 0;
@@ -39,14 +41,17 @@ export class CommitPace {
     this.used++;
   }
 
-  /** Notes a read on a follower. It waits for what is committed, and more reads are likely to follow. */
+  /**
+   * Suspends throttling for an election timeout. Called for follower reads, which wait for commits to be
+   * applied.
+   */
   hurry(): void {
     this.hurriedTicks = this.options.electionTicks;
   }
 
   tick(): void {
     const { busyAfter = Infinity } = this.options;
-    // A group that was busy most likely still is: once is enough to catch up.
+    // A busy group probably stays busy, so allow only one immediate commit in the next tick.
     this.wasBusy = this.used >= busyAfter;
     this.used = this.wasBusy ? busyAfter - 1 : 0;
     if (this.hurriedTicks > 0) this.hurriedTicks--;

@@ -1,13 +1,13 @@
 /**
- * The term gate and the changes of role: which message is heard at all, and who this member is when
- * it hears it. What a role does is in follower.ts, candidate.ts and leader.ts.
+ * Raft's term handling, leader election and role transitions. The behaviour of each role is in follower.ts,
+ * candidate.ts and leader.ts.
  *
- * Paper §5.1: a higher term is entered, a lower one refused. Two exceptions keep members that cannot
- * win from costing the group its leader: pre-votes name a term that no member is in yet (thesis §9.6),
- * and candidates are not heard at all while a leader is (thesis §4.2.3).
+ * A replica adopts a higher term and rejects messages of a lower one (paper §5.1). Two exceptions keep
+ * members that cannot win from deposing the leader: a pre-vote does not raise the term (thesis §9.6), and a
+ * replica ignores candidates while it hears from a leader (thesis §4.2.3).
  *
- * A change of role builds a new object and throws the old one away, so nothing that was true of the
- * old role can be taken for true of the new one. Every change ends the reads of the old role first.
+ * Each role change creates a new role object, so no state of the old role leaks into the new one. The pending
+ * reads of the old role are rejected first.
  */
 import { assertNever } from './assert.js';
 import { Candidate } from './candidate.js';
@@ -30,13 +30,13 @@ import {
 
 type CurrentRole = Follower | Candidate | Leader;
 
-/** The member behind a `RawNode`: takes inputs, leaves what follows from them in `replica`. */
+/** The Raft state machine behind a `RawNode`. It processes inputs and queues its output in `replica`. */
 export class Core {
   readonly replica: Replica;
   role: CurrentRole;
-  /** Until this tick no vote is granted: one given before the restart may stand in a lease (D03). */
+  /** No vote is granted before this tick, because a lease may rely on a reply from before the restart (D03). */
   private readonly silentUntil: number;
-  /** The own disk or apply loop hangs: a leader steps down, and does not campaign meanwhile. */
+  /** True while the local disk or state machine hangs. The replica then neither leads nor campaigns. */
   private stalled = false;
 
   constructor(replica: Replica) {
@@ -47,7 +47,7 @@ export class Core {
 
   // ---- time
 
-  /** `stalled`: this member's own disk or state machine has not moved for too long. */
+  /** Advances time by one tick. `stalled` is true if the local disk or state machine has hung for too long. */
   tick(stalled: boolean): void {
     const { role, replica } = this;
     replica.ticks++;
@@ -63,10 +63,10 @@ export class Core {
     if (role.elapsed >= role.timeout) this.onElectionTimeout();
   }
 
-  /** Paper §5.2: a silence that was long enough, or a campaign that came to nothing. */
+  /** Starts a campaign because no leader was heard or the last campaign failed (paper §5.2). */
   private onElectionTimeout(): void {
     if (!this.replica.canCampaign || this.stalled) {
-      // Waits on, and forgets the leader that fell silent: reads are no longer sent there.
+      // Forget the unresponsive leader, so that reads are no longer forwarded to it.
       this.becomeFollower(noReplica);
       return;
     }
@@ -76,8 +76,9 @@ export class Core {
   // ---- elections
 
   /**
-   * Paper §5.2, thesis §9.6. `transfer`: asked for by the leader, so voters need not honour its lease,
-   * and no rehearsal is needed either: the leader itself found this log to be complete (§3.10).
+   * Starts an election or a pre-vote (paper §5.2, thesis §9.6). `transfer` is true if the leader requested
+   * the campaign. Voters then ignore its lease, and no pre-vote is needed, because the leader has checked
+   * that this log is complete (thesis §3.10).
    */
   campaign(kind: 'preCandidate' | 'candidate', transfer: boolean): void {
     const { replica } = this;
@@ -88,14 +89,14 @@ export class Core {
       replica.enterTerm(replica.term + 1);
       replica.vote = replica.id;
     }
-    // A rehearsal raises no term: a member that cannot win must not disturb those that can (§9.6).
+    // A pre-vote does not raise our term, so a member that cannot win does not disrupt the group (§9.6).
     const term = kind === 'candidate' ? replica.term : replica.term + 1;
     replica.leader = noReplica;
     const candidate = new Candidate(kind, replica);
     this.role = candidate;
     const type = kind === 'candidate' ? 'vote' : 'preVote';
     for (const { id: to } of replica.membership.members) {
-      // In a joint configuration both sides are asked, since both have to agree (paper §6).
+      // A joint configuration needs the votes of both the incoming and the outgoing voters (paper §6).
       if (to === replica.id || !isVoter(replica.membership, to)) continue;
       const request: VoteRequest = {
         type,
@@ -106,14 +107,13 @@ export class Core {
         lastTerm: log.lastTerm,
         transfer,
       };
-      // Asking in a term says that it is ours: that must survive a crash first. Asked early,
-      // votes for a campaign that a crash forgot could be counted by the next one of the same term,
-      // and they were given to the log of before the crash.
+      // Request votes only after the new term is durable. Otherwise a crash could make us campaign in the
+      // same term again, and count votes that were granted for the log from before the crash.
       if (kind === 'candidate') replica.sendAfterPersist(request);
       else replica.send(request);
     }
     if (kind === 'candidate') {
-      // Our own vote counts when it is durable, like everybody's: it comes back through step() (D02).
+      // Our own vote counts only once it is durable, when the driver passes it back to step() (D02).
       replica.sendAfterPersist(voteReply(replica, { type, to: replica.id, term, granted: true }));
     } else {
       this.onVotes(candidate, candidate.record(replica.id, true));
@@ -122,14 +122,14 @@ export class Core {
 
   private onVotes(candidate: Candidate, result: VoteResult): void {
     if (result === 'pending') return;
-    // Lost: a majority knows better. Waiting as a follower draws a new timeout, and in the same term
-    // the winner is recognised by its first heartbeat.
+    // After a lost election, become a follower with a new random timeout. The winner's first heartbeat will
+    // identify it.
     if (result === 'lost') this.becomeFollower(noReplica);
     else if (candidate.kind === 'preCandidate') this.campaign('candidate', false);
     else this.role = new Leader(this.replica);
   }
 
-  /** Without a change of term. `leader`: whom to follow, `noReplica` to wait for any leader. */
+  /** Becomes a follower of `leader` in the current term. With `noReplica`, waits for any leader. */
   becomeFollower(leader: ReplicaId): void {
     const { role, replica } = this;
     if (role.kind === 'follower' && replica.leader === leader) {
@@ -142,7 +142,7 @@ export class Core {
     this.role = new Follower(replica);
   }
 
-  /** The callers of waiting reads are told now: the new role will not know of it. */
+  /** Rejects the pending reads of the current role, because the next role will not know about them. */
   private loseReads(): void {
     if (this.role.kind === 'follower' || this.role.kind === 'leader') this.role.loseReads();
   }
@@ -150,8 +150,8 @@ export class Core {
   // ---- messages
 
   /**
-   * Never throws on what others say. Ids are checked before the term: a message to a replica that was
-   * removed and added again under another id must not even raise its term (rule D01).
+   * Processes a message, and never throws on remote input. The recipient id is checked before the term, so
+   * that a message for a removed replica cannot raise the term of its replacement (D01).
    */
   step(message: Message, generation: Generation): void {
     const { replica } = this;
@@ -166,11 +166,11 @@ export class Core {
   }
 
   /**
-   * Rule D07. Before the term gate and everything else: between generations terms, votes and logs
-   * mean nothing to one another, and not even a term may go from one to the other.
+   * Returns true if the message belongs to this replica's generation and may be processed (D07). This check
+   * comes before the term check, because terms, votes and logs are not comparable between generations.
    *
-   * One that is behind is told so. All of the answer that it will look at is the generation it is
-   * sent with; since nothing is said to one that is ahead, two never answer each other forever.
+   * A sender of an older generation gets a reply whose only purpose is to carry our generation. A sender of a
+   * newer generation gets no reply, so two replicas never answer each other endlessly.
    */
   private passGenerationGate({ from: to }: Message, generation: Generation): boolean {
     const { replica } = this;
@@ -186,7 +186,7 @@ export class Core {
     return false;
   }
 
-  /** An outdated member neither leads, asks nor answers: a majority of such members is none. */
+  /** Marks this replica as outdated if `generation` is higher. It then no longer leads, votes or replies. */
   learnGeneration(generation: Generation): void {
     const { replica } = this;
     if (generation <= Math.max(replica.generation, replica.outdatedBy)) return;
@@ -195,10 +195,10 @@ export class Core {
   }
 
   /**
-   * A member that was away when it was removed asks whom it knows, and not a leader that came after it
-   * (R22). It would wake followers behind the back of a quiet leader, and one of them would depose it.
-   * A quiet follower may judge who is a stranger: it had everything when the group fell quiet, and any
-   * change since would have woken it.
+   * Returns true for a vote request from a non-member to a quiet follower (R22). A member that missed its own
+   * removal does not know a newer leader. Its requests would wake only followers, and one of them would
+   * depose the quiet leader. A quiet follower has the current membership, because any change would have woken
+   * it.
    */
   private isOfStrangerToQuiet({ type, from }: Message): boolean {
     const { role, replica } = this;
@@ -207,22 +207,24 @@ export class Core {
   }
 
   /**
-   * Rule D05: whatever comes to a member of a quiet group wakes it, above all a candidate, which does
-   * not find a leader. Only the message that made the group quiet, and its answer, do not. Before the
-   * term gate, so that a follower that wakes honours its leader for an election timeout more, and the
-   * leader has the time to speak.
+   * Wakes a quiet group on any message except heartbeats and their replies (D05). This runs before the term
+   * check, so that a woken follower ignores candidates for another election timeout, which gives the leader
+   * time to resume heartbeats.
    */
   private wakeFor(message: Message): void {
     if (message.type !== 'heartbeat' && message.type !== 'heartbeatReply') this.wake();
   }
 
-  /** See `RawNode.wake`. */
+  /** Resumes heartbeats and election timers in a quiet group. See `RawNode.wake`. */
   wake(): void {
     const { role } = this;
     if (role.kind === 'leader' || role.kind === 'follower') role.wake();
   }
 
-  /** Higher terms are entered, lower ones answered or dropped. False: nothing more to do. */
+  /**
+   * Adopts a higher term, or handles a message of a lower one. Returns true if the message should be
+   * dispatched.
+   */
   private passTermGate(message: Message): boolean {
     const { term } = this.replica;
     if (message.term > term) return this.onHigherTerm(message);
@@ -240,20 +242,20 @@ export class Core {
         replica.drop('leaderIsAlive');
         return false;
       }
-      // The asked term is a hypothesis, not a fact: it is not entered (thesis §9.6).
+      // A pre-vote carries a hypothetical term, which must not be adopted (thesis §9.6).
       if (message.type === 'preVote') return true;
     }
-    // A granted pre-vote echoes the hypothetical term. A refused one names the voter's own, which is
-    // a fact, and is entered: a member that is behind would otherwise ask in vain forever.
+    // A granted pre-vote echoes the hypothetical term. A denied one carries the voter's real term, which we
+    // adopt; otherwise a member with an old term would never get a pre-vote.
     if (message.type === 'preVoteReply' && message.granted) return true;
     this.enterTerm(message.term, leaderOf(message));
     return true;
   }
 
   /**
-   * Paper §6, third problem. Having heard a leader within an election timeout, members neither help to depose it (thesis
-   * §4.2.3, §6.4.1: the lease rests on this) nor let removed ones disturb it (R22). After a restart
-   * they have forgotten whom they heard, and keep silent for as long (D03).
+   * Returns true if this replica must ignore a vote request because it heard from a leader within an election
+   * timeout (paper §6, thesis §4.2.3). Leases rely on this (thesis §6.4.1), and it keeps removed members from
+   * disrupting the group (R22). A restarted replica ignores candidates for the same period (D03).
    */
   private ignoresCandidates(message: VoteRequest): boolean {
     if (message.transfer) return false;
@@ -271,35 +273,38 @@ export class Core {
       case 'append':
       case 'heartbeat':
       case 'snapshot':
-        // Tells a leader of an older term that it is none any more; without this one that came back
-        // from a partition with a higher term could neither win nor be heard (etcd: pre-vote).
-        // Round 0 is never sent: should the receiver lead *this* term by then, it proves nothing.
+        // Tell the stale leader about our term. Otherwise a member that returns from a partition with a
+        // higher term could neither win a pre-vote nor follow the leader. No heartbeat has round 0, so this
+        // reply confirms no read even if the receiver leads this term by then.
         replica.send({ type: 'heartbeatReply', from, to: message.from, term, round: 0 });
         break;
       case 'preVote':
       case 'vote':
-        // Tells a candidate that was away in which term the others are (paper, figure 2: reply false).
+        // Deny the vote, which also tells the stale candidate the current term (paper, figure 2).
         replica.send(
           voteReply(replica, { type: message.type, to: message.from, term, granted: false }),
         );
         break;
       default:
-        // Answers to what was asked in an older term. What they promised holds for that term only.
+        // Replies from an older term are valid only for that term.
         replica.drop('lowerTerm');
     }
   }
 
-  /** Paper §5.1, and figure 2, rules for all servers: a higher term makes anyone a follower. */
+  /** Adopts a higher term and becomes a follower (paper §5.1; figure 2, rules for all servers). */
   private enterTerm(term: Term, leader: ReplicaId): void {
     this.loseReads();
     this.replica.enterTerm(term);
     this.replica.leader = leader;
-    // A candidate of a higher term is no reason to wait anew, unless it gets the vote (§5.2).
+    // A candidate's higher term does not reset a follower's election timer; only granting a vote does (§5.2).
     if (leader === noReplica && this.role.kind === 'follower') this.role.quiet = false;
     else this.role = new Follower(this.replica);
   }
 
-  /** From here on the message is of our own term, but for pre-votes and their granted answers. */
+  /**
+   * Routes a message to its handler. The message has our term, except for pre-votes and granted pre-vote
+   * replies.
+   */
   private dispatch(message: Message): void {
     switch (message.type) {
       case 'vote':
@@ -327,8 +332,8 @@ export class Core {
         if (this.role.kind === 'leader') this.role.onHeartbeatReply(message);
         break;
       case 'timeoutNow':
-        // A member that hangs would only take the leadership to lose it. One that another than the
-        // leader sends is late or forged: its transfer is over, and voters would obey it all the same.
+        // A stalled replica ignores the transfer, because it would step down again. TimeoutNow from a replica
+        // other than the leader is stale or forged, and would make voters ignore the lease.
         if (this.role.kind === 'follower' && message.from === this.replica.leader && !this.stalled)
           this.campaign('candidate', true);
         break;
@@ -344,7 +349,7 @@ export class Core {
     }
   }
 
-  /** The sender leads this term: election safety says that no other member does. */
+  /** Accepts the sender as leader of this term. Returns undefined if the term already has another leader. */
   private follow(leader: ReplicaId): Follower | undefined {
     if (this.role.kind === 'leader') {
       this.replica.drop('secondLeader');
@@ -362,25 +367,24 @@ export class Core {
   }
 
   /**
-   * Paper, figure 2, RequestVote, receiver: one vote in a term, and none for a log that lacks
-   * something ours has (§5.4.1), since ours may be committed. Two majorities share a member, so at
-   * most one candidate wins a term, and it has everything committed before (leader completeness).
+   * Handles RequestVote (paper, figure 2). A replica grants one vote per term, and only to a candidate whose
+   * log is at least as up to date as its own (§5.4.1). Any two majorities overlap, so at most one candidate
+   * wins a term, and it has all committed entries (leader completeness).
    *
-   * A pre-vote answers the same question as if the term were one higher. It takes no vote away,
-   * so any number of members may be told yes, and it is not remembered.
+   * A pre-vote is the same check for the next term. It is not recorded, so it can be granted to any number of
+   * candidates.
    */
   private onVoteRequest(message: VoteRequest): void {
     const { replica, role } = this;
     const { type, from: to } = message;
-    // Also in our own term, which may have been entered without a vote, from a reply that came late.
+    // Check this for our own term too, because a delayed reply may have raised the term without a vote.
     const silent = this.ignoresCandidates(message);
     const free =
       type === 'preVote'
         ? message.term > replica.term
-        : // Without a vote, but with a leader: the term is decided, and the vote would be wasted.
+        : // If this term already has a leader, a vote for another candidate would be wasted.
           replica.vote === to || (replica.vote === noReplica && replica.leader === noReplica);
-    // A member that believes itself a learner still grants: it may have missed the entry that made
-    // it a voter, and the quorum may need its vote to tell it (see the README's example).
+    // A learner votes too: it may have missed the entry that promoted it, and the quorum may need its vote.
     const granted = free && !silent && replica.log.isUpToDate(message.lastIndex, message.lastTerm);
     if (type === 'preVote') {
       replica.send(
@@ -388,8 +392,8 @@ export class Core {
       );
     } else if (granted) {
       replica.vote = to;
-      // Granting is a reason to wait, refusing is none (§5.2): else a candidate that cannot win
-      // could keep those that can from ever trying.
+      // Only granting a vote resets the election timer (§5.2). Otherwise a candidate that cannot win could
+      // keep the others from campaigning.
       if (role.kind === 'follower') role.elapsed = 0;
       replica.sendAfterPersist(voteReply(replica, { type, to, term: replica.term, granted }));
     } else {
@@ -397,7 +401,7 @@ export class Core {
     }
   }
 
-  /** Also our own vote, once it is durable. Whether a voter counts is decided in `Candidate.result`. */
+  /** Counts a vote, including our own once it is durable. `Candidate.result` decides whose votes count. */
   private onVoteReply(message: VoteReply): void {
     const { role } = this;
     const awaited = message.type === 'voteReply' ? 'candidate' : 'preCandidate';
@@ -405,7 +409,7 @@ export class Core {
       this.replica.drop('lateVote');
       return;
     }
-    // An answer to an earlier rehearsal names another term.
+    // A granted pre-vote for a different term belongs to an earlier campaign.
     if (
       message.type === 'preVoteReply' &&
       message.granted &&
@@ -417,7 +421,10 @@ export class Core {
     this.onVotes(role, role.record(message.from, message.granted));
   }
 
-  /** Refused at once by a member that does not lead, so that the asker need not wait for its timeout. */
+  /**
+   * Handles a follower's read index request. A non-leader rejects it at once, to spare the follower a
+   * timeout.
+   */
   private onReadIndex(
     from: ReplicaId,
     context: string,
@@ -441,14 +448,14 @@ export class Core {
 
   // ---- reads
 
-  /** See `RawNode.readIndex`. */
+  /** Starts a linearizable read. See `RawNode.readIndex`. */
   readIndex(context: string, allowLease: boolean): ReadVerdict {
     const { replica, role } = this;
     if (role.kind === 'leader') return role.readIndex(context, allowLease);
     if (role.kind === 'follower') role.wake();
     if (role.kind !== 'follower' || replica.leader === noReplica)
       return { kind: 'notLeader', leader: noReplica };
-    // It could be told an index, and would never come to have applied it.
+    // Without a usable state machine, this replica could not apply up to any read index.
     if (replica.needsSnapshot) return { kind: 'refused', reason: 'noQuorumYet' };
     if (role.readsAsked >= readsMax) return { kind: 'refused', reason: 'overloaded' };
     role.askReadIndex(context);
@@ -457,15 +464,17 @@ export class Core {
 
   // ---- completions
 
-  /** After anything that may have moved the commit index. */
+  /**
+   * Steps down if the leader's own removal is committed. Called whenever the commit index may have advanced.
+   */
   afterCommit(): void {
     if (this.role.kind !== 'leader' || !this.role.isRemoved) return;
-    // Its last duty is to say that the membership without it is committed.
+    // Before stepping down, tell the followers that the new membership is committed.
     this.role.flush();
     this.becomeFollower(noReplica);
   }
 
-  /** Our own copies count from now on: with a majority of others missing one, that may decide. */
+  /** Called when a persist batch is durable. The leader's own copy now counts, which may commit entries. */
   onPersisted(): void {
     if (this.role.kind !== 'leader') return;
     this.role.maybeCommit();
@@ -473,16 +482,16 @@ export class Core {
   }
 
   /**
-   * The acknowledgement waits with the batch that resets the log, so it is true of the disk (D15). The
-   * leader of now is told, which need not be the one that sent the image: what is committed is the
-   * same for both.
+   * Called when a snapshot restore has finished. The acknowledgement is sent only after the log reset is
+   * durable (D15). It goes to the current leader even if another one sent the snapshot, because all leaders
+   * agree on committed entries.
    */
   onRestored(snapshot: SnapshotMeta, ok: boolean): void {
     const { replica } = this;
     const { restoring } = replica;
     if (restoring === undefined || restoring.index !== snapshot.index) return;
     replica.restoring = undefined;
-    // A failed install leaves half a state behind: only another snapshot can mend that.
+    // A failed restore leaves partial state, which only another snapshot can repair.
     replica.needsSnapshot = !ok;
     if (!ok) return;
     replica.installSnapshot(snapshot);
@@ -492,7 +501,7 @@ export class Core {
   }
 }
 
-/** Three kinds of message come from leaders only; the others say nothing about who leads. */
+/** Returns the sender if only leaders send this type of message, and `noReplica` otherwise. */
 function leaderOf(message: Message): ReplicaId {
   return message.type === 'append' || message.type === 'heartbeat' || message.type === 'snapshot'
     ? message.from

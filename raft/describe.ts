@@ -1,10 +1,8 @@
 /**
- * One line of text for everything that a member says, keeps or asks for. Scenario files and log
- * lines share these words, so that a line of a server's log can be found in a scenario.
+ * Formats Raft messages, entries and `Ready` output as single lines of text, for scenario files and logs.
  *
- * Notation: `7@3` is the entry (or place in the log) with index 7 and term 3; `1->2` is a message
- * from replica 1 to replica 2; a member whose node has another number than itself is `4/n2`.
- * Nothing here throws: a log line about a malformed message must not stop the member that drops it.
+ * `7@3` is the entry with index 7 and term 3. `1->2` is a message from replica 1 to replica 2. `4/n2` is
+ * replica 4 on node 2. These functions never throw, so that logging a malformed message is safe.
  */
 import { decodeMembership } from './membership.js';
 import type { Message } from './message.js';
@@ -20,12 +18,12 @@ import type {
 } from './types.js';
 import { EntryKind, noReplica } from './types.js';
 
-/** Longer payloads are cut in text: a line is for reading, and a value may have a megabyte. */
+/** Longer payloads are truncated in the output, because a value can be a megabyte long. */
 const payloadCharactersMax = 48;
 const printableMin = 0x20;
 const printableMax = 0x7e;
 
-/** `index@term`, the place of an entry. */
+/** Formats a log position as `index@term`. */
 export function describePlace(index: LogIndex, term: Term): string {
   return `${index}@${term}`;
 }
@@ -41,7 +39,7 @@ export function describePayload(payload: Uint8Array): string {
   return `0x${digits.join('')}${rest}`;
 }
 
-/** `5@2 noop`, `6@2 "x=1"`, `7@2 voters(1 2 3)`. */
+/** Formats an entry, for example `5@2 noop`, `6@2 "x=1"` or `7@2 voters(1 2 3)`. */
 export function describeEntry(entry: Entry): string {
   return `${describePlace(entry.index, entry.term)} ${describeContent(entry)}`;
 }
@@ -61,24 +59,24 @@ function describeEncodedMembership(payload: Uint8Array): string {
   try {
     return describeMembership(decodeMembership(payload));
   } catch {
-    // Only a malformed entry of a message gets here; the line says so, and step() drops it.
+    // Only a malformed message gets here, and step() drops it.
     return `malformed membership ${describePayload(payload)}`;
   }
 }
 
-/** `term=2 vote=1 commit=5`; no vote is `vote=none`. */
+/** Formats a hard state, for example `term=2 vote=1 commit=5`. A missing vote is `vote=none`. */
 export function describeHardState(state: HardState): string {
   return `term=${state.term} vote=${describeReplica(state.vote)} commit=${state.commit}`;
 }
 
-/** The id, or `none`. */
+/** Formats a replica id, or `none` for `noReplica`. */
 export function describeReplica(id: ReplicaId): string {
   return id === noReplica ? 'none' : `${id}`;
 }
 
 /**
- * `voters(1 2 3)`, or in a joint configuration `voters(1 2 4)+(1 2 3)`, incoming first; then what
- * is not empty of `learners(5)`, `learnersNext(3)` and `autoLeave`.
+ * Formats a membership as `voters(1 2 3)`, or `voters(1 2 4)+(1 2 3)` if joint (incoming first). It is
+ * followed by `learners(5)`, `learnersNext(3)` and `autoLeave` where they apply.
  */
 export function describeMembership(membership: Membership): string {
   const named = (ids: readonly ReplicaId[]): string =>
@@ -93,28 +91,28 @@ export function describeMembership(membership: Membership): string {
   return parts.join(' ');
 }
 
-/** Never assumes that the membership is well-formed: it may be the reason for the line. */
+/** Formats a member. It tolerates a malformed membership, which may be the reason for the log line. */
 function describeMember(membership: Membership, id: ReplicaId): string {
   const member = membership.members.find((candidate) => candidate.id === id);
   if (member === undefined) return `${id}/?`;
   return Number(member.node) === Number(id) ? `${id}` : `${id}/n${member.node}`;
 }
 
-/** `7@3 voters(1 2 3) since 4`: the image up to 7@3, under the membership that entry 4 brought. */
+/** Formats snapshot metadata. `7@3 voters(1 2 3) since 4` ends at 7@3 and has the membership of entry 4. */
 export function describeSnapshot(snapshot: SnapshotMeta): string {
   const { index, membership } = snapshot.membership;
   const place = describePlace(snapshot.index, snapshot.term);
   return `${place} ${describeMembership(membership)} since ${index}`;
 }
 
-/** `1->2 append term=3 prev=6@2 commit=5 [7@3 "x=1"]`. */
+/** Formats a message, for example `1->2 append term=3 prev=6@2 commit=5 [7@3 "x=1"]`. */
 export function describeMessage(message: Message): string {
   const head = `${message.from}->${message.to} ${message.type} term=${message.term}`;
   const body = describeBody(message);
   return body === '' ? head : `${head} ${body}`;
 }
 
-/** Fields that are usual in every message of the kind are always named, rare ones only when set. */
+/** Formats the type-specific fields of a message. Rarely used flags appear only when set. */
 function describeBody(message: Message): string {
   switch (message.type) {
     case 'vote':
@@ -152,18 +150,18 @@ function describeBody(message: Message): string {
   }
 }
 
-/** `read r1 at 5`, or `read r1 refused`. */
+/** Formats a read state as `read r1 at 5` or `read r1 refused`. */
 export function describeReadState(read: ReadState): string {
   return `read ${read.context} ${read.index === undefined ? 'refused' : `at ${read.index}`}`;
 }
 
-/** `fetch 3..9 to send to 2 (1024 bytes at most)`. */
+/** Formats a fetch, for example `fetch 3..9 to send to 2 (1024 bytes at most)`. */
 export function describeFetch(fetch: Fetch): string {
   const purpose = fetch.purpose === 'send' ? `to send to ${fetch.to}` : 'to apply';
   return `fetch ${fetch.from}..${fetch.last} ${purpose} (${fetch.bytesMax} bytes at most)`;
 }
 
-/** One line for each duty of a Ready, in the order in which the driver has to see to them. */
+/** Formats a Ready as one line per item, in the order in which the driver handles them. */
 export function readyLines(ready: Ready): readonly string[] {
   const lines: string[] = [];
   for (const message of ready.messages) lines.push(`send ${describeMessage(message)}`);
@@ -181,7 +179,7 @@ export function readyLines(ready: Ready): readonly string[] {
   return lines;
 }
 
-/** The lines of the persist batch alone: what must be durable together. */
+/** Formats only the persist batch of a Ready: hard state, log reset and entries. */
 export function persistLines(
   batch: Pick<Ready, 'hardState' | 'entries' | 'logReset'>,
 ): readonly string[] {

@@ -1,35 +1,35 @@
 /**
- * A follower: passive; answers its leader, and asks it for read indexes (paper §5.1, and figure 2,
- * AppendEntries, receiver).
+ * The follower role: handles appends, heartbeats and snapshots from the leader, and requests read indexes
+ * from it (paper §5.1; figure 2, AppendEntries receiver).
  *
- * All that it says to be accepted is checked against the entry before it, so by induction its log
- * equals the leader's up to there (log matching, §5.3). And all of it waits for its disk: a majority of
- * memories is not a majority of disks, and the power can fail for all of them at once (R02).
+ * Each append is checked against the preceding entry, so by induction the follower's log equals the leader's
+ * up to that point (log matching, §5.3). Entries are acknowledged only after they are synced, because all
+ * nodes can lose power at once (R02).
  */
 import { assert } from './assert.js';
 import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from './message.js';
 import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId } from './types.js';
 
-/** More is applied at once: the next append would wait for it too long. */
+/** Limits for deferring an apply. A larger backlog is applied at once, or it would delay the next append. */
 const putOffMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
 
-/** A read of this member's clients that has been sent on to the leader. */
+/** A local read whose read index has been requested from the leader. */
 interface AskedRead {
   readonly context: string;
   readonly sinceTick: number;
 }
 
-/** Built anew whenever a term or a leader changes. */
+/** The state of a follower. A new object is created when the leader changes. */
 export class Follower {
   readonly kind = 'follower';
-  /** Ticks since the leader was last heard, or a vote granted. */
+  /** The ticks since the follower last heard from the leader or granted a vote. */
   elapsed = 0;
-  /** The leader has said that it will not speak until something happens (rule D05). */
+  /** True if the leader has announced that it stops its heartbeats while the group is idle (D05). */
   quiet = false;
   /**
-   * In [electionTicks, 2 * electionTicks), drawn anew after every campaign (paper §5.2): with the same
-   * timeouts split votes would repeat forever.
+   * The election timeout, random in [electionTicks, 2 * electionTicks) and redrawn after each campaign. Equal
+   * timeouts would repeat split votes indefinitely (paper §5.2).
    */
   readonly timeout: number;
   private asked: AskedRead[] = [];
@@ -42,8 +42,8 @@ export class Follower {
   }
 
   /**
-   * The leader of this term spoke. What follows is answered, and the answer may earn the leader a
-   * lease, so the promise begins before it: see `Replica.leaderHeardAt`.
+   * Resets the election timer on a message from the leader. Our reply may extend its lease, so the promise
+   * not to vote starts here (see `Replica.leaderHeardAt`).
    */
   hear(leader: ReplicaId): void {
     this.elapsed = 0;
@@ -53,42 +53,42 @@ export class Follower {
   }
 
   /**
-   * Something happens in a quiet group. From here on the leader is expected to speak again, and has a
-   * whole election timeout for it: the silence before was agreed.
+   * Restarts the election timer of a quiet follower, which gives the leader a full timeout to resume
+   * heartbeats.
    */
   wake(): void {
     if (this.quiet) this.hear(this.replica.leader);
   }
 
   /**
-   * Accepts, refuses with a hint, or keeps silent. Works for any append of this term in any order and
-   * any number of times: the network promises nothing.
+   * Handles AppendEntries: accepts it, rejects it with a conflict hint, or ignores it during a restore.
+   * Duplicated and reordered appends are safe.
    */
   onAppend(message: AppendRequest): void {
     const { replica } = this;
     const { log } = replica;
-    // The log may be about to begin anew: nothing that is said of it now will be true then.
+    // The restore may reset the log, which would invalidate any reply sent now.
     if (replica.restoring !== undefined) return;
     if (replica.needsSnapshot) {
       this.askForSnapshot(message.from);
       return;
     }
-    // Below the commit index the logs agree by the leader completeness property: say how far, and
-    // never compare, let alone truncate (R05).
+    // Committed entries match the leader's log (leader completeness), so reply with the commit index and
+    // never compare or truncate them (R05).
     if (message.prevIndex < log.commitIndex) {
       replica.acknowledge(message.from, log.commitIndex);
       return;
     }
-    // Figure 2, step 2: a gap, or another history up to here.
+    // Paper, figure 2, step 2: reject the append if the previous entry is missing or has another term.
     if (!log.matches(message.prevIndex, message.prevTerm)) {
       const hint = log.lastAtOrBelowTerm(message.prevIndex, message.prevTerm);
       this.refuse(message, hint);
       return;
     }
-    // Only this much is verified to equal the leader's log; what may lie behind it here is not (R07).
+    // Only entries up to this index are known to match the leader's log; later local entries may not (R07).
     const verified = message.prevIndex + message.entries.length;
     this.takeNewEntries(message.entries);
-    // Step 5, "index of last new entry": not the last index of this log.
+    // Paper, figure 2, step 5: commit only up to the last new entry, not to the end of the local log.
     if (message.commit > log.commitIndex) {
       log.commitTo(Math.max(log.commitIndex, Math.min(message.commit, verified)));
     }
@@ -96,8 +96,8 @@ export class Follower {
   }
 
   /**
-   * Steps 3 and 4. Truncates only at a conflict: an older, shorter append that comes late changes
-   * nothing (R06). What it seems to cut off may have been acknowledged, and a quorum may rest on it.
+   * Appends the entries that the log lacks, and truncates only at a conflict (paper, figure 2, steps 3 and
+   * 4). A delayed, shorter append must not remove entries that were already acknowledged (R06).
    */
   private takeNewEntries(entries: readonly Entry[]): void {
     const { replica } = this;
@@ -115,8 +115,8 @@ export class Follower {
   }
 
   /**
-   * A refusal promises nothing, so it does not wait for the disk. The hint is the last place of our
-   * log that the leader's entry before could still agree with; see `Replication.onRefused`.
+   * Rejects an append immediately, because a rejection does not depend on the disk. `hintIndex` is the last
+   * index at which this log could match the leader's (see `Replication.onRejected`).
    */
   private refuse(message: AppendRequest, hintIndex: LogIndex): void {
     const { replica } = this;
@@ -132,7 +132,7 @@ export class Follower {
     });
   }
 
-  /** No entries can mend this member: see `AppendReply`. */
+  /** Requests a snapshot by sending a rejection with index 0 (see `AppendReply`). */
   private askForSnapshot(to: ReplicaId): void {
     const { id: from, term } = this.replica;
     this.replica.send({
@@ -148,24 +148,23 @@ export class Follower {
   }
 
   /**
-   * Answered at once, and with the round it asked: that answer is a vote for "you still lead". It says
-   * nothing about the log, so a slow disk here does not cost the leader its reads.
+   * Handles a heartbeat and echoes its round at once. The reply confirms only the leadership and not the log,
+   * so a slow disk on this follower does not delay the leader's reads.
    */
   onHeartbeat(message: Heartbeat): void {
     const { replica } = this;
     const { log } = replica;
     if (replica.restoring === undefined && replica.needsSnapshot) {
-      // A quiet group sends no appends that could be refused.
+      // Request the snapshot here too, because an idle leader sends no append that we could reject.
       this.askForSnapshot(message.from);
     } else if (replica.restoring === undefined) {
-      // The leader knows that we match it up to `commit`: no log check is needed. It has that from our
-      // acknowledgement in this term, and nothing cuts off what was acknowledged in a term before the
-      // next one: an entry beyond our log is one that this disk has lost.
+      // The leader caps `commit` at our match index, so no consistency check is needed. We acknowledged that
+      // index in this term, so if it lies beyond our log, our disk has lost entries.
       if (message.commit > log.lastIndex) {
         replica.drop('commitBeyondLog');
         replica.forgottenIndex = message.commit;
       } else if (message.commit > log.commitIndex) log.commitTo(message.commit);
-      // Only with the whole log, all of it committed: a member that lacks something must ask for it.
+      // Become quiet only with a fully committed log. Otherwise the election timer must keep running.
       this.quiet = message.quiet && message.commit === log.lastIndex;
     }
     const { id: from, term } = replica;
@@ -173,13 +172,13 @@ export class Follower {
   }
 
   /**
-   * Paper, figure 13. Three ways out, cheapest first: we have more than it committed; our log has its
-   * last entry, and with it all of it; or the state machine is replaced. Only the third throws
-   * anything away, and only what cannot have been committed differently.
+   * Handles InstallSnapshot (paper, figure 13). If the snapshot is already committed here, it is only
+   * acknowledged. If the log contains its last entry, the log is committed up to there. Otherwise the state
+   * machine is restored from the snapshot.
    */
   onSnapshot({ from, snapshot }: SnapshotRequest): void {
     const { replica } = this;
-    // One at a time: a second one that comes meanwhile waits for the leader to ask again (R10).
+    // Restore one snapshot at a time. The leader will send another later if needed (R10).
     if (replica.restoring !== undefined) {
       replica.drop('snapshotWhileRestoring');
       return;
@@ -189,14 +188,14 @@ export class Follower {
       return;
     }
     if (!replica.needsSnapshot && replica.log.matches(snapshot.index, snapshot.term)) {
-      // The log has all that the image has: applying it is cheaper than replacing the state. A
-      // snapshot is of committed entries only.
+      // The log contains everything in the snapshot, and applying it is cheaper than a restore. A snapshot
+      // covers only committed entries.
       replica.log.commitTo(snapshot.index);
       replica.acknowledge(from, snapshot.index);
       return;
     }
-    // A state machine never goes back: what it has told to readers must stay true. Another one is
-    // asked for with the next heartbeat, until the leader has one that is new enough.
+    // The state machine must never go back, because readers have seen its state. Each heartbeat requests
+    // another snapshot until the leader has a recent enough one.
     if (snapshot.index < replica.log.appliedIndex) {
       replica.drop('snapshotTooOld');
       return;
@@ -206,8 +205,8 @@ export class Follower {
   }
 
   /**
-   * Thesis §6.4, end: the leader proves itself and tells an index, the reading is done here. Not
-   * repeated when lost: the same context twice could be answered twice (rule D08).
+   * Requests a read index from the leader for a follower read (thesis §6.4). A lost request is not resent,
+   * because the same context could then be answered twice (D08).
    */
   askReadIndex(context: string): void {
     const { id: from, leader: to, term } = this.replica;
@@ -216,7 +215,9 @@ export class Follower {
     this.replica.send({ type: 'readIndex', from, to, term, context });
   }
 
-  /** Accepts a reply of this term only, so of the leader that was asked: a change of either drops all requests. */
+  /**
+   * Completes a forwarded read. Replies of other terms never get here, and a leader change rejects all reads.
+   */
   onReadIndexReply({ context, index, refused }: ReadIndexReply): void {
     const at = this.asked.findIndex((read) => read.context === context);
     if (at < 0) {
@@ -227,7 +228,7 @@ export class Follower {
     this.replica.readStates.push({ context, index: refused ? undefined : index });
   }
 
-  /** Reads that the leader never answered: lost messages are not sent again, reads are asked anew. */
+  /** Rejects forwarded reads that got no reply within an election timeout. Callers retry with a new context. */
   expireReads(): void {
     const { ticks, options, readStates } = this.replica;
     while (
@@ -239,14 +240,17 @@ export class Follower {
     }
   }
 
-  /** The leader changed: no answer will come. */
+  /** Rejects all forwarded reads, because the leader has changed and will not reply. */
   loseReads(): void {
     for (const { context } of this.asked)
       this.replica.readStates.push({ context, index: undefined });
     this.asked = [];
   }
 
-  /** A few small entries are committed, and may wait for more (commit-pace.ts). A quiet group gets no tick that would end the wait. */
+  /**
+   * True if a few small committed entries should wait to be applied with later ones (commit-throttle.ts). A
+   * quiet group never defers, because no tick would end the wait.
+   */
   get putsOffApplying(): boolean {
     const { log, pace } = this.replica;
     const count = log.appliable - log.applyingIndex;
@@ -256,11 +260,11 @@ export class Follower {
     const bytesMax = isWriting ? putOffMax.bytesWhileWriting : putOffMax.bytes;
     const entries = log.entries(log.applyingIndex + 1, log.appliable, bytesMax);
     if (entries === 'belowWindow' || entries.length < count) return false;
-    // The first one is returned whatever its size.
+    // `log.entries` returns the first entry even if it exceeds the limit, so check its size.
     return (entries[0]?.data.length ?? 0) <= bytesMax;
   }
 
-  /** Bounded by `readsMax`, like those of a leader. */
+  /** The number of forwarded reads that await a reply. `pendingReadsMax` limits it. */
   get readsAsked(): number {
     return this.asked.length;
   }

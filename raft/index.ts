@@ -1,6 +1,6 @@
 /**
- * The public surface of the algorithm: the only file that the server imports. Tests and simulation
- * see more, above all describe.ts and invariants.ts. README.md beside it is the tour.
+ * The public interface of the Raft core, and the only file of it that the server imports. Tests and
+ * simulations also use describe.ts and invariants.ts. README.md gives an overview.
  */
 export * from './types.js';
 export * from './message.js';

@@ -1,14 +1,13 @@
 /**
- * What must hold of a member, of a message and of a whole group, whatever happens around them.
+ * Checks Raft's safety invariants for one member, one message and a whole group. Simulations and tests call
+ * these checks after every event.
  *
- * The core asserts what it can see by itself in O(1). This file sees more: the member before and
- * after each event, the truth about its disk, and the logs of all members at once. It is used by
- * simulation and tests, which call it after every event; so everything here is incremental and
- * costs O(members) at most, except the first look at each entry. Nothing in here reuses the core's
- * own arithmetic (its majority, its idea of what is durable): a check must not share the mistake
- * that it is there to find.
+ * Unlike the assertions in the core, they see a member before and after each event, the real contents of its
+ * disk, and the logs of all members. They are incremental, and cost at most O(members) per event plus one
+ * check per new entry. They deliberately reuse none of the core's quorum or durability logic, so that they
+ * cannot share its bugs.
  *
- * Memory grows with the history (one record per entry and term), which a simulated run bounds.
+ * Memory grows by one record per entry and term, which is acceptable for a bounded simulation.
  */
 import type { AppendRequest, Message } from './message.js';
 import type { RaftOptions, RaftStatus } from './raw-node.js';
@@ -23,19 +22,19 @@ export type Invariant =
   | 'log matching'
   | 'leader completeness'
   | 'state machine safety'
-  /** The pointers of a log stand in their order (log.ts). */
+  /** The first, applied, commit, persisted and last indexes are correctly ordered (log.ts). */
   | 'index order'
-  /** What only rises has risen; a vote stays for its term (paper §5.1, §5.2). */
+  /** Terms and indexes never decrease, and a vote never changes within a term (paper §5.1, §5.2). */
   | 'monotonic state'
   | 'role'
-  /** A leader believes of others only what can be (progress.ts). */
+  /** The leader's match and next indexes are consistent with its log (progress.ts). */
   | 'progress'
   | 'membership form'
-  /** At most one change that is not committed (thesis §4.1; R20, R21). */
+  /** At most one membership change is uncommitted (thesis §4.1; R20, R21). */
   | 'one pending membership'
-  /** What a message promises is on its sender's disk (R01, R02, D02). */
+  /** Votes and acknowledgements are sent only after they are durable (R01, R02, D02). */
   | 'durable promise'
-  /** What a leader commits is on the disks of a majority of each side (paper §5.3, §6). */
+  /** A committed entry is durable on a majority of each active voter set (paper §5.3, §6). */
   | 'durable quorum'
   /** Followers commit and apply nothing that no leader has committed (R07). */
   | 'commit known to a leader'
@@ -57,12 +56,12 @@ function violated(invariant: Invariant, detail: string): never {
   throw new InvariantViolation(invariant, detail);
 }
 
-/** The terms of a log, as its owner knows them; undefined outside of what is present. */
+/** Looks up terms in a replica's log. `termAt` returns undefined for indexes outside the log. */
 export interface LogTerms {
   termAt(index: LogIndex): Term | undefined;
 }
 
-/** The truth about a member's disk: what it would find there if it started at this moment. */
+/** The durable contents of a member's disk, which it would load if it restarted now. */
 export interface DurableState extends LogTerms {
   readonly hardState: HardState;
   readonly lastIndex: LogIndex;
@@ -71,8 +70,8 @@ export interface DurableState extends LogTerms {
 /* ---- One member ------------------------------------------------------------------------- */
 
 /**
- * Checks the status of one member by itself and against its status before the last event.
- * `before` is undefined for the first status after a start: then only the values are compared.
+ * Checks a member's status, and compares it with the status before the last event. `before` is undefined
+ * directly after a start.
  */
 export function checkMember(now: RaftStatus, before: RaftStatus | undefined): void {
   checkIndexOrder(now);
@@ -92,13 +91,12 @@ export function checkMember(now: RaftStatus, before: RaftStatus | undefined): vo
 }
 
 /**
- * first - 1 <= applied <= commit <= last, and applied <= persisted <= last (rule D12: what is
- * applied here stands in our own log, so that a crash cannot leave the state machine ahead of it).
- * Commit and persisted have no order: a quorum of others can be faster than our own disk.
+ * Checks that first - 1 <= applied <= commit <= last, and applied <= persisted <= last (D12). The commit
+ * index may exceed the persisted index, because other members can be faster than the local disk.
  */
 function checkIndexOrder(now: RaftStatus): void {
   const { firstIndex, appliedIndex, commitIndex, persistedIndex, lastIndex } = now;
-  // A damaged engine (rule D13) stands below its log until a snapshot has been installed.
+  // A damaged state machine lags behind the start of the log until a snapshot is installed (D13).
   const floorHolds = now.restoring || firstIndex - 1 <= appliedIndex;
   if (
     !floorHolds ||
@@ -115,7 +113,7 @@ function checkIndexOrder(now: RaftStatus): void {
   }
 }
 
-/** What a role says about leader, vote and progress: a role object that outlived its role breaks this. */
+/** Checks that the known leader, the vote and the progress list are consistent with the role. */
 function checkRole(now: RaftStatus): void {
   if (now.role === 'leader' && now.leader !== now.id) {
     violated('role', `member ${now.id} leads term ${now.term} but names ${now.leader}`);
@@ -133,8 +131,8 @@ function checkRole(now: RaftStatus): void {
 }
 
 /**
- * Only a crash may take anything back, and then only what was never promised: see `checkRestart`.
- * A leader cuts nothing off its own log (leader append-only); a follower may.
+ * Checks that the term, vote and indexes never go back, and that a leader never truncates its own log (leader
+ * append-only). `checkRestart` covers what a crash may lose.
  */
 function checkMonotonic(now: RaftStatus, before: RaftStatus): void {
   const went = (what: string, from: number, to: number): never =>
@@ -156,7 +154,7 @@ function checkMonotonic(now: RaftStatus, before: RaftStatus): void {
   }
 }
 
-/** A match index is knowledge and never goes back in a term; a next index may, but not below it. */
+/** Checks that a match index never decreases within a term, and that the next index stays above it. */
 function checkProgress(now: RaftStatus, before: RaftStatus | undefined): void {
   const older = before?.role === 'leader' && before.term === now.term ? before.progress : [];
   let at = 0;
@@ -167,7 +165,7 @@ function checkProgress(now: RaftStatus, before: RaftStatus | undefined): void {
         `leader ${now.id} (last ${now.lastIndex}) has match ${of.match}, next ${of.next} of ${of.id}`,
       );
     }
-    // Its own append counts only when its own disk has it (thesis §10.2.1).
+    // The leader's own copy of an entry counts only once it is durable (thesis §10.2.1).
     if (of.id === now.id && of.match > now.persistedIndex) {
       violated(
         'progress',
@@ -183,8 +181,8 @@ function checkProgress(now: RaftStatus, before: RaftStatus | undefined): void {
 }
 
 /**
- * A leader appends a configuration only when it knows that the one before is committed; a follower
- * may hold more, because news of the commit index travel behind the entries.
+ * Checks that a leader appends a membership only after the previous one is committed. Followers are exempt,
+ * because they learn of commits later than they receive entries.
  */
 function checkOnePending(now: RaftStatus, before: RaftStatus): void {
   const leads = now.role === 'leader' && before.role === 'leader' && now.term === before.term;
@@ -227,7 +225,7 @@ export function checkMembershipForm(membership: Membership): void {
   }
 }
 
-/** After a restart: nothing that was durable before may be forgotten. */
+/** Checks that a restarted member has kept all state that was durable before the restart. */
 export function checkRestart(
   now: RaftStatus,
   durable: { readonly hardState: HardState; readonly appliedIndex: LogIndex },
@@ -247,7 +245,7 @@ export function checkRestart(
 
 /* ---- One message ------------------------------------------------------------------------ */
 
-/** Checks a message at the moment of sending: its form, and that it keeps to the limits. */
+/** Checks that an outgoing message is well-formed and within the size limits. */
 export function checkMessage(
   message: Message,
   limits: Pick<RaftOptions, 'messageBytesMax' | 'entryBytesMax'>,
@@ -273,19 +271,16 @@ function checkAppend(
     term = entry.term;
     bytes += entry.data.length;
   }
-  // One entry always goes, however large: otherwise it could never be replicated.
+  // A single entry may exceed the limit, because otherwise it could never be replicated.
   if (message.entries.length > 1 && bytes > limits.messageBytesMax) {
     violated('bounded message', `append of ${bytes} bytes, limit ${limits.messageBytesMax}`);
   }
 }
 
 /**
- * Checks that a message promises nothing that its sender's disk does not hold: votes given, votes
- * asked for (a candidate that forgets its term and its log's end could be elected on answers to a
- * longer log than it still has), and entries acknowledged.
- *
- * Once a later term is durable, an older promise cannot be broken any more: the sender will take
- * part in nothing of the older term.
+ * Checks that vote requests, granted votes and append acknowledgements are durable on the sender's disk
+ * before they are sent. Once a later term is durable, messages of older terms are exempt, because the sender
+ * can no longer act in those terms.
  */
 export function checkPromise(message: Message, durable: DurableState): void {
   const { term, vote } = durable.hardState;
@@ -315,7 +310,7 @@ export function checkPromise(message: Message, durable: DurableState): void {
 
 /* ---- The whole group -------------------------------------------------------------------- */
 
-/** An entry and what it stood behind when it was first seen. */
+/** An entry, and the term of its predecessor in the log where it first appeared. */
 interface KnownEntry {
   readonly entry: Entry;
   readonly previousTerm: Term;
@@ -329,7 +324,9 @@ interface CommitStep {
   readonly committedIn: Term;
 }
 
-/** Does the majority of every active configuration satisfy `holds`? The slow, obvious way. */
+/**
+ * Returns true if `holds` is true for a majority of each active voter set. It avoids the core's quorum code.
+ */
 export function everyQuorum(membership: Membership, holds: (id: ReplicaId) => boolean): boolean {
   const majority = (ids: readonly ReplicaId[]): boolean => {
     let count = 0;
@@ -341,9 +338,9 @@ export function everyQuorum(membership: Membership, holds: (id: ReplicaId) => bo
 
 /** The history of a group, against which every step of every member is checked. */
 export class GroupInvariants {
-  /** Who led a term. */
+  /** The leader of each term. */
   private readonly leaders = new Map<Term, ReplicaId>();
-  /** Every entry that ever stood in a log: by index, then by term. */
+  /** Every entry that was ever appended to any log, grouped by index, with one item per term. */
   private readonly entries: KnownEntry[][] = [];
   /** Committed entries by index; filled as they are applied for the first time. */
   private readonly committed: Entry[] = [];
@@ -351,9 +348,9 @@ export class GroupInvariants {
   private readonly commits: CommitStep[] = [];
 
   /**
-   * Starts the checks of the next generation (D07), which begins with the log of its survivor: `holds` tells
-   * which entries that has, `commit` is the newest one that it knows to be committed, `term` the term of the
-   * recovery. Entries that were applied before and are in its log must be applied again unchanged.
+   * Creates the checker for the generation after a forced recovery (D07). `holds` tells whether the
+   * survivor's log has an entry, `commit` is its last committed entry, and `term` is the term of the
+   * recovery. Previously applied entries in that log must be applied again unchanged.
    */
   after(survivor: {
     readonly holds: (place: EntryId) => boolean;
@@ -375,7 +372,7 @@ export class GroupInvariants {
     return this.commits.at(-1)?.index ?? 0;
   }
 
-  /** The highest term that had a leader. */
+  /** Returns the leader of `term`, or undefined if that term had none. */
   leaderOf(term: Term): ReplicaId | undefined {
     return this.leaders.get(term);
   }
@@ -391,9 +388,9 @@ export class GroupInvariants {
   }
 
   /**
-   * Log matching (paper, figure 3): an entry stands in a log behind an entry of `previousTerm`.
-   * If two logs agree on (index, term) they agree on the entry and on the term of the one before;
-   * by induction they agree on everything before. Call for every entry that enters a log.
+   * Checks log matching (paper, figure 3); call it for every entry appended to any log. Entries with the same
+   * index and term must be identical and follow the same `previousTerm`, so by induction all earlier entries
+   * match too.
    */
   appended(entry: Entry, previousTerm: Term): void {
     const known = this.entries[entry.index];
@@ -416,9 +413,9 @@ export class GroupInvariants {
   }
 
   /**
-   * Election safety and leader completeness (paper, figure 3), for a member that leads. Cheap when
-   * the term's leader is known already. Only what was committed in *earlier* terms is asked of a
-   * new leader: a slow old leader may become visible after a later one has committed.
+   * Checks election safety and leader completeness for a leader (paper, figure 3). The leader needs only the
+   * entries committed in earlier terms, because a slow old leader may be observed after a later one has
+   * committed.
    */
   leads(status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>, log: LogTerms): void {
     const known = this.leaders.get(status.term);
@@ -436,12 +433,12 @@ export class GroupInvariants {
   }
 
   /**
-   * The commit index of a member advanced to `status.commitIndex`.
+   * Checks that a member's commit index may advance to `status.commitIndex`.
    *
-   * A leader's advance must stand on a durable majority of every active configuration, where
-   * `durablyHas(id)` tells whether that member's disk holds this very entry (or a snapshot beyond
-   * it). `before` is the membership before the event: an event may both commit and append the next
-   * configuration. Everybody else must not know more than some leader did, nor mean another entry.
+   * On a leader, the entry must be durable on a majority of each active voter set. `durablyHas` tells whether
+   * a member's disk has the entry or a snapshot that covers it. `before` is the membership before the event,
+   * which may both commit an entry and append a new membership. Other members may commit only what a leader
+   * has committed.
    */
   commitAdvanced(
     status: RaftStatus,
@@ -469,7 +466,7 @@ export class GroupInvariants {
     this.requireCommitted(status, { index, term });
   }
 
-  /** What a member believes committed was committed by a leader, and is the same entry. */
+  /** Checks that a leader has committed the same entry that this member considers committed. */
   private requireCommitted(status: RaftStatus, place: { index: LogIndex; term: Term }): void {
     if (place.index > this.commitIndex) {
       violated(
@@ -487,7 +484,7 @@ export class GroupInvariants {
     }
   }
 
-  /** State machine safety (paper, figure 3): the same entry at this index on every member. */
+  /** Checks state machine safety (paper, figure 3): all members apply the same entry at each index. */
   appliedBy(id: ReplicaId, entry: Entry): void {
     if (entry.index > this.commitIndex) {
       violated(
@@ -509,13 +506,13 @@ export class GroupInvariants {
   }
 }
 
-/** The commit's own entry is enough: log matching makes everything below it equal, too. */
+/** Checks that a leader has the last entry of a commit. By log matching, it then has all earlier ones too. */
 function requireEntry(
   status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>,
   log: LogTerms,
   step: CommitStep,
 ): void {
-  // Below its first index stands a snapshot of its own state machine, checked entry by entry.
+  // The entry is covered by the leader's snapshot, whose entries were checked when they were applied.
   if (step.index < status.firstIndex - 1) return;
   const term = log.termAt(step.index);
   if (term !== step.term) {
@@ -527,7 +524,7 @@ function requireEntry(
   }
 }
 
-/** By content: that (term, index) names one entry is what is being checked. */
+/** Compares entries by content, because the uniqueness of (term, index) is the property under test. */
 function sameEntry(one: Entry, other: Entry): boolean {
   if (one === other) return true;
   if (one.term !== other.term || one.kind !== other.kind) return false;

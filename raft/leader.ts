@@ -1,12 +1,11 @@
 /**
- * A leader: what it appends, what it commits, and the proof that it still leads. How the others are
- * fed is in replication.ts.
+ * The leader role: appends proposals, advances the commit index, confirms reads, changes the membership and
+ * transfers leadership. Log replication to the followers is in replication.ts.
  *
- * It never removes or changes an entry of its own log (leader append-only, paper §5.3 and figure 3),
- * and there is at most one in a term (election safety): so (term, index) names one entry forever.
+ * A leader never removes or changes an entry of its own log (leader append-only, paper figure 3), and a term
+ * has at most one leader (election safety). So (term, index) identifies one entry permanently.
  *
- * One object per leadership: whatever is known here was learned in this term, and a new term begins
- * with none of it. An answer of an older term can therefore prove nothing by mistake.
+ * Each term of leadership gets a new `Leader` object, so replies from an older term never count.
  */
 import { assert } from './assert.js';
 import { entryBytes } from './log.js';
@@ -43,35 +42,35 @@ export class Leader {
   readonly kind = 'leader';
   readonly lease: Lease;
   readonly replication: Replication;
-  /** Who is to lead next, or `noReplica`. No proposal is taken meanwhile: see `finishTransfer`. */
+  /** The target of a leadership transfer, or `noReplica`. Proposals are rejected during a transfer. */
   transferTo: ReplicaId = noReplica;
-  /** To whom TimeoutNow has gone in this attempt; once is enough, it may campaign only once. */
+  /** The replica that was sent TimeoutNow in this transfer attempt. Each attempt sends it only once. */
   private timeoutNowSent: ReplicaId = noReplica;
   private transferTicks = 0;
   private heartbeatElapsed = 0;
   private quorumElapsed = 0;
-  /** Ticks since something was last asked of this group. */
+  /** The ticks since the last request or message that woke this group. */
   private idleTicks = 0;
-  /** No follower expects heartbeats (rule D05). */
+  /** True while the idle group is quiet, so that followers expect no heartbeats (D05). */
   quiet = false;
-  /** Highest round that a quorum has answered. Never above `replication.round`. */
+  /** The highest heartbeat round that a quorum has acknowledged. It never exceeds `replication.round`. */
   private confirmedRound = 0;
   private readonly quick: QuickQuorum;
   private readonly reads = new ReadRounds();
   /**
-   * Index of the no-op of this term: until it is committed, the commit index is unknown (R04). Or of
-   * a later entry that reads are to wait for, too.
+   * Reads are served only once this index is committed. It starts at the no-op of this term, before which the
+   * commit index may be stale (R04). `serveReadsFrom` can raise it.
    */
   private readsFrom: LogIndex;
-  /** Own entries not yet committed: their bytes are bounded by `uncommittedBytesMax`. */
+  /** This leader's uncommitted entries. `uncommittedBytesMax` limits their total size. */
   private readonly uncommitted: { readonly index: LogIndex; readonly bytes: number }[] = [];
   private uncommittedBytes = 0;
   private readonly replica: Replica;
 
   /**
-   * Appends the no-op of the term at once (paper §8). Entries of earlier terms are not counted by
-   * themselves (§5.4.2), so without an entry of its own a leader of an idle group would never learn
-   * what is committed, and could serve no read.
+   * Appends the no-op entry of the new term (paper §8). Entries of earlier terms are committed only
+   * indirectly (§5.4.2), so without it the leader of an idle group could not learn the commit index or serve
+   * reads.
    */
   constructor(replica: Replica) {
     this.replica = replica;
@@ -86,9 +85,9 @@ export class Leader {
   // ---- time
 
   /**
-   * 'stepDown' when a quorum has not been heard for an election timeout (check-quorum, thesis §6.2).
-   * Without it, a leader on the wrong side of a partition would keep its clients waiting for writes
-   * that cannot commit, and members that hear it would keep a better one from being elected.
+   * Advances the leader's timers. Returns 'stepDown' if no quorum has replied for an election timeout
+   * (check-quorum, thesis §6.2). Otherwise a partitioned leader would keep clients waiting for writes that
+   * cannot commit, and its followers would block the election of another leader.
    */
   tick(): 'stepDown' | undefined {
     const { options } = this.replica;
@@ -97,8 +96,8 @@ export class Leader {
     this.quorumElapsed++;
     this.idleTicks++;
     if (this.transferTo !== noReplica && ++this.transferTicks >= options.electionTicks) {
-      // Thesis §3.10: give up after an election timeout and take proposals again. The target may
-      // still win later, like every candidate; nothing depends on its losing.
+      // Abort the transfer after an election timeout and accept proposals again (thesis §3.10). It is safe if
+      // the target still wins an election later.
       this.transferTo = noReplica;
     }
     if (this.quorumElapsed >= options.electionTicks) {
@@ -117,8 +116,8 @@ export class Leader {
   // ---- quiet groups
 
   /**
-   * No request or message is under way, and every member has the whole log and has answered a moment ago.
-   * One that is behind or away must find a leader that speaks (rule D05).
+   * True if the group may become quiet: nothing is in flight, and every member has the whole log and replied
+   * recently. A lagging or unreachable member needs continued heartbeats (D05).
    */
   private get mayFallQuiet(): boolean {
     const { options, log, membership } = this.replica;
@@ -135,8 +134,8 @@ export class Leader {
   }
 
   /**
-   * Says so once, and stops. A member that does not hear it keeps waiting for heartbeats, asks for votes
-   * after a while, and that wakes us. Without rounds there is no lease either (rule D03).
+   * Sends a final heartbeat with the quiet flag and gives up the lease (D03). A member that misses this
+   * heartbeat will time out and request votes, which wakes the leader.
    */
   private fallQuiet(): void {
     this.quiet = true;
@@ -145,8 +144,8 @@ export class Leader {
   }
 
   /**
-   * Something happens: heartbeats begin again at once, and everybody has an election timeout to
-   * answer, as after an election.
+   * Resets the idle timer. In a quiet group, also resumes heartbeats and gives the followers a full election
+   * timeout to reply.
    */
   wake(): void {
     this.idleTicks = 0;
@@ -157,7 +156,7 @@ export class Leader {
     this.beginRound();
   }
 
-  /** In a joint configuration: of both sides, like every decision. */
+  /** Returns true if a quorum was recently active. A joint configuration needs both majorities. */
   private hearsQuorum(): boolean {
     const { id, membership } = this.replica;
     const { replication } = this;
@@ -170,9 +169,9 @@ export class Leader {
   }
 
   /**
-   * A round of heartbeats. Reads gathered so far join it now: their index is the commit index before
-   * anything is sent, so an answer can only come from after the read arrived (thesis §6.4, steps 2
-   * and 3). The lease, too, is counted from here and not from the answers (R32).
+   * Sends a round of heartbeats and assigns the queued reads to it. Their read index is the current commit
+   * index, and any reply to this round is sent after they arrived (thesis §6.4, steps 2 and 3). The lease is
+   * counted from now and not from the replies (R32).
    */
   private beginRound(only?: readonly Progress[]): void {
     const { log, now } = this.replica;
@@ -180,22 +179,21 @@ export class Leader {
     const round = this.replication.beginRound({ quiet: false }, only);
     this.lease.roundSent(round, now);
     if (this.reads.hasGathered && this.servesReads) this.reads.begin(round, log.commitIndex);
-    // A single voter is its own quorum: no message would bring this about.
+    // A single voter is its own quorum, and no reply will arrive to confirm the round.
     this.confirmRounds();
   }
 
   // ---- proposals
 
   /**
-   * Accepted means appended here and no more: the entry may still be truncated by another leader,
-   * and is decided only when committed (rule D04).
+   * Appends a command to the leader's log. Until it is committed, a later leader may still truncate it (D04).
    */
   propose(payload: Uint8Array): ProposeVerdict {
     const { options, term } = this.replica;
     const bytes = payload.length + 24;
     if (payload.length > options.entryBytesMax) return refused('tooLarge');
     if (this.transferTo !== noReplica) return refused('transferring');
-    // One is always accepted, or a single large entry could never pass.
+    // Always accept one entry, so that an entry larger than the limit can still be committed.
     if (this.uncommittedBytes > 0 && this.uncommittedBytes + bytes > options.uncommittedBytesMax) {
       return refused('overloaded');
     }
@@ -215,15 +213,15 @@ export class Leader {
     const bytes = entryBytes(entry);
     this.uncommitted.push({ index: entry.index, bytes });
     this.uncommittedBytes += bytes;
-    // In force from the append on (thesis §4.1): already the commit of this very entry is counted by
-    // the membership that it brings.
+    // A membership takes effect when it is appended (thesis §4.1), so it already decides the commit of its
+    // own entry.
     if (kind === EntryKind.membership) this.replication.followMembership({ newcomersActive: true });
     return entry.index;
   }
 
   // ---- membership
 
-  /** Refused unless it could begin now; see `mayChange` for why only one may be under way. */
+  /** Starts a membership change, or rejects it if another is in progress (see `canChangeMembership`). */
   proposeMembership(change: MembershipChange): ProposeVerdict {
     const reason = this.refusalOf(change);
     if (reason !== undefined) return refused(reason);
@@ -232,22 +230,21 @@ export class Leader {
 
   private refusalOf(change: MembershipChange): Refusal | undefined {
     const { index } = this.replica.membershipAt;
-    // Compare and set: computed from another membership than the one in force (rule D06).
+    // Compare-and-swap: reject a change that was computed from an outdated membership (D06).
     if (change.basedOn !== index) return 'staleMembership';
     if (this.transferTo !== noReplica) return 'transferring';
     return this.mayChange ? undefined : 'membershipPending';
   }
 
   /**
-   * At most one change at a time, and none before an entry of this term is committed: an earlier
-   * leader's change may still be undecided, and two majorities that do not overlap would be possible
-   * (R20; Ongaro's correction of 2015 to thesis §4.1).
+   * True if a membership change may start. Only one change may be in progress, and none may start before an
+   * entry of this term is committed. Otherwise an earlier leader's uncommitted change could create two
+   * disjoint majorities (R20; Ongaro's 2015 correction to thesis §4.1).
    *
-   * Changes without a joint step show it. Four voters 1 to 4. Leader 1 appends "without 4" and is cut
-   * off with it alone. Leader 2 of the next term appends "with 5" and commits it by 2, 4 and 5, three
-   * of five. 1 comes back and wins by 1 and 3, two of its three: two majorities without a common member.
-   * Had 2 first committed an entry of its own term, 3 would have it and refuse 1 its vote. Ours always
-   * share the outgoing majority, but the proof is simpler when nothing undecided lies below a change.
+   * Example with single-server changes and voters 1 to 4: leader 1 appends "remove 4" and is partitioned.
+   * Leader 2 of the next term commits "add 5" with 2, 4 and 5, three of five. Then 1 returns and wins with 1
+   * and 3, two of its three. Had 2 first committed an entry of its term, 3 would have denied that vote. Joint
+   * configurations always share the outgoing majority, but this rule keeps the proof simple.
    */
   private get mayChange(): boolean {
     const { log, membership, membershipAt } = this.replica;
@@ -266,9 +263,9 @@ export class Leader {
   }
 
   /**
-   * The second half of every change of voters (paper §6, C-new): due when the joint configuration is
-   * committed, for from then on no leader can be elected that does not know it, and neither side can
-   * decide alone. Looked at with every commit, so a new leader ends what it found (R23).
+   * Appends C-new once the joint configuration is committed (paper §6). From then on, every future leader
+   * knows the joint configuration. This is checked on every commit, so a new leader finishes a change that
+   * its predecessor started (R23).
    */
   private maybeLeaveJoint(): void {
     const { membership, membershipAt, log } = this.replica;
@@ -278,9 +275,8 @@ export class Leader {
   }
 
   /**
-   * A leader that the committed membership does not count any more has done its last duty (thesis
-   * §4.2.2). Until that commit it leads on, counting every member but itself: no other member could commit
-   * its removal without first winning an election.
+   * True if a committed membership no longer includes this leader, which must then step down (thesis §4.2.2).
+   * Until that commit, it keeps leading without counting itself in quorums.
    */
   get isRemoved(): boolean {
     const { id, membership, membershipAt, log } = this.replica;
@@ -292,9 +288,9 @@ export class Leader {
   }
 
   /**
-   * A learner that has caught up becomes a voter; a round at a time, as in thesis §4.2.1. A round ends
-   * when the learner has what was the last index at its begin. That it is near the end at that moment
-   * shows that it keeps up with the present load, and will not hold up commits as a voter.
+   * Promotes a learner that has caught up, measured in rounds as in thesis §4.2.1. A round ends when the
+   * learner reaches the index that was last when the round began. If its lag is small then, it keeps up with
+   * the current load and will not delay commits as a voter.
    */
   private maybePromote(peer: Progress): void {
     if (!peer.learner) return;
@@ -308,9 +304,9 @@ export class Leader {
     this.changeTo({ addVoters: [member], addLearners: [], remove: [] });
   }
 
-  // ---- what the others say
+  // ---- sending and replies
 
-  /** Sends what may be sent; called once for everything that happened since the last `ready()`. */
+  /** Sends pending heartbeats, appends and TimeoutNow. Called once per `ready()`, which batches them. */
   flush(): void {
     if (this.reads.hasGathered && this.servesReads)
       this.beginRound(this.quick.choose(this.replication.round + 1));
@@ -337,7 +333,7 @@ export class Leader {
     const peer = this.replication.onHeartbeatReply(message);
     if (peer === undefined) return;
     this.confirmRounds();
-    // The acknowledgement that made it ready may have come while another change was pending.
+    // Retry the promotion: the learner may have caught up while another membership change was pending.
     this.maybePromote(peer);
     this.replication.wake(peer, message.round);
   }
@@ -345,9 +341,9 @@ export class Leader {
   // ---- commit
 
   /**
-   * After own persistence or an acknowledgement. Our own copy counts once it is durable here, like
-   * everybody's, and is not waited for: with a majority of others a write commits before our own
-   * sync ends (thesis §10.2.1).
+   * Advances the commit index to the highest entry that is durable on a quorum. Called after a local sync or
+   * an acknowledgement. The leader's own copy counts only once it is durable, but a majority of followers can
+   * commit an entry before that (thesis §10.2.1).
    */
   maybeCommit(): void {
     const { replica, replication } = this;
@@ -355,9 +351,8 @@ export class Leader {
     const index = committedIndex(membership, (voter) =>
       voter === id ? log.persistedIndex : (replication.peer(voter)?.match ?? 0),
     );
-    // Only entries of our own term are counted; older ones become committed with them. Counting an
-    // older one alone can be undone by a later leader (paper §5.4.2, figure 8): one that has never
-    // seen it wins by a higher last term, which an entry of *our* term on a majority forbids.
+    // Count replicas only for entries of the current term; older entries are committed indirectly. An older
+    // entry on a majority could still be overwritten by a later leader (paper §5.4.2, figure 8).
     if (index <= log.commitIndex || log.termAt(index) !== replica.term) return;
     log.commitTo(index);
     while (this.uncommitted.length > 0 && (this.uncommitted[0]?.index ?? Infinity) <= index) {
@@ -373,20 +368,19 @@ export class Leader {
   // ---- reads
 
   /**
-   * The no-op is committed: the commit index is known to be current. Before that it is what this
-   * member knew as a follower, which may be behind what the last leader told its clients (thesis
-   * §6.4, step 1; R04).
+   * True once the no-op of this term is committed. Before that, the commit index may lag behind writes that
+   * the previous leader acknowledged (thesis §6.4, step 1; R04).
    */
   get servesReads(): boolean {
     return this.replica.log.commitIndex >= this.readsFrom;
   }
 
-  /** See `RawNode.serveReadsFrom`. */
+  /** Delays reads until `index` is committed. See `RawNode.serveReadsFrom`. */
   serveReadsFrom(index: LogIndex): void {
     this.readsFrom = Math.max(this.readsFrom, index);
   }
 
-  /** By the lease at once, or by the round that begins with the next `ready()`. */
+  /** Starts a read. It is served by the lease if possible, and otherwise by the next heartbeat round. */
   readIndex(context: string, allowLease: boolean): ReadVerdict {
     const { replica } = this;
     this.wake();
@@ -398,14 +392,17 @@ export class Leader {
     return { kind: 'pending' };
   }
 
-  /** Not while a transfer is under way: its target ignores the promises that the lease rests on. */
+  /**
+   * True if reads may use the lease. A leadership transfer disables it, because voters ignore it for the
+   * target.
+   */
   get leaseValid(): boolean {
     return (
       this.servesReads && this.transferTo === noReplica && this.lease.isValid(this.replica.now)
     );
   }
 
-  /** Asked by a follower for one of its reads (thesis §6.4, last paragraphs). */
+  /** Handles a follower's request for a read index (thesis §6.4, last paragraphs). */
   onReadIndex({ from, context }: ReadIndexRequest): void {
     const { replica } = this;
     if (!isMember(replica.membership, from)) {
@@ -419,10 +416,9 @@ export class Leader {
   }
 
   /**
-   * A quorum has answered round n, or later ones. Had another leader been elected before that round
-   * was sent, one of the quorum would have voted for it, and with its higher term would have refused
-   * our heartbeat instead. So there was none at the moment of the send, and no leader had committed more
-   * than we had: that is what a read of this round may rely on (thesis §6.4).
+   * Confirms the heartbeat rounds that a quorum has acknowledged, extends the lease and releases their reads.
+   * If a newer leader had been elected before a round was sent, one member of that quorum would have rejected
+   * the heartbeat. So our commit index was the highest in the group at that time (thesis §6.4).
    */
   private confirmRounds(): void {
     const { id, membership } = this.replica;
@@ -460,8 +456,8 @@ export class Leader {
   }
 
   /**
-   * Stepping down: these reads can no longer be confirmed. Those of followers are not answered: they
-   * notice the change of leader, or that no answer comes, by themselves.
+   * Rejects the local pending reads when the leader steps down. Reads forwarded by followers get no reply;
+   * those followers notice the leader change or time out.
    */
   loseReads(): void {
     for (const read of this.reads.takeAll()) {
@@ -472,8 +468,8 @@ export class Leader {
   // ---- transfer
 
   /**
-   * Thesis §3.10, step 1: stop taking proposals, so that the target can reach the end of the log. The
-   * rest follows from `flush`. To `noReplica`: to the follower that is furthest on.
+   * Starts a leadership transfer and stops accepting proposals, so that the target can catch up (thesis
+   * §3.10, step 1). `flush` completes the transfer. With `noReplica`, the most up-to-date follower is chosen.
    */
   transferLeadership(to: ReplicaId): boolean {
     const { membership, id } = this.replica;
@@ -494,7 +490,7 @@ export class Leader {
     let best: Progress | undefined;
     for (const peer of this.replication.peers) {
       if (!incoming.includes(peer.id) || peer.state === 'snapshot') continue;
-      // Among equal logs, prefers the last one to answer: in an idle group a dead member has all entries too.
+      // Among equal logs, prefer the most recent reply: in an idle group, a dead member has all entries too.
       const isBetter =
         best === undefined ||
         peer.match > best.match ||
@@ -504,7 +500,7 @@ export class Leader {
     return best;
   }
 
-  /** The target has everything, and has not been told yet. */
+  /** True if the transfer target has the whole log and has not been sent TimeoutNow yet. */
   private get transferIsDue(): boolean {
     const { transferTo } = this;
     if (transferTo === noReplica || this.timeoutNowSent === transferTo) return false;
@@ -512,9 +508,9 @@ export class Leader {
   }
 
   /**
-   * Step 3: once the target has everything it may campaign at once, and no other log is newer, so it
-   * wins unless votes are lost. Voters grant in spite of hearing us (`transfer` in its requests); from
-   * then on our lease is worth nothing, also if it should lose (rule D03).
+   * Sends TimeoutNow once the transfer target has the whole log (thesis §3.10, step 3). Voters grant its
+   * requests even though they still hear from this leader, so the lease ends here, even if the target loses
+   * (D03).
    */
   private finishTransfer(): void {
     if (!this.transferIsDue) return;

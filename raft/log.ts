@@ -1,27 +1,26 @@
 /**
- * One member's log as the algorithm sees it: a window of recent entries in memory, the terms of all
- * entries, and the pointers.
+ * The core's view of the Raft log: an in-memory window of recent entries, the terms of all entries, and the
+ * commit, applied and persisted indexes.
  *
- *   firstIndex - 1 <= appliedIndex <= commitIndex <= lastIndex
- *   firstIndex - 1 <= persistedIndex <= lastIndex
+ * Invariants:
+ * - firstIndex - 1 <= appliedIndex <= commitIndex <= lastIndex
+ * - firstIndex - 1 <= persistedIndex <= lastIndex
  *
- * commitIndex and persistedIndex have no order: a quorum of others may have committed what our own
- * disk has not synced yet. What is given out to be applied is bounded by both (rule D12).
+ * The commit index may exceed the persisted index, because other members can commit an entry before the local
+ * sync. Entries are applied only up to the lower of the two (D12).
  *
- * Log matching (paper §5.3, figure 3): two logs with the same term at an index are equal up to it. So
- * one comparison of (index, term) decides about everything below, and content is never compared. It
- * holds because a leader gives out each (term, index) once, and because entries are only ever taken
- * behind one that matches.
+ * Log matching (paper §5.3, figure 3): if two logs have the same term at an index, they are identical up to
+ * that index. So the core compares only (index, term) pairs and never entry contents.
  *
- * No I/O: entries below the window are asked for by the caller, but the *terms* of all of them are
- * here, and they are all that elections and consistency checks need.
+ * This file does no I/O. The caller fetches entries below the window from disk. Elections and consistency
+ * checks need only terms, which are all in memory.
  */
 import { assert } from './assert.js';
 import type { EntryId } from './ready.js';
 import { TermRuns } from './term-runs.js';
 import type { Entry, LogIndex, SnapshotMeta, Term, TermRun } from './types.js';
 
-/** What a restart finds: the pointers, and as much of the log's end as the driver cared to read. */
+/** The log state after a restart: its indexes, and the last entries that the driver has preloaded. */
 export interface LogState {
   readonly firstIndex: LogIndex;
   readonly lastIndex: LogIndex;
@@ -33,38 +32,37 @@ export interface LogState {
 }
 
 /**
- * Bytes an entry counts for in windows and limits: its data and a flat share of 24 for its head, about
- * what index, term, kind and length take on disk. So a flood of empty entries is bounded, too.
+ * Returns the size of an entry for windows and limits: its data plus 24 bytes, about the size of its header
+ * on disk. The overhead also bounds the number of empty entries.
  */
 export function entryBytes(entry: Entry): number {
   return entry.data.length + 24;
 }
 
-/** Throws RaftInvariantError, and nothing else, when its pointers are asked to do the impossible. */
+/** The in-memory part of a replica's log. Methods throw RaftInvariantError if an index would become invalid. */
 export class RaftLog {
-  /** First index present. What lies below is compacted: only the term of the one before is known. */
+  /** The first index in the log. Earlier entries are compacted; only the term at `firstIndex - 1` is known. */
   firstIndex: LogIndex;
-  /** `firstIndex - 1` when empty. */
+  /** The last index in the log, or `firstIndex - 1` if it is empty. */
   lastIndex: LogIndex;
-  /** Durable on this disk, as confirmed by `persisted`. Falls only by truncation. */
+  /** The last index that is durable on the local disk. Only truncation lowers it. */
   persistedIndex: LogIndex;
-  /** A quorum has everything up to here, forever. Rises only; restored from a hint and may be low. */
+  /** The highest index known to be committed. It never decreases, but may be low after a restart. */
   commitIndex: LogIndex;
-  /** The state machine has everything up to here. Rises only. */
+  /** The last index that the state machine has applied. It never decreases. */
   appliedIndex: LogIndex;
-  /** Handed out to be applied; not below appliedIndex. */
+  /** The last index that was handed to the driver to apply. It is at least `appliedIndex`. */
   applyingIndex: LogIndex;
   /** First entry not yet handed out to be persisted. */
   private nextToPersist: LogIndex;
   /**
-   * Up to here the batch in flight still says what the log says. A truncation lowers it: what comes
-   * in place of those entries is written by a *later* batch, and that write first removes what this
-   * one wrote. So an entry that was truncated and came back in the same term (the ABA problem) is
-   * durable only with the later batch.
+   * The last index of the persist batch in flight that still matches the log. Truncation lowers it, because
+   * the replacement entries are written by a later batch. So an entry that is truncated and then appended
+   * again (the ABA problem) counts as durable only after that later batch.
    */
   private inFlightTo: LogIndex;
   private readonly terms: TermRuns;
-  /** Entries windowFirst..lastIndex. Everything that is not durable yet is in here, whatever its size. */
+  /** The entries from `windowFirst` to `lastIndex`. It always includes all entries that are not yet durable. */
   private window: Entry[];
   private windowFirst: LogIndex;
   private windowBytes = 0;
@@ -87,36 +85,34 @@ export class RaftLog {
     this.check();
   }
 
-  /** Term of the last entry; an empty log has that of its snapshot, or 0 if it never had any. */
+  /** The term of the last entry. For an empty log, it is the snapshot's term, or 0 without a snapshot. */
   get lastTerm(): Term {
     return this.terms.lastTerm;
   }
 
-  /** Undefined below the snapshot index and above the last index. */
+  /** Returns the term at `index`, or undefined below the snapshot index and above the last index. */
   termAt(index: LogIndex): Term | undefined {
     if (index < this.firstIndex - 1 || index > this.lastIndex) return undefined;
     return this.terms.at(index);
   }
 
-  /** Equal up to `index` with any log that has (index, term): the consistency check of §5.3. */
+  /** Returns true if the entry at `index` has `term`. This is the consistency check of paper §5.3. */
   matches(index: LogIndex, term: Term): boolean {
     return this.termAt(index) === term;
   }
 
   /**
-   * Is a log ending at (lastIndex, lastTerm) at least as up to date as this one? (paper §5.4.1) Terms
-   * before length: a long tail of an old term may be uncommitted, all of it. Not by commit indexes:
-   * a follower's may be behind what it was acknowledged for.
+   * Returns true if a log that ends at (lastIndex, lastTerm) is at least as up to date as this one (paper
+   * §5.4.1). Terms are compared before lengths, because a long tail from an old term may be uncommitted.
    */
   isUpToDate(lastIndex: LogIndex, lastTerm: Term): boolean {
     return lastTerm > this.lastTerm || (lastTerm === this.lastTerm && lastIndex >= this.lastIndex);
   }
 
   /**
-   * The highest index at or below `index` whose term is at most `term`: where a log that has
-   * (index, term) may still agree with ours (paper §5.3, conflict hints). Terms never fall along a
-   * log, so above that place the two cannot agree: one of them has a term that the other lacks there.
-   * O(terms in the log); never below firstIndex - 1.
+   * Returns the highest index at or below `index` whose term is at most `term`, but at least `firstIndex -
+   * 1`. A log that contains (index, term) cannot match ours above that index, because terms never decrease
+   * along a log (paper §5.3, conflict hints). The cost is O(terms in the log).
    */
   lastAtOrBelowTerm(index: LogIndex, term: Term): LogIndex {
     let at = Math.min(index, this.lastIndex);
@@ -125,8 +121,8 @@ export class RaftLog {
   }
 
   /**
-   * Adds entries that follow directly, or replace everything from their first index on. The caller
-   * has checked that the entry before matches, and that there is a conflict to replace.
+   * Appends entries, first truncating the log at their first index if needed. The caller has checked that the
+   * preceding entry matches and that the truncated entries conflict.
    */
   append(entries: readonly Entry[]): void {
     const first = entries[0];
@@ -148,7 +144,10 @@ export class RaftLog {
     }
   }
 
-  /** Truncating a committed entry would lose an acknowledged write: a broken invariant, never input. */
+  /**
+   * Removes the entries from `index` on. Truncating a committed entry would lose an acknowledged write, so it
+   * throws.
+   */
   private truncate(index: LogIndex): void {
     assert(
       index > this.commitIndex,
@@ -166,14 +165,14 @@ export class RaftLog {
     this.inFlightTo = Math.min(this.inFlightTo, index - 1);
   }
 
-  /** Appended and not yet in any batch; what is in the batch in flight does not count. */
+  /** True if some entries have not yet been handed out in a persist batch. */
   get hasUnpersisted(): boolean {
     return this.nextToPersist <= this.lastIndex;
   }
 
   /**
-   * Hands out everything not yet handed out to be persisted. The next call must follow `persisted`: a
-   * second batch out at once would make `inFlightTo` say too much of the first.
+   * Returns the entries for the next persist batch. Call `persisted` before calling this again, because
+   * `inFlightTo` tracks only one batch.
    */
   takeUnpersisted(): readonly Entry[] {
     if (!this.hasUnpersisted) return [];
@@ -187,7 +186,7 @@ export class RaftLog {
     return entries;
   }
 
-  /** The batch in flight is durable, and with it what it has in common with the log of now. */
+  /** Marks the batch in flight as durable, except for entries that were truncated in the meantime. */
   persisted({ index }: EntryId): void {
     this.persistedIndex = Math.max(this.persistedIndex, Math.min(index, this.inFlightTo));
     assert(
@@ -198,8 +197,8 @@ export class RaftLog {
   }
 
   /**
-   * The caller knows that a quorum has it, and that *this* log agrees up to there. Going back is no
-   * harm to the truth, but a sign that somebody computed it from another log.
+   * Advances the commit index. The caller has checked that `index` is committed and that this log matches the
+   * leader's up to there. A lower index indicates a bug and throws.
    */
   commitTo(index: LogIndex): void {
     assert(
@@ -218,7 +217,7 @@ export class RaftLog {
     return Math.min(this.commitIndex, this.persistedIndex);
   }
 
-  /** Between what was applied before and what was handed out: anything else is a driver's mistake. */
+  /** Advances the applied index. Throws if it moves backwards or beyond the entries that were handed out. */
   appliedTo(index: LogIndex): void {
     assert(
       index >= this.appliedIndex && index <= this.applyingIndex,
@@ -228,15 +227,14 @@ export class RaftLog {
     this.evict();
   }
 
-  /** The last index that left the window: durable here, and read by a fetch. */
+  /** The last index that was evicted from memory. Entries up to it must be fetched from disk. */
   get lastBelowWindow(): LogIndex {
     return this.windowFirst - 1;
   }
 
   /**
-   * Entries from..last as far as they are in the window and within `bytesMax`; at least one, or an
-   * entry larger than the limit could never be sent. 'belowWindow' when `from` has left memory: then
-   * they are durable, and the caller fetches them.
+   * Returns the entries from `from` to `last` that fit in `bytesMax`, but at least one, so that an oversized
+   * entry can be sent. Returns 'belowWindow' if `from` is no longer in memory and must be fetched from disk.
    */
   entries(from: LogIndex, last: LogIndex, bytesMax: number): readonly Entry[] | 'belowWindow' {
     if (from < this.windowFirst) return 'belowWindow';
@@ -253,8 +251,8 @@ export class RaftLog {
   }
 
   /**
-   * Entries below `firstIndex` are gone from disk (paper §7). The term of the last one of them stays
-   * known, for the consistency check of the append that begins right behind it.
+   * Discards the entries below `firstIndex` after log compaction (paper §7). The term at `firstIndex - 1` is
+   * kept for the consistency check of the next append.
    */
   compact(firstIndex: LogIndex): void {
     assert(
@@ -268,9 +266,8 @@ export class RaftLog {
   }
 
   /**
-   * The state machine was restored from a snapshot: the log begins anew after it (paper, figure 13,
-   * step 7). Allowed only from the commit index on: nothing committed may be thrown away but for an
-   * image that contains it.
+   * Empties the log after a snapshot was restored (paper, figure 13, step 7). The snapshot must reach at
+   * least the commit index, so that no committed entry is lost.
    */
   reset({ index, term }: SnapshotMeta): void {
     assert(
@@ -288,11 +285,11 @@ export class RaftLog {
     this.applyingIndex = index;
     this.persistedIndex = index;
     this.nextToPersist = index + 1;
-    // Nothing that is being written belongs to the new log.
+    // The persist batch in flight belongs to the old log.
     this.inFlightTo = index;
   }
 
-  /** The state machine was restored to `index`, which this log has: nothing up to it is applied again. */
+  /** Marks all entries up to `index` as applied, after restoring a snapshot whose last entry is in this log. */
   skipTo(index: LogIndex): void {
     assert(
       index <= this.lastIndex,
@@ -301,14 +298,13 @@ export class RaftLog {
     this.commitIndex = Math.max(this.commitIndex, index);
     this.appliedIndex = Math.max(this.appliedIndex, index);
     this.applyingIndex = this.appliedIndex;
-    // Durable in the state machine itself, whatever the batch in flight comes to (rule D15).
+    // The snapshot makes these entries durable, regardless of the persist batch in flight (D15).
     this.persistedIndex = Math.max(this.persistedIndex, index);
   }
 
   /**
-   * Drops old entries from memory: those on disk (where a fetch finds them) and committed (so that
-   * none of them can change). Not only those applied: a follower that catches up commits much
-   * faster than its state machine follows, and memory has to stay bounded all the same.
+   * Evicts old entries from memory if they are durable and committed. They need not be applied: a follower
+   * that catches up commits much faster than it applies, and its memory must stay bounded.
    */
   private evict(): void {
     const keep = Math.min(this.persistedIndex, this.nextToPersist - 1, this.commitIndex);
@@ -320,7 +316,7 @@ export class RaftLog {
       bytes -= entryBytes(entry);
       first++;
     }
-    // In larger steps: shifting an array for each entry would cost its whole length.
+    // Evict in bulk, because each removal from the front of the array costs O(length).
     if (first - this.windowFirst >= 64 || bytes * 2 < this.windowBytes) this.dropBelow(first);
   }
 
@@ -336,7 +332,7 @@ export class RaftLog {
     this.windowFirst += count;
   }
 
-  /** What a restart gives: anything else is damage that recovery should have found. */
+  /** Asserts that the restored indexes are consistent. Log recovery should have caught any violation. */
   private check(): void {
     const { firstIndex, lastIndex, commitIndex, appliedIndex } = this;
     assert(

@@ -1,20 +1,19 @@
 /**
- * Who is in the group, and how that changes: always through a joint configuration (paper §6, thesis
- * §4.3), one way for every change. A change is computed from the membership in force, goes into the
- * log as an entry, and is in force from the moment it is appended.
+ * Membership changes by joint consensus (paper §6, thesis §4.3). A change is computed from the current
+ * membership, is stored as a log entry, and takes effect when it is appended.
  *
- *   plain C  --enterChange-->  joint (C-new incoming, C outgoing)  --leaveJoint-->  plain C-new
+ * C-old --enterChange--> joint (C-new incoming, C-old outgoing) --leaveJoint--> C-new
  *
- * Members learn of it one after the other, so for a while some count by C, some by the joint one. Both
- * need a majority of C: they cannot decide twice. The same holds for the second step and C-new. From C
- * to C-new directly there may be two majorities without a common member (paper, figure 10).
+ * Members learn of a change at different times, so some use C-old while others use the joint configuration.
+ * Both need a majority of C-old, so they cannot make conflicting decisions. The same holds for the second
+ * step and C-new. Switching directly could create two disjoint majorities (paper, figure 10).
  *
- * Everything here is a pure function of its arguments: all members must come to the same membership.
+ * All functions here are pure, so that every member computes the same membership.
  */
 import { assert } from './assert.js';
 import { nodeId, replicaId, type Member, type Membership, type ReplicaId } from './types.js';
 
-/** Version of the encoding (D16): an unknown one is refused. */
+/** The format version of an encoded membership. The decoder rejects unknown versions (D16). */
 const version = 1;
 
 const byId = (a: ReplicaId, b: ReplicaId): number => a - b;
@@ -23,7 +22,9 @@ function sorted(ids: Iterable<ReplicaId>): readonly ReplicaId[] {
   return [...new Set(ids)].sort(byId);
 }
 
-/** One node for each replica named, whichever list names it; `places` may hold more. */
+/**
+ * Completes a membership with the node of each replica that it names. `knownMembers` may list more replicas.
+ */
 function build(fields: Omit<Membership, 'members'>, places: Iterable<Member>): Membership {
   const { incoming, outgoing, learners, learnersNext } = fields;
   const wanted = sorted([...incoming, ...outgoing, ...learners, ...learnersNext]);
@@ -36,7 +37,7 @@ function build(fields: Omit<Membership, 'members'>, places: Iterable<Member>): M
   return { ...fields, members };
 }
 
-/** A membership that is not joint. Members in any order, no replica twice. */
+/** Creates a non-joint membership. The members may be in any order, but must be distinct. */
 export function membershipOf(
   voters: readonly Member[],
   learners: readonly Member[] = [],
@@ -53,22 +54,22 @@ export function membershipOf(
   );
 }
 
-/** In the middle of a change: both sides must agree to everything. */
+/** Returns true for a joint configuration, in which both the incoming and the outgoing voters must agree. */
 export function isJoint(membership: Membership): boolean {
   return membership.outgoing.length > 0;
 }
 
-/** Counted in some quorum: in a joint configuration also those who are about to leave. */
+/** Returns true if `id` is an incoming or outgoing voter. */
 export function isVoter(membership: Membership, id: ReplicaId): boolean {
   return membership.incoming.includes(id) || membership.outgoing.includes(id);
 }
 
-/** Voter or learner, coming or going. Strangers are not answered (rule D01). */
+/** Returns true if `id` is a voter or learner, including those being added or removed. */
 export function isMember(membership: Membership, id: ReplicaId): boolean {
   return membership.members.some((member) => member.id === id);
 }
 
-/** What is wanted; a member that is not named keeps its role. */
+/** A requested membership change. Members that it does not name keep their role. */
 export interface Change {
   readonly addVoters: readonly Member[];
   readonly addLearners: readonly Member[];
@@ -76,15 +77,15 @@ export interface Change {
 }
 
 /**
- * The joint configuration that begins a change, or the plain one when no voter is touched;
- * undefined when the change is impossible (joint already, unknown replica, no voter left, nothing to
- * do). A learner named in `addVoters` is promoted.
+ * Returns the membership that starts a change: a joint configuration, or a simple one if only learners
+ * change. A learner in `addVoters` is promoted. Returns undefined if the membership is already joint, or if
+ * the change names an unknown replica, leaves no voter or changes nothing.
  */
 export function enterChange(membership: Membership, change: Change): Membership | undefined {
   if (isJoint(membership)) return undefined;
   const { addVoters, addLearners, remove } = change;
   const known = (id: ReplicaId): boolean => isMember(membership, id);
-  // A replica never moves: on another node it is another replica (rule D01).
+  // A replica id is bound to one node; a replica on another node needs a new id (D01).
   const moves = ({ id, node }: Member): boolean =>
     membership.members.some((member) => member.id === id && member.node !== node);
   if (addVoters.some(moves)) return undefined;
@@ -99,7 +100,7 @@ export function enterChange(membership: Membership, change: Change): Membership 
     ...membership.learners.filter((id) => !removed.has(id) && !promoted.has(id)),
     ...addLearners.map(({ id }) => id),
   ]);
-  // A group without voters could never decide to be anything else again.
+  // A group without voters could never commit another change.
   if (incoming.length === 0) return undefined;
   const places = [...membership.members, ...addVoters, ...addLearners];
   const sameVoters =
@@ -113,7 +114,7 @@ export function enterChange(membership: Membership, change: Change): Membership 
   return build({ incoming, outgoing, learners, learnersNext: [], autoLeave: !sameVoters }, places);
 }
 
-/** The configuration after a joint one: the outgoing voters have no more say. */
+/** Returns the configuration that follows a joint one, in which only the incoming voters vote. */
 export function leaveJoint(membership: Membership): Membership {
   assert(isJoint(membership), () => 'only a joint configuration can be left');
   const learners = sorted([...membership.learners, ...membership.learnersNext]);
@@ -124,9 +125,9 @@ export function leaveJoint(membership: Membership): Membership {
 }
 
 /**
- * Layout: version u8 = 1, flags u8 (1 = autoLeave), then four lists of replica ids (incoming,
- * outgoing, learners, learnersNext) and the list of (replica, node), each as count u16 and u32s,
- * all big-endian.
+ * Encodes a membership, big-endian: version u8 = 1, flags u8 (1 = autoLeave), four lists of replica ids
+ * (incoming, outgoing, learners, learnersNext), and the list of (replica, node) pairs. Each list is a u16
+ * count followed by u32 values.
  */
 export function encodeMembership(membership: Membership): Uint8Array {
   const { incoming, outgoing, learners, learnersNext, members } = membership;
@@ -157,7 +158,7 @@ export function encodeMembership(membership: Membership): Uint8Array {
   return bytes;
 }
 
-/** Throws RangeError on malformed bytes and unknown versions, naming what is wrong. */
+/** Decodes a membership. Throws a descriptive RangeError for malformed bytes or an unknown version. */
 export function decodeMembership(bytes: Uint8Array): Membership {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
   if (view.getUint8(0) !== version) throw new RangeError(`membership version ${view.getUint8(0)}`);
@@ -189,7 +190,7 @@ export function decodeMembership(bytes: Uint8Array): Membership {
   if (learnersNext.some((id) => incoming.includes(id) || !outgoing.includes(id))) {
     throw new RangeError('membership has a learner to be that does not leave the voters');
   }
-  // An empty membership is well-formed: so begins a replica that waits for its first log or snapshot.
+  // An empty membership is valid: a newly added replica has one until it receives the log or a snapshot.
   if (incoming.length === 0 && members.length > 0) throw new RangeError('membership has no voters');
   return { incoming, outgoing, learners, learnersNext, autoLeave: flags === 1, members };
 }

@@ -1,16 +1,16 @@
 /**
- * Is a message something that a member could have sent? What is not is dropped and counted: remote
- * input never breaks an assertion. The types promise all this, but they end where bytes begin.
+ * Validates incoming Raft messages. Malformed messages are dropped and counted, so remote input never
+ * triggers an assertion.
  *
- * Not a defence against liars: Raft trusts its members (paper §2, non-Byzantine). It keeps a damaged or
- * newer peer from stopping a healthy member, and lets the rest of the core take for granted that terms
- * do not fall along an append, that indexes follow one another and that memberships can be decoded.
+ * This is no defence against malicious members, which Raft does not tolerate (paper §2). It keeps a corrupted
+ * or newer peer from crashing a healthy member. The rest of the core can then assume that the entries of an
+ * append have consecutive indexes and non-decreasing terms, and that memberships can be decoded.
  */
 import { decodeMembership, encodeMembership } from './membership.js';
 import type { AppendRequest, Message, SnapshotRequest, VoteRequest } from './message.js';
 import { EntryKind, type Entry, type LogIndex, type Term } from './types.js';
 
-/** Characters. A driver's contexts have some 30; the limit bounds what waiting reads can hold. */
+/** The maximum length of a read context in characters; the driver uses about 30. It bounds memory for reads. */
 const contextLengthMax = 256;
 const idMax = 0xffff_ffff;
 
@@ -18,15 +18,15 @@ const isCount = (value: number): boolean => Number.isSafeInteger(value) && value
 const isId = (value: number): boolean => isCount(value) && value >= 1 && value <= idMax;
 const isBoolean = (value: unknown): boolean => typeof value === 'boolean';
 
-/** Index 0 has term 0, and nothing else has. */
+/** Checks an (index, term) pair. The term must be 0 if and only if the index is 0. */
 function isPlace(place: { readonly index: LogIndex; readonly term: Term }): boolean {
   return isCount(place.index) && isCount(place.term) && (place.index === 0) === (place.term === 0);
 }
 
-/** True when some honest member could have sent it in some state. O(size), membership entries decoded. */
+/** Returns true if a correct member could have sent this message. The cost is linear in its size. */
 export function isWellFormed(message: Message): boolean {
   if (!isCount(message.term) || !isId(message.from)) return false;
-  // A member tells itself one thing only: that its own vote is durable (rule D02).
+  // The only message that a replica sends to itself is its own vote, once that is durable (D02).
   if (message.from === message.to && message.type !== 'voteReply') return false;
   switch (message.type) {
     case 'vote':
@@ -61,7 +61,7 @@ export function isWellFormed(message: Message): boolean {
   }
 }
 
-/** No log can hold an entry of a term above the one it campaigns in. */
+/** Checks a vote request. The candidate's last entry cannot have a term above that of the campaign. */
 function isVoteRequest({ lastIndex, lastTerm, term, transfer }: VoteRequest): boolean {
   return isPlace({ index: lastIndex, term: lastTerm }) && lastTerm <= term && isBoolean(transfer);
 }
@@ -70,7 +70,9 @@ function isContext(context: unknown): boolean {
   return typeof context === 'string' && context.length > 0 && context.length <= contextLengthMax;
 }
 
-/** Contiguous from prevIndex + 1, with terms from prevTerm up to the sender's own, none below 1. */
+/**
+ * Checks that entries are contiguous from prevIndex + 1, with non-decreasing terms from 1 up to the sender's.
+ */
 function isAppend({ prevIndex, prevTerm, commit, entries, term }: AppendRequest): boolean {
   if (!isPlace({ index: prevIndex, term: prevTerm }) || prevTerm > term) return false;
   if (!isCount(commit) || !Array.isArray(entries)) return false;
@@ -99,12 +101,12 @@ function isContent({ kind, data }: Entry): boolean {
   }
 }
 
-/** Known, well-formed, and of a group that can decide something. */
+/** Checks that the bytes decode to a membership with at least one voter. */
 function isMembership(bytes: Uint8Array): boolean {
   try {
     return decodeMembership(bytes).incoming.length > 0;
   } catch {
-    // Malformed or of an unknown version: the message is dropped and counted by the caller.
+    // The membership is malformed or has an unknown version. The caller drops and counts the message.
     return false;
   }
 }

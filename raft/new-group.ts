@@ -2,10 +2,10 @@ import type { RestoredState } from './options.js';
 import { noReplica, type Generation, type Membership } from './types.js';
 
 /**
- * The state of a group that never ran: an empty log and the first membership at index 0. Every first
- * member must be given the same membership, since no entry of the log brings it: two first ones that
- * share no majority would be two groups. A replica added later begins with `membershipOf([])`, and
- * with the generation that its group has by then.
+ * Returns the initial state of a new group: an empty log and the first membership at index 0. All founding
+ * members must get the same membership, because no log entry carries it and disjoint majorities would form
+ * two groups. A replica that is added later starts with `createMembership([])` and the group's current
+ * generation.
  */
 export function newGroupState(membership: Membership, generation: Generation = 0): RestoredState {
   return {

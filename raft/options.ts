@@ -1,4 +1,4 @@
-/** What a member is told, what it is given back after a restart, and the verdicts it returns. */
+/** Types of the `RawNode` interface: options, the state restored after a restart, results and status. */
 import type {
   Entry,
   Generation,
@@ -11,91 +11,96 @@ import type {
   TermRun,
 } from './types.js';
 
-/** Limits and switches, validated by the constructor; all counts and bytes are per member. */
+/** Configuration of one replica. The `RawNode` constructor validates it. */
 export interface RaftOptions {
   readonly id: ReplicaId;
-  /** A follower campaigns after [electionTicks, 2 * electionTicks) ticks of silence. */
+  /** A follower campaigns after [electionTicks, 2 * electionTicks) ticks without hearing from a leader. */
   readonly electionTicks: number;
-  /** 1 to electionTicks - 1; a third of it or less, so that a lost heartbeat starts no election. */
+  /**
+   * The heartbeat interval, below `electionTicks`. At a third or less, one lost heartbeat starts no election.
+   */
   readonly heartbeatTicks: number;
-  /** Ticks a lease lasts, counted from the send of the round that earned it; 0 = no lease. */
+  /** The lease duration, counted from when the confirmed heartbeat round was sent. 0 disables leases. */
   readonly leaseTicks: number;
-  /** Ask before raising the term (thesis §9.6): a member that was cut off does not disturb the group on its return. */
+  /** Enables pre-vote (thesis §9.6), so that a member returning from a partition does not disrupt the group. */
   readonly preVote: boolean;
-  /** A leader that hears no quorum steps down (thesis §6.2). A lease needs it. */
+  /** Makes a leader step down when it cannot reach a quorum (thesis §6.2). Leases require this. */
   readonly checkQuorum: boolean;
-  /** A larger command is refused. */
+  /** Proposals larger than this are rejected. */
   readonly entryBytesMax: number;
-  /** Entries of one append; a single larger entry is sent alone. At least 1. */
+  /** The maximum size of the entries in one append, at least 1. A larger entry is sent alone. */
   readonly messageBytesMax: number;
-  /** Appends not acknowledged, per follower. At least 1; times messageBytesMax is what may pile up. */
+  /** The maximum number of unacknowledged appends per follower, at least 1. */
   readonly inflightMessagesMax: number;
-  /** The same in bytes of entries; exceeded by one message at most. */
+  /** The maximum bytes of unacknowledged entries per follower. One message may exceed the limit. */
   readonly inflightBytesMax: number;
-  /** Own entries not committed: beyond, proposals are refused as overloaded. One is always taken. */
+  /** A leader with this many uncommitted bytes rejects proposals as overloaded. It always accepts one entry. */
   readonly uncommittedBytesMax: number;
-  /** Recent entries kept in memory; older ones are asked for by `Ready.fetches`. */
+  /** The size of the in-memory window of recent entries. Older entries are read through `Ready.fetches`. */
   readonly windowBytesMax: number;
-  /** A leader whose persist batch or apply has not moved for this many ticks steps down. */
+  /** A leader steps down if its log write or state machine makes no progress for this many ticks. */
   readonly stalledTicksMax: number;
   /**
-   * Ticks after a restart during which no vote is granted (rule D03); 0 for a first start. As long as
-   * a promise to a leader lasts, electionTicks, when any member uses leases.
+   * For this many ticks after a restart, the replica grants no vote (D03); 0 for a first start. If any member
+   * uses leases, this must be `electionTicks`, the time for which a follower promises not to vote.
    */
   readonly silentTicks: number;
   /**
-   * A leader to whom nothing has happened for this many ticks lets the group fall quiet: no more
-   * heartbeats, and no elections, until something happens or `wake` is called (rule D05). 0 = never.
+   * After this many idle ticks, the leader makes the group quiet: heartbeats and elections stop until there
+   * is activity or `wake` is called (D05). 0 disables this.
    */
   readonly quietTicks: number;
-  /** A learner within this many entries of the last index, for one round, is promoted; -1: never. */
+  /** A learner is promoted if it lags by at most this many entries after a catch-up round. -1 disables this. */
   readonly promoteLagMax: number;
   /**
-   * Commits, or rounds for reads, after which a group saves messages for the rest of a tick (commit-pace.ts,
-   * quick-quorum.ts). At least 1; undefined: it never does.
+   * After this many commits or read rounds in one tick, the group sends fewer messages for the rest of the
+   * tick (commit-throttle.ts, read-quorum.ts). It must be at least 1; undefined disables this.
    */
   readonly busyAfter?: number | undefined;
-  /** Unsigned 32-bit seed: the only source of randomness. */
+  /** The unsigned 32-bit seed for election timeouts, which is the only source of randomness. */
   readonly seed: number;
 }
 
-/** What the Raft log gives back after a restart; for a new group see `newGroupState`. */
+/** The state that is loaded from the Raft log after a restart. `newGroupState` creates it for a new group. */
 export interface RestoredState {
-  /** Generation of this replica, for as long as it runs (D07). */
+  /** The forced-recovery generation of this replica. It is constant while the replica runs (D07). */
   readonly generation: Generation;
   readonly hardState: HardState;
-  /** First index of the log present; `firstIndex - 1` is the last index of the snapshot. */
+  /** The first index in the log. `firstIndex - 1` is the last index of the snapshot. */
   readonly firstIndex: LogIndex;
   /** Last index on disk, `firstIndex - 1` if the log is empty. */
   readonly lastIndex: LogIndex;
   /** Terms of [firstIndex - 1, lastIndex]; the first run covers firstIndex - 1. */
   readonly termRuns: readonly TermRun[];
-  /** Memberships in force, ascending; the first is the one at firstIndex - 1. */
+  /** The memberships in ascending index order, starting with the one in effect at `firstIndex - 1`. */
   readonly memberships: readonly MembershipAt[];
-  /** A suffix of the log for the window, possibly empty. */
+  /** The last entries of the log, to preload into memory. It may be empty. */
   readonly tail: readonly Entry[];
   /** Last index that the state machine has applied; committed entries after it are applied again. */
   readonly appliedIndex: LogIndex;
-  /** Restoring marker found (rule D15): do not campaign until a snapshot has been installed. */
+  /** True if a snapshot restore was interrupted. The replica does not campaign until it installs one (D15). */
   readonly restoring: boolean;
 }
 
-/** Adds learners or voters, removes members; carries the index it was based on (rule D06). */
+/** A request to add voters or learners and to remove members. */
 export interface MembershipChange {
-  /** Index of the membership this change was computed from: refused when another is in force. */
+  /**
+   * The index of the membership that this change is based on. The change is rejected if that is stale (D06).
+   */
   readonly basedOn: LogIndex;
   readonly addVoters: readonly Member[];
-  /** Learners; the leader turns them into voters itself once they caught up (`promoteLagMax`). */
+  /** Learners to add. The leader promotes them to voters once they have caught up (`promoteLagMax`). */
   readonly addLearners: readonly Member[];
   readonly remove: readonly ReplicaId[];
 }
 
 /**
- * - `appended`: in the leader's log as (term, index), and no more than that.
- * - `notLeader`: nothing happened; `leader` is where to ask, or `noReplica`.
- * - `refused`: nothing happened. `overloaded` and `transferring` pass with time, `membershipPending`
- *   with the change under way; `staleMembership` wants a change computed anew (rule D06);
- *   `tooLarge` and `invalidMembership` never pass.
+ * The immediate result of a proposal.
+ *
+ * - `appended`: the entry is in the leader's log at (term, index), but not yet committed.
+ * - `notLeader`: nothing was appended. `leader` is the replica to try, or `noReplica`.
+ * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are temporary.
+ *   `staleMembership` needs a recomputed change (D06). `tooLarge` and `invalidMembership` are permanent.
  */
 export type ProposeVerdict =
   | { readonly kind: 'appended'; readonly term: Term; readonly index: LogIndex }
@@ -111,19 +116,19 @@ export type ProposeVerdict =
         | 'invalidMembership';
     };
 
-/** What `readIndex` could do at once. `refused` and `notLeader`: no read state will follow. */
+/** The immediate result of `readIndex`. No read state follows after `refused` or `notLeader`. */
 export type ReadVerdict =
-  /** The answer comes in `Ready.readStates` under this context. */
+  /** The read index will arrive in `Ready.readStates` under the same context. */
   | { readonly kind: 'pending' }
-  /** Lease valid: read at this index, then check `leaseValid(term)` again before answering. */
+  /** The lease is valid: read at this index, then check `leaseValid(term)` again before replying. */
   | { readonly kind: 'lease'; readonly index: LogIndex; readonly term: Term }
   | { readonly kind: 'notLeader'; readonly leader: ReplicaId }
   | { readonly kind: 'refused'; readonly reason: 'overloaded' | 'noQuorumYet' };
 
-/** Learners are followers, too: their kind is in the membership. */
+/** The role of a replica. A learner has the role `follower`; only the membership marks it as a learner. */
 export type Role = 'follower' | 'preCandidate' | 'candidate' | 'leader';
 
-/** What the leader knows of one member. */
+/** A copy of the leader's replication progress for one member. */
 export interface ProgressView {
   readonly id: ReplicaId;
   readonly match: LogIndex;
@@ -133,12 +138,14 @@ export interface ProgressView {
   readonly recentlyActive: boolean;
 }
 
-/** A plain copy, for status output, metrics and invariants. */
+/** A copy of the state of a replica, for status output, metrics and invariant checks. */
 export interface RaftStatus {
   readonly id: ReplicaId;
   readonly role: Role;
   readonly generation: Generation;
-  /** A higher generation that was heard of: this replica takes part in nothing any more. 0: none. */
+  /**
+   * The higher generation that this replica has learned of, or 0. If set, the replica no longer participates.
+   */
   readonly outdatedBy: Generation;
   readonly term: Term;
   readonly vote: ReplicaId;
@@ -151,10 +158,10 @@ export interface RaftStatus {
   readonly membership: MembershipAt;
   readonly transferTo: ReplicaId;
   readonly restoring: boolean;
-  /** The group has fallen quiet, as far as this member knows. */
+  /** True if this replica believes that the group is quiet (idle, without heartbeats). */
   readonly quiet: boolean;
-  /** Empty unless leader. */
+  /** The replication progress of the other members. It is empty unless this replica is leader. */
   readonly progress: readonly ProgressView[];
-  /** Messages dropped, by reason. */
+  /** The number of dropped messages, by reason. */
   readonly dropped: Readonly<Record<string, number>>;
 }

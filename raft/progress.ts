@@ -1,43 +1,46 @@
 /**
- * What the leader knows of one other member, and how fast it may be fed.
+ * The leader's replication progress and flow control for one follower, as in etcd/raft's `Progress`.
  *
- * - `probe`: where the logs agree is not known: one append at a time.
- * - `replicate`: pipelined; `next` runs ahead of `match` within a window of messages and bytes.
- * - `snapshot`: its next entry is compacted away; nothing is sent until a snapshot is there.
+ * - `probe`: the matching index is unknown, so only one append is in flight.
+ * - `replicate`: appends are pipelined; `next` runs ahead of `match` within a message and byte limit.
+ * - `snapshot`: the follower needs compacted entries, so no appends are sent until it has a snapshot.
  *
- *   probe -> replicate      an answer shows where the logs agree
- *   replicate -> probe      a refusal, or a broken connection: something was lost on the way
- *   any -> snapshot         what it needs has left the log, or its state machine is gone
- *   snapshot -> probe       the transfer ended, well or not: it says itself where it is
- *   snapshot -> replicate   an acknowledgement shows that our log reaches back to what it has
+ * Transitions:
+ * - probe -> replicate: a reply shows where the logs match.
+ * - replicate -> probe: a rejection or a broken connection shows that an append was lost.
+ * - any -> snapshot: the needed entries are compacted, or the follower's state machine is unusable.
+ * - snapshot -> probe: the snapshot transfer succeeded or failed.
+ * - snapshot -> replicate: an acknowledgement shows that the leader's log can continue from there.
  *
- * Invariant: match < next, and match <= lastIndex. `match` is knowledge and decides commits; `next` is
- * a guess and only decides what is sent (paper, figure 2; pipelining, thesis §10.2.1).
+ * Invariant: match < next, and match <= lastIndex. `match` is confirmed and decides commits. `next` is an
+ * estimate and only decides which entries are sent (paper, figure 2; pipelining, thesis §10.2.1).
  */
 import type { LogIndex, ReplicaId } from './types.js';
 
-/** Lives as long as the leadership, or until its replica is removed. */
+/** The replication state of one follower. It lasts until the leader steps down or the follower is removed. */
 export class Progress {
   readonly id: ReplicaId;
   learner: boolean;
-  /** Known to be durable there and equal to ours. Rises only. */
+  /**
+   * The highest index known to be durable on the follower and to match the leader's log. It never decreases.
+   */
   match: LogIndex = 0;
-  /** The next entry to be sent. */
+  /** The index of the next entry to send to the follower. */
   next: LogIndex;
   state: 'probe' | 'replicate' | 'snapshot' = 'probe';
-  /** In `probe`: one is under way; sent again with the next heartbeat round. */
+  /** True while a probe is in flight. An unanswered probe is repeated after the next heartbeat round. */
   probing = false;
-  /** The heartbeat round in which it was sent. */
+  /** The heartbeat round in which the last probe was sent. */
   probeRound = 0;
-  /** A range of the log is being read for it. */
+  /** True while entries for this follower are being read from disk. */
   fetching = false;
-  /** Heard from since the last check of the quorum (thesis §6.2): any answer of this term counts. */
+  /** True if the follower has replied since the last quorum check (thesis §6.2). */
   active = false;
-  /** Highest heartbeat round it has answered in this term. */
+  /** The highest heartbeat round that the follower has acknowledged in this term. */
   round = 0;
-  /** Learner: last index when its present round of catching up began (thesis §4.2.1). */
+  /** The leader's last index when this learner's current catch-up round began (thesis §4.2.1). */
   catchUpTo: LogIndex = 0;
-  /** `replicate`: appends sent and not acknowledged, in order of their last index. */
+  /** The unacknowledged appends in the `replicate` state, ordered by their last index. */
   private readonly flying: { readonly last: LogIndex; readonly bytes: number }[] = [];
   private flyingBytes = 0;
 
@@ -48,8 +51,8 @@ export class Progress {
   }
 
   /**
-   * Nothing more for now. Both limits bound what a follower can find in its queue after a stall, and
-   * what is sent in vain after a refusal: with 256 messages of 64 KiB that is 16 MiB.
+   * Returns true if no further append may be sent now. The limits bound the follower's queue after a stall
+   * and the data wasted after a rejection; 256 messages of 64 KiB are 16 MiB.
    */
   isPaused(messagesMax: number, bytesMax: number): boolean {
     if (this.fetching || this.state === 'snapshot') return true;
@@ -57,7 +60,7 @@ export class Progress {
     return this.flying.length >= messagesMax || this.flyingBytes >= bytesMax;
   }
 
-  /** Optimistic: as if it had arrived. A probe is repeated from the same place instead. */
+  /** Records a sent append and advances `next` optimistically. A probe does not advance `next`. */
   sent(last: LogIndex, bytes: number): void {
     if (this.state === 'probe') {
       this.probing = true;
@@ -69,8 +72,8 @@ export class Progress {
   }
 
   /**
-   * An acknowledgement up to `index`. True when it says something new. Late and doubled ones lower
-   * nothing: what was durable there in this term still is (rule D01: no replica forgets and stays).
+   * Records an acknowledgement up to `index`, and returns true if it advanced `match`. Late or duplicate
+   * replies never lower `match`, because a replica does not lose durable entries under the same id (D01).
    */
   acknowledged(index: LogIndex): boolean {
     while (this.flying.length > 0 && (this.flying[0]?.last ?? 0) <= index) {
@@ -82,7 +85,7 @@ export class Progress {
     return true;
   }
 
-  /** What was in flight is taken for lost. Below `match` there is nothing left to find out. */
+  /** Switches to probing at `next`, but never at or below `match`. Appends in flight are treated as lost. */
   becomeProbe(next: LogIndex): void {
     this.clear();
     this.state = 'probe';
@@ -90,14 +93,14 @@ export class Progress {
     this.probing = false;
   }
 
-  /** The place is found: from here on it is fed without waiting for each answer. */
+  /** Switches to pipelined replication after the matching index has been found. */
   becomeReplicate(): void {
     this.clear();
     this.state = 'replicate';
     this.next = this.match + 1;
   }
 
-  /** Appends would be refused anyway, until the image has arrived. Heartbeats go on. */
+  /** Pauses appends until the follower has received a snapshot. Heartbeats continue. */
   becomeSnapshot(): void {
     this.clear();
     this.state = 'snapshot';

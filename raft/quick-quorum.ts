@@ -1,8 +1,10 @@
 /**
- * Whom a round for reads asks. A quorum is proof enough (thesis §6.4), so a leader with many rounds in a tick asks only the
- * followers that answered first the last time. For the others this looks like a lost message.
+ * Chooses the followers that receive a heartbeat round for reads. A quorum is enough to confirm leadership
+ * (thesis §6.4), so a leader with many rounds per tick contacts only the followers that replied first last
+ * time. To the other followers this looks like a lost message.
  *
- * If one of the chosen fails or stalls, the next tick asks all. So does the next round, once several are unanswered.
+ * If a chosen follower fails or stalls, the leader contacts all followers on the next tick, or in the next
+ * round once several rounds are unanswered.
  */
 import type { RaftOptions } from './options.js';
 import type { Progress } from './progress.js';
@@ -12,9 +14,9 @@ const unansweredMax = 2;
 export class QuickQuorum {
   private readonly options: RaftOptions;
   private peers: readonly Progress[] = [];
-  /** Rounds for reads in this tick. */
+  /** The number of heartbeat rounds started for reads in this tick. */
   private rounds = 0;
-  /** The last round that asked only some. */
+  /** The last round that was sent to only a subset of the followers. */
   private narrowRound = 0;
   private confirmedRound = 0;
 
@@ -22,7 +24,7 @@ export class QuickQuorum {
     this.options = options;
   }
 
-  /** Returns the followers to ask in this round; undefined: all. */
+  /** Returns the followers to contact in this round, or undefined to contact all. */
   choose(round: number): readonly Progress[] | undefined {
     const { busyAfter = Infinity } = this.options;
     if (++this.rounds <= busyAfter || round - 1 - this.confirmedRound > unansweredMax)
@@ -31,13 +33,13 @@ export class QuickQuorum {
     return this.peers;
   }
 
-  /** A quorum has just answered the round. */
+  /** Records that a quorum has confirmed `round`, and remembers which followers replied. */
   confirm(round: number, all: readonly Progress[]): void {
     this.confirmedRound = round;
     this.peers = all.filter((peer) => peer.round >= round);
   }
 
-  /** Returns whether all must be asked now. */
+  /** Starts a new tick. Returns true if a partial round is unconfirmed, so all followers must be contacted. */
   tick(): boolean {
     const isOverdue = this.narrowRound > this.confirmedRound;
     this.rounds = 0;

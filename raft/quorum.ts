@@ -1,23 +1,23 @@
 /**
- * The deciding rules, pure: which index (or round) a majority has reached, and how a vote stands;
- * over one set of voters, and over a joint configuration, where both sets must agree (paper §6).
+ * Quorum arithmetic: the highest index (or heartbeat round) that a majority has reached, and the result of a
+ * vote. In a joint configuration, both voter sets must agree (paper §6).
  *
- * All of Raft's safety rests on one property of these: any two quorums of a membership share a member,
- * and so do those of a joint one and of either of its sides. A client that was told of a decision is then
- * heard in the next. `test/raft/membership.property.test.ts` tries it for all quorums.
+ * Raft's safety relies on quorum intersection: any two quorums of a membership share a member, and so do the
+ * quorums of a joint configuration and of either of its halves. test/raft/membership.property.test.ts checks
+ * this for all quorums.
  */
 import type { Membership, ReplicaId } from './types.js';
 
-/** `pending`: the answers still missing can turn it either way. */
+/** The result of an election. It is `pending` while the missing votes could still decide it. */
 export type VoteResult = 'won' | 'lost' | 'pending';
 
-/** Preallocated: sorting a copy per acknowledgement was 7 times slower. */
+/** A reusable sort buffer. Sorting a fresh copy for each acknowledgement was 7 times slower. */
 const scratch: number[] = [];
 
 /** The highest number that more than half of the voters have reached or passed. */
 function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) => number): number {
   const count = voters.length;
-  // No voters, no restriction: the other half of a configuration that is not joint.
+  // An empty voter set (the outgoing set of a non-joint configuration) imposes no limit.
   if (count === 0) return Infinity;
   for (let n = 0; n < count; n++) {
     const id = voters[n];
@@ -30,14 +30,14 @@ function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) 
     }
     scratch[at] = value;
   }
-  // The majority's smallest member: at position floor(count / 2) of the descending order.
+  // In descending order, the value at position floor(count / 2) is the lowest one within a majority.
   return scratch[count >> 1] ?? 0;
 }
 
 /**
- * The highest number that a majority of each active voter set has reached; 0 with no voters at all.
- * Indexes for the commit (paper, figure 2, leaders), round numbers for reads: both only rise, so who
- * has reached a number has reached all below it. Learners are in neither set.
+ * Returns the highest value that a majority of each active voter set has reached, or 0 if there are no
+ * voters. The values are match indexes for commits (paper, figure 2) or heartbeat rounds for reads. Learners
+ * are not counted.
  */
 export function committedIndex(membership: Membership, reached: (id: ReplicaId) => number): number {
   const incoming = majorityReached(membership.incoming, reached);
@@ -46,7 +46,7 @@ export function committedIndex(membership: Membership, reached: (id: ReplicaId) 
   return both === Infinity ? 0 : both;
 }
 
-/** As soon as nothing that is missing can change it. */
+/** Tallies one voter set. The result is final as soon as the missing votes cannot change it. */
 function majorityVote(
   voters: readonly ReplicaId[],
   vote: (id: ReplicaId) => boolean | undefined,
@@ -65,8 +65,8 @@ function majorityVote(
 }
 
 /**
- * How a vote stands. `vote`: true granted, false refused, undefined no answer yet. Lost when one side
- * is lost: the other cannot outvote it (paper §6).
+ * Tallies an election. `vote` returns true for granted, false for denied and undefined for no reply yet. In a
+ * joint configuration, losing either voter set loses the election (paper §6).
  */
 export function voteResult(
   membership: Membership,

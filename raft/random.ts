@@ -1,16 +1,16 @@
 /**
- * The only source of randomness: a small generator (mulberry32) seeded at construction, so that a
- * member's behaviour is a function of its inputs and its seed.
+ * A small seeded pseudo-random generator (mulberry32). It is the only source of randomness in the core, so
+ * the behaviour of a replica is a function of its inputs and its seed.
  */
 export class Random {
   private state: number;
 
-  /** `seed`: unsigned 32-bit. */
+  /** `seed` is an unsigned 32-bit integer. */
   constructor(seed: number) {
     this.state = seed >>> 0;
   }
 
-  /** A whole number from 0 to bound - 1. */
+  /** Returns a random integer from 0 to `bound - 1`. */
   below(bound: number): number {
     this.state = (this.state + 0x6d2b79f5) >>> 0;
     let mixed = this.state;

@@ -1,12 +1,12 @@
 /**
- * The handle on one member of one group: inputs in, one `Ready` out. No I/O, no clock, no Promise.
+ * The interface to one member of a Raft group, modelled on `RawNode` in etcd/raft. It does no I/O, reads no
+ * clock and uses no Promise.
  *
- * Every input is one synchronous call that changes state and returns nothing or a small verdict;
- * what follows from it is gathered until `ready()` is asked. That is what makes batching free: all
- * proposals of one turn leave in one append, all reads of one turn share one round.
+ * Every input is a synchronous call, and its effects accumulate until the driver calls `ready()`. So all
+ * proposals of an event-loop tick share one append, and all its reads share one heartbeat round.
  *
- * This file also watches the driver: one persist batch at a time, entries applied in order and only
- * as fast as they are taken, and how long either has stood still.
+ * This file also paces the driver: one persist batch and one apply batch are in flight at a time, and a
+ * leader steps down if either stalls.
  */
 import { assert } from './assert.js';
 import { Core } from './core.js';
@@ -34,36 +34,34 @@ import {
 } from './types.js';
 
 /**
- * Handed out to be applied at once; the next portion comes when this one is applied. So the driver
- * holds at most one portion (or one entry, if that is larger) per group, and a follower that has a
- * million entries to apply still gets to answer heartbeats in between. A portion is applied in one go on
- * the event loop, some 20 us for a small put: with 1 MiB and more the loop stood still for 100 ms and
- * more under puts in batches (p99.9 of its delay 290 to 450 ms, now 40 to 50).
+ * The maximum size of one apply batch; a larger entry is applied alone. The next batch is handed out only
+ * after this one is applied, so a follower with a long backlog still answers heartbeats. Applying blocks the
+ * event loop for about 20 us per small put. With batches of 1 MiB or more, the p99.9 event-loop delay under
+ * batched puts was 290 to 450 ms, compared with 40 to 50 ms at this size.
  */
 const applyBytesMax = 64 * 1024;
 
 /**
- * One member. Not re-entrant and not shared: all calls come from one driver, none from within another.
- * After a RaftInvariantError out of any of them the state is undefined, and the member must not say
- * another word: throw it away together with its process.
+ * One member of a Raft group. It is not re-entrant, and all calls must come from one driver. After a
+ * RaftInvariantError its state is undefined, and the process must stop without sending further messages.
  */
 export class RawNode {
   private readonly replica: Replica;
   private readonly core: Core;
-  /** A persist batch is out: until it is reported, the next one gathers, and grows with the load. */
+  /** True while a persist batch is in flight. Meanwhile the next batch accumulates (group commit). */
   private persisting = false;
-  /** The tick in which it was handed out. */
+  /** The tick at which the persist batch in flight was handed to the driver. */
   private persistingSince = 0;
-  /** The tick in which the state machine last moved, or was last given something. */
+  /** The tick at which the state machine last made progress or was given entries. */
   private applyingSince = 0;
-  /** A read of the log for the state machine is out; there is never a second one. */
+  /** True while entries to apply are being read from disk. Only one such fetch is in flight. */
   private fetchingToApply = false;
-  /** Read from disk to be applied, not yet handed out. */
+  /** Entries that were read from disk and are waiting to be handed out for applying. */
   private fetchedToApply: readonly Entry[] = [];
 
   /**
-   * `state` is what the disk holds, or `newGroupState` for a replica that never ran. Throws
-   * RaftInvariantError for options or a state that cannot be.
+   * `state` comes from disk, or from `newGroupState` for a new replica. Throws RaftInvariantError for invalid
+   * options or an inconsistent state.
    */
   constructor(options: RaftOptions, state: RestoredState) {
     checkOptions(options);
@@ -71,47 +69,47 @@ export class RawNode {
     this.core = new Core(this.replica);
   }
 
-  /** Believes that it leads: true of a deposed one, too, until it hears of it. Proof is `readIndex`. */
+  /** True if this replica believes that it is leader. A deposed leader may too; only `readIndex` proves it. */
   get isLeader(): boolean {
     return this.core.role.kind === 'leader';
   }
 
-  /** Goes with every message of this replica; never changes while it runs (rule D07). */
+  /** The forced-recovery generation, which is sent with every message and is constant while running (D07). */
   get generation(): Generation {
     return this.replica.generation;
   }
 
-  /** See `RaftStatus.outdatedBy`. */
+  /** The higher generation that has replaced this replica's, or 0. */
   get outdatedBy(): Generation {
     return this.replica.outdatedBy;
   }
 
-  /** See `Replica.forgottenIndex`: the driver must stop. */
+  /** An acknowledged index that this replica's disk has lost, or 0. If set, the driver must stop. */
   get forgottenIndex(): LogIndex {
     return this.replica.forgottenIndex;
   }
 
-  /** The newest term it has heard of; rises only, and may be ahead of what is durable here. */
+  /** The current term. It never decreases, and may not be durable yet. */
   get term(): Term {
     return this.replica.term;
   }
 
-  /** The leader of `term` as far as known, or `noReplica`. A hint for redirects, never a proof. */
+  /** The known leader of the current term, or `noReplica`. It is only a hint for redirects. */
   get leader(): ReplicaId {
     return this.replica.leader;
   }
 
   /**
-   * One tick of time has passed. Call at an even pace: elections, heartbeats and leases count ticks,
-   * and nothing else in here knows of time.
+   * Advances the logical clock by one tick. Call it at a steady rate: elections, heartbeats and leases count
+   * ticks.
    */
   tick(): void {
     this.core.tick(this.isStalled());
   }
 
   /**
-   * A leader that can neither write nor apply is worse than none: it answers nothing, and its
-   * heartbeats keep everybody else from taking over. Something that moves slowly is not stalled.
+   * Returns true if the disk or state machine has made no progress for `stalledTicksMax`. A stalled leader
+   * must step down, because it serves nothing while its heartbeats prevent a new election.
    */
   private isStalled(): boolean {
     const { ticks, options, log } = this.replica;
@@ -122,41 +120,40 @@ export class RawNode {
   }
 
   /**
-   * Never throws on remote input: stale, foreign or malformed messages are dropped and counted.
-   * `generation`: the sender's, also for a message to itself. Left out it is that of a group that was
-   * never recovered: a driver that forgets it is not heard, and breaks nothing.
+   * Processes an incoming message. Stale, misaddressed and malformed messages are dropped and counted.
+   * `generation` is the sender's, also for a message to itself. It defaults to that of a group that was never
+   * recovered, so omitting it can only cause messages to be dropped.
    */
   step(message: Message, generation: Generation = 0): void {
     this.core.step(message, generation);
   }
 
-  /** Somebody who knows says that the group was recovered: see `RaftStatus.outdatedBy` (rule D07). */
+  /** Reports that the group was force-recovered. A higher generation makes this replica inactive (D07). */
   learnGeneration(generation: Generation): void {
     this.core.learnGeneration(generation);
   }
 
   /**
-   * Campaign now, without pre-vote (tests, and a first start of a single-member group). Does nothing
-   * on a leader, and on one that may not campaign: a learner, or a member without its state machine.
+   * Starts an election without a pre-vote, for tests and the first start of a single-member group. Does
+   * nothing on a leader, a learner, or a member without a usable state machine.
    */
   campaign(): void {
     this.core.campaign('candidate', false);
   }
 
   /**
-   * Campaign now, beginning with a pre-vote: an election timeout that comes early, and as harmless.
-   * For the birth of a group, in which everybody would wait for one.
+   * Starts a pre-vote as if the election timeout had expired. A newly bootstrapped group uses this to elect
+   * its first leader without waiting.
    */
   rehearseCampaign(): void {
     this.core.campaign('preCandidate', false);
   }
 
   /**
-   * Appends a command if this member leads. Refused if larger than `entryBytesMax`, while leadership
-   * is being handed over, and when too much is uncommitted; in all these cases nothing was appended,
-   * and the command can be offered again without harm. `appended` promises nothing yet: the entry counts once
-   * it comes back in `Ready.committed` with the same term, and may be truncated before (rule D04).
-   * The bytes are the entry's from here on; the giver must not touch them again.
+   * Appends a command if this replica is leader. Rejects it, without appending, if it exceeds
+   * `entryBytesMax`, during a leadership transfer, or if too many bytes are uncommitted. An appended entry
+   * may still be truncated; it is committed only when it appears in `Ready.committed` with the same term
+   * (D04). The caller must not modify `payload` afterwards.
    */
   propose(payload: Uint8Array): ProposeVerdict {
     const { role } = this.core;
@@ -166,9 +163,9 @@ export class RawNode {
   }
 
   /**
-   * Begins a change of membership if this member leads; see `MembershipChange` and the README. It is in
-   * force as soon as this returns `appended`, and done when the membership is no longer joint and its
-   * index is committed. Nothing but time and a quorum on both sides is needed for that.
+   * Starts a membership change if this replica is leader. The change takes effect as soon as it is appended,
+   * and is complete when a non-joint membership is committed. Completion needs a quorum of both the old and
+   * the new voters.
    */
   proposeMembership(change: MembershipChange): ProposeVerdict {
     const { role } = this.core;
@@ -178,31 +175,29 @@ export class RawNode {
   }
 
   /**
-   * Asks from which index on the state machine is new enough for a read that begins now (thesis §6.4).
-   * Works on leader and follower; a follower asks its leader and forwards the answer. `pending` is
-   * followed by exactly one read state with this context, unless the process dies.
+   * Requests the index that the state machine must reach to serve a linearizable read (thesis §6.4). A
+   * follower forwards the request to its leader. After `pending`, exactly one read state with this context
+   * follows.
    *
-   * `context`: 1 to 256 characters, unique on this replica forever (rule D08): answers are matched by
-   * it alone, and a late one to an earlier use would let a read through with an index that is too low.
-   * `allowLease` false: prove leadership by messages also while a lease would do.
+   * `context` has 1 to 256 characters and must never be reused on this replica (D08), or a late reply could
+   * release a read at a stale index. With `allowLease` false, leadership is always confirmed by heartbeats.
    */
   readIndex(context: string, allowLease = true): ReadVerdict {
     return this.core.readIndex(context, allowLease);
   }
 
   /**
-   * No read that this leader confirms is answered by a state before `index`, here or on a follower: what
-   * the state machine says at the beginning of an office holds for all who read under it.
+   * Makes this leader confirm no read, local or forwarded, with a read index below `index`. The state machine
+   * uses this so that all reads of a term see the entry that it proposes at the start of that term.
    */
   serveReadsFrom(index: LogIndex): void {
     if (this.core.role.kind === 'leader') this.core.role.serveReadsFrom(index);
   }
 
   /**
-   * Time that passed without `tick()`, in ticks: a stalled loop makes up for no tick, so that its own
-   * stall starts no election, ends no promise and makes no disk look hung; but a lease has aged
-   * meanwhile (R30), and this ages it. Call before every use of a lease. Throws RaftInvariantError
-   * unless `ticks` is a count.
+   * Reports ticks that passed without `tick()` calls during an event-loop stall. They age only the lease
+   * (R30), so a stall starts no election and does not make the disk look hung. Call this before every use of
+   * the lease. Throws RaftInvariantError unless `ticks` is a non-negative integer.
    */
   elapse(ticks: number): void {
     assert(
@@ -212,36 +207,38 @@ export class RawNode {
     this.replica.missedTicks += ticks;
   }
 
-  /** The group has fallen quiet: no heartbeats, no elections (rule D05; see `RaftOptions.quietTicks`). */
+  /**
+   * True while the idle group is quiet, without heartbeats or elections (D05; see `RaftOptions.quietTicks`).
+   */
   get isQuiet(): boolean {
     const { role } = this.core;
     return (role.kind === 'leader' || role.kind === 'follower') && role.quiet;
   }
 
   /**
-   * Ends the quiet, here and, through the leader, everywhere. To be called when a node may be lost on
-   * which the group has a member: in a quiet group no other member would notice (rule D05).
+   * Resumes heartbeats and election timers in a quiet group. The driver must call this when a node with a
+   * member of the group may be down, because a quiet group cannot detect that (D05).
    */
   wake(): void {
     this.core.wake();
   }
 
-  /** The membership in force at an applied index (for the head of a snapshot). */
+  /** Returns the membership in effect at an applied index, for the metadata of a snapshot. */
   membershipAt(index: LogIndex): MembershipAt {
     return this.replica.membershipBefore(index);
   }
 
-  /** The membership in force now, committed or not. */
+  /** The current membership, which may be uncommitted. */
   get membership(): MembershipAt {
     return this.replica.membershipAt;
   }
 
-  /** The state machine is not usable: a snapshot is awaited or being installed. */
+  /** True while the state machine is unusable because a snapshot is awaited or being installed. */
   get restoring(): boolean {
     return this.replica.needsSnapshot || this.replica.restoring !== undefined;
   }
 
-  /** What is known here to be committed: never too high, and on a follower usually a little low. */
+  /** The highest index known to be committed. On a follower it usually lags slightly. */
   get commitIndex(): LogIndex {
     return this.replica.log.commitIndex;
   }
@@ -257,10 +254,10 @@ export class RawNode {
   }
 
   /**
-   * Lease only: may a read that was begun in `term` still be answered now? (D03, R30) To be asked after
-   * the state machine was read and with nothing between it and the answer: the process may have stood
-   * still since `readIndex`, and somebody else may lead. The term is asked for since this member can
-   * have lost its leadership and won another one, whose lease says nothing about the old commit index.
+   * Returns true if a lease read that started in `term` may still be answered (D03, R30). Call this after
+   * reading the state machine and directly before replying, because the process may have paused since
+   * `readIndex`. The term is needed because a lease from a later term says nothing about the old commit
+   * index.
    */
   leaseValid(term: Term): boolean {
     const { role } = this.core;
@@ -268,16 +265,16 @@ export class RawNode {
   }
 
   /**
-   * Hands leadership to `to`, or to the best follower for `noReplica` (thesis §3.10). False when
-   * impossible: not leader, not a voter of the incoming side, or itself. True promises an attempt:
-   * proposals are refused until it has ended, at the latest after `electionTicks`.
+   * Starts transferring leadership to `to`, or to the most up-to-date follower for `noReplica` (thesis
+   * §3.10). Returns false if this replica is not leader or the target is not another incoming voter.
+   * Proposals are rejected until the attempt ends, at the latest after `electionTicks`.
    */
   transferLeadership(to: ReplicaId): boolean {
     const { role } = this.core;
     return role.kind === 'leader' && role.transferLeadership(to);
   }
 
-  /** Cheap: is there anything in `ready()`? */
+  /** Returns true if `ready()` has work for the driver. This check is cheap. */
   hasReady(): boolean {
     const { replica } = this;
     const { role } = this.core;
@@ -289,7 +286,7 @@ export class RawNode {
     return role.kind === 'leader' && role.needsFlush;
   }
 
-  /** A commit index that rose is not in here: it is a hint, and not worth a sync of its own. */
+  /** Returns true if a persist batch is due. A new commit index alone is only a hint and not worth a sync. */
   private hasToPersist(): boolean {
     const { replica } = this;
     return (
@@ -301,8 +298,8 @@ export class RawNode {
   }
 
   /**
-   * Nothing is applied on top of a state machine that is not there, nor while one portion is out. What
-   * is committed but not durable here waits, too (`appliable`, rule D12).
+   * Returns true if committed entries can be handed out. That needs a usable state machine, no apply batch in
+   * flight, and entries that are durable locally (D12).
    */
   private hasToApply(): boolean {
     const { log, needsSnapshot, restoring } = this.replica;
@@ -315,12 +312,9 @@ export class RawNode {
   }
 
   /**
-   * What is to be done now, for the driver to do in the order of the fields; see `ready.ts`. Sends
-   * of a leader are decided here and not at each input, so that one turn makes one append.
-   *
-   * Everything in it is handed over for good: what the driver loses of it is lost as if the network or
-   * the disk had lost it. The leader's sends are decided first: what they ask for (a fetch, a
-   * snapshot) belongs into this same Ready.
+   * Returns the pending work, which the driver handles in the order of the fields (see ready.ts). Each item
+   * is handed out only once. The leader is flushed first, so that all inputs since the last call share one
+   * append, and the resulting fetches and snapshot requests are in the same Ready.
    */
   ready(): Ready {
     const { replica } = this;
@@ -353,9 +347,8 @@ export class RawNode {
     'hardState' | 'entries' | 'logReset' | 'messagesAfterPersist'
   > {
     const { replica } = this;
-    // Two writes at once could reach the disk in any order, and a completion would not say which.
-    // Promises that gather meanwhile wait with the next batch, whether or not they need it: kept in
-    // order, none of them can overtake the state that it was made in.
+    // Allow only one batch in flight, because concurrent writes could reach the disk in any order. Messages
+    // queued meanwhile wait for the next batch, so that none overtakes the state that it depends on.
     if (this.persisting) return nothingToPersist;
     const { logReset } = replica;
     const entries = replica.log.takeUnpersisted();
@@ -365,7 +358,7 @@ export class RawNode {
     replica.messagesAfterPersist = [];
     replica.logReset = undefined;
     if (!withBatch && hardState === undefined) {
-      // Everything they promise is durable already: nothing to wait for.
+      // The state that these messages depend on is already durable, so send them now.
       for (const message of messagesAfterPersist) replica.messages.push(message);
       return nothingToPersist;
     }
@@ -375,8 +368,8 @@ export class RawNode {
   }
 
   /**
-   * The next entries to apply. Never more than one portion ahead of the state machine, so that the
-   * driver's queue is bounded by `applyBytesMax` however fast the group commits.
+   * Returns the next batch of entries to apply. Only one batch is in flight, so `applyBytesMax` bounds the
+   * driver's queue however fast the group commits.
    */
   private takeCommitted(): readonly Entry[] {
     const { log } = this.replica;
@@ -390,7 +383,7 @@ export class RawNode {
     return committed;
   }
 
-  /** What came from the disk; a snapshot that was installed meanwhile may have overtaken some. */
+  /** Returns the entries fetched from disk, except those that a snapshot has covered in the meantime. */
   private takeFetched(): readonly Entry[] {
     const { log } = this.replica;
     const fetched = this.fetchedToApply;
@@ -400,7 +393,7 @@ export class RawNode {
     );
   }
 
-  /** From memory if they are there still; else they are asked for, and come with a later Ready. */
+  /** Returns entries to apply from memory. If they were evicted, requests a fetch and returns none. */
   private windowToApply(): readonly Entry[] {
     const { log, fetches } = this.replica;
     const from = log.applyingIndex + 1;
@@ -418,13 +411,12 @@ export class RawNode {
   }
 
   /**
-   * The persist batch of the last `ready()` is durable. `last` is the (term, index) of its last
-   * entry (or of its log reset), undefined if it held only a hard state. Throws RaftInvariantError
-   * when none is out. To be called for a Ready with a hard state, entries or a log reset, and only
-   * then; after its `messagesAfterPersist` were sent or before, which makes no difference.
+   * Reports that the persist batch in flight is durable. `last` identifies its last entry or its log reset,
+   * and is undefined if it held only a hard state. Call this only for a Ready with a hard state, entries or a
+   * log reset, before or after sending its `messagesAfterPersist`; otherwise it throws RaftInvariantError.
    *
-   * There is no way to report a failure: after a failed sync the content of the disk is unknown, so the
-   * driver stops the process, and a restart reads what is really there.
+   * A failure cannot be reported: after a failed sync the disk contents are unknown, so the driver stops the
+   * process.
    */
   persisted(last: EntryId | undefined): void {
     assert(this.persisting, () => 'persisted() answers a batch that is out');
@@ -434,26 +426,25 @@ export class RawNode {
   }
 
   /**
-   * The state machine has everything up to `index`; it need not be durable there, the log is. Partial
-   * progress is fine. Throws RaftInvariantError beyond what was handed out.
+   * Reports that the state machine has applied all entries up to `index`, not necessarily durably. Partial
+   * progress is allowed. Throws RaftInvariantError if `index` was not handed out.
    */
   applied(index: LogIndex): void {
     const { log } = this.replica;
-    // A batch that was under way when a snapshot was installed.
+    // Ignore a batch that was in flight when a snapshot was installed.
     if (index < log.appliedIndex) return;
     log.appliedTo(index);
     this.applyingSince = this.replica.ticks;
   }
 
-  /** The state machine works on what it was given, and gets on: it is slow, not stalled. */
+  /** Reports that the state machine is slow but making progress, which resets the stall timer. */
   stillApplying(): void {
     this.applyingSince = this.replica.ticks;
   }
 
   /**
-   * The answer to one of `Ready.fetches`: entries from `fetch.from` on, as many as were read. None
-   * says that the log has been compacted beyond it meanwhile, which ends in a snapshot for `send`
-   * and breaks an invariant for `apply`.
+   * Delivers the result of one of `Ready.fetches`: entries from `fetch.from` on. An empty result means that
+   * they were compacted, which triggers a snapshot for `send` and violates an invariant for `apply`.
    */
   entriesFetched(
     fetch: { readonly purpose: 'send' | 'apply'; readonly to: ReplicaId; readonly from: LogIndex },
@@ -464,7 +455,7 @@ export class RawNode {
       this.fetchingToApply = false;
       // A snapshot was installed meanwhile.
       if (fetch.from !== this.replica.log.applyingIndex + 1) return;
-      // Nothing unapplied is ever compacted: without an answer the same question would come forever.
+      // Unapplied entries are never compacted, and an empty result would repeat this fetch endlessly.
       assert(entries.length > 0, () => `entry ${fetch.from} to apply is not in the log on disk`);
       this.fetchedToApply = entries;
     } else if (role.kind === 'leader') {
@@ -473,9 +464,8 @@ export class RawNode {
   }
 
   /**
-   * The message that offers a snapshot to `to`, in the current term; undefined if not leader. Asked for
-   * when the image is ready, which may be long after `snapshotsWanted`: in an old term it would be
-   * taken for the word of a deposed leader.
+   * Creates the snapshot message for `to` in the current term, or returns undefined if not leader. Call this
+   * only when the snapshot is ready, because the term may have changed since `snapshotsWanted`.
    */
   snapshotMessage(to: ReplicaId, snapshot: SnapshotMeta): Message | undefined {
     const { id: from, term } = this.replica;
@@ -483,8 +473,8 @@ export class RawNode {
   }
 
   /**
-   * The transfer to `to` ended: all bytes arrived, or not. Only then is it offered another one, so
-   * each of `snapshotsWanted` must come to this in the end, also when no image could be made.
+   * Reports that a snapshot transfer succeeded or failed. The driver must call this for each of
+   * `snapshotsWanted`, even if no snapshot could be created; until then the follower gets no other snapshot.
    */
   snapshotSent(result: {
     readonly to: ReplicaId;
@@ -496,35 +486,35 @@ export class RawNode {
   }
 
   /**
-   * The restore asked for by `Ready.restore` ended; `ok` false: ask for another snapshot. With `ok` the
-   * image must be durable already, its applied index included: the log reset follows it and never goes
-   * ahead (rule D15, steps 3 and 4). Ignored for a snapshot other than the one being restored.
+   * Reports the result of `Ready.restore`. On failure, the replica requests another snapshot. On success, the
+   * restored state and its applied index must already be durable, because the log reset follows (D15). A
+   * result for another snapshot is ignored.
    */
   restored(snapshot: SnapshotMeta, ok: boolean): void {
     this.core.onRestored(snapshot, ok);
   }
 
   /**
-   * The log on disk now begins at `firstIndex` (paper §7). Allowed up to the applied index + 1, throws
-   * RaftInvariantError beyond; the driver stays below what the state machine has *durably* (D14).
-   * How many entries to keep for slow followers is its choice: below, they cost a snapshot.
+   * Reports that the log on disk now starts at `firstIndex` (paper §7). Throws RaftInvariantError beyond the
+   * applied index + 1. The driver must also keep all entries after the durably applied index (D14), and may
+   * keep more to spare slow followers a snapshot.
    */
   compacted(firstIndex: LogIndex): void {
     this.replica.compact(firstIndex);
   }
 
-  /** The replica's node became unreachable: its progress falls back to probing. Only a hint. */
+  /** Reports that the node of `replica` is unreachable, so that the leader falls back to probing it. */
   unreachable(replica: ReplicaId): void {
     const { role } = this.core;
     if (role.kind === 'leader') role.replication.unreachable(replica);
   }
 
-  /** The term of an index that is in the log, or the one just before its first; else undefined. */
+  /** Returns the term at `index`, or undefined outside the range from `firstIndex - 1` to `lastIndex`. */
   termAt(index: LogIndex): Term | undefined {
     return this.replica.log.termAt(index);
   }
 
-  /** A copy of what can be seen from outside. Costs O(members): for status, metrics and tests. */
+  /** Returns a copy of this replica's state, for status output, metrics and tests. The cost is O(members). */
   status(): RaftStatus {
     const { replica } = this;
     const { log } = replica;
@@ -559,7 +549,7 @@ const nothingToPersist = {
   messagesAfterPersist: [],
 } as const;
 
-/** Relations between options that the rules rely on. Values out of range are the caller's own check. */
+/** Checks the relations between options that safety relies on. The caller checks their ranges. */
 function checkOptions(options: RaftOptions): void {
   const { electionTicks, heartbeatTicks, leaseTicks } = options;
   assert(
@@ -567,14 +557,14 @@ function checkOptions(options: RaftOptions): void {
     () => `heartbeatTicks ${heartbeatTicks} must lie below electionTicks ${electionTicks}`,
   );
   assert(options.quietTicks >= 0, () => `quietTicks ${options.quietTicks} must not be negative`);
-  // Followers wait at least electionTicks by their clock; ours may run slower (R31, R33). What is
-  // left between the two is the drift that clocks may have: the README has the arithmetic.
+  // Followers wait at least electionTicks on their own clocks, which may run faster than ours (R31, R33). The
+  // difference is the allowed clock drift; the README gives the formula.
   assert(
     leaseTicks < electionTicks,
     () => `leaseTicks ${leaseTicks} must lie below electionTicks ${electionTicks}`,
   );
-  // A lease rests on voters that ignore candidates while they hear a leader, which check-quorum
-  // switches on, and on a leader that steps down when it hears no other member.
+  // A lease needs check-quorum, which makes voters ignore candidates while they hear from a leader, and makes
+  // an isolated leader step down.
   assert(leaseTicks === 0 || options.checkQuorum, () => 'a lease needs check-quorum');
   assert(
     options.messageBytesMax >= 1 && options.inflightMessagesMax >= 1,

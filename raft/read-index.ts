@@ -1,52 +1,53 @@
 /**
- * Reads that wait for proof that this leader still leads (thesis §6.4).
+ * ReadIndex and leader leases: linearizable reads without a log entry (thesis §6.4).
  *
- * All reads that arrive between two `ready()` join one round: a heartbeat with the round's number to
- * everybody. The round is confirmed once a quorum of every active configuration has answered it or
- * a later one. A read's index is the commit index at the moment its round began, never a later
- * round's (R34), and acknowledgements of earlier rounds prove nothing for it.
+ * All reads that arrive between two `ready()` calls share one numbered round of heartbeats. The round is
+ * confirmed when a quorum of each active configuration has acknowledged it or a later round. The read index
+ * is the commit index at the start of that round (R34). Replies to earlier rounds do not count.
  *
- * Linearizable, since: every write answered before the read arrived was committed before that moment
- * by us, or by an earlier leader, and then lies below our no-op; and no newer leader was elected before
- * it, or the quorum would have known. Nothing is written to the log, and no clock is asked.
+ * This is linearizable: every write acknowledged before the read arrived was committed either by this leader
+ * or by an earlier one, and so lies at or below the read index. No newer leader existed at that time, or the
+ * quorum would have rejected the heartbeats. ReadIndex does not depend on clocks.
  */
 import type { LogIndex, ReplicaId } from './types.js';
 
-/** Reads waiting on one member: 65,536 contexts of some 30 bytes stay below 4 MiB. */
+/** The maximum number of pending reads per replica. 65,536 contexts of about 30 bytes stay below 4 MiB. */
 export const readsMax = 65_536;
 
-/** A read that has no index yet, or an index that is not proved yet. */
+/** A read that is waiting for its read index to be assigned or confirmed. */
 export interface WaitingRead {
   readonly context: string;
-  /** Who asked: this replica, or the follower that forwarded it. */
+  /** The replica that requested the read: the leader itself or a follower. */
   readonly from: ReplicaId;
 }
 
-/** Reads that were gathered before one round of heartbeats left, and share its fate. */
+/** A heartbeat round together with the reads that it will confirm. */
 interface Round {
   readonly number: number;
   readonly index: LogIndex;
   readonly reads: readonly WaitingRead[];
 }
 
-/** The reads of one leadership: gathered, then in a round, then released or given back. */
+/**
+ * Tracks the pending reads of one leader. Reads are queued, assigned to a round, then confirmed or rejected.
+ */
 export class ReadRounds {
-  /** Not yet in a round; also those that wait for the first commit of the term. */
+  /** Reads that are not yet assigned to a round, including those that wait for the term's first commit. */
   private gathered: WaitingRead[] = [];
-  /** By ascending number. Each holds at least one read, so `readsMax` bounds them, too. */
+  /** Unconfirmed rounds in ascending order. Each has at least one read, so `pendingReadsMax` bounds them. */
   private readonly rounds: Round[] = [];
 
-  /** No read waits. */
+  /** True if no read is pending. */
   get isEmpty(): boolean {
     return this.gathered.length === 0 && this.rounds.length === 0;
   }
 
-  /** Reads that want a round to begin. */
+  /** True if some reads are waiting for a new heartbeat round. */
   get hasGathered(): boolean {
     return this.gathered.length > 0;
   }
 
-  /** Number of all waiting reads, for `readsMax`. */
+  /** The number of pending reads, which `pendingReadsMax` limits. */
   get length(): number {
     return this.rounds.reduce((sum, round) => sum + round.reads.length, this.gathered.length);
   }
@@ -55,13 +56,13 @@ export class ReadRounds {
     this.gathered.push(read);
   }
 
-  /** `index`: the commit index now, with the heartbeats of round `number` about to leave. */
+  /** Assigns the queued reads to round `number`. `index` is the commit index before its heartbeats are sent. */
   begin(number: number, index: LogIndex): void {
     this.rounds.push({ number, index, reads: this.gathered });
     this.gathered = [];
   }
 
-  /** Rounds up to and including `number` are confirmed: their reads, in order of arrival. */
+  /** Releases the reads of all rounds up to and including `number`, in order of arrival. */
   confirm(number: number, release: (read: WaitingRead, index: LogIndex) => void): void {
     while (this.rounds.length > 0 && (this.rounds[0]?.number ?? Infinity) <= number) {
       const round = this.rounds.shift();
@@ -69,7 +70,7 @@ export class ReadRounds {
     }
   }
 
-  /** Leadership is lost: these can no longer be confirmed. */
+  /** Removes and returns all pending reads. Called when the leader steps down. */
   takeAll(): readonly WaitingRead[] {
     const all = [...this.rounds.flatMap((round) => round.reads), ...this.gathered];
     this.rounds.length = 0;
@@ -79,37 +80,40 @@ export class ReadRounds {
 }
 
 /**
- * The leader's lease: until when no other leader can have been elected (thesis §6.4.1). Counted in
- * ticks from the *send* of a round that a quorum answered (R32), shorter than an election timeout by
- * the drift that clocks may have (R31).
+ * The leader lease: a period during which no other leader can be elected (thesis §6.4.1). It is counted from
+ * when a confirmed heartbeat round was sent (R32), and is shorter than an election timeout by the allowed
+ * clock drift (R31).
  *
- * Who answered the round promised to vote for no other member for an election timeout,
- * from a moment after its send. Any new leader needs one of them. So until the lease ends, the commit
- * index here is the highest there is, and a read may be answered without asking anybody.
+ * Each follower that acknowledged the round refuses to vote for an election timeout, and a new leader would
+ * need one of those votes. So while the lease lasts, the local commit index is the highest in the group, and
+ * reads need no messages.
  *
- * The promise outlives what followers may forget: a restarted one keeps silent for as long (D03). It
- * is broken by one thing only, TimeoutNow, and the leader sends that itself.
+ * A restarted follower also refuses to vote for that long (D03). Only TimeoutNow overrides the promise, and
+ * the leader sends that itself.
  */
 export class Lease {
   private readonly leaseTicks: number;
-  /** Rounds not yet confirmed, ascending; check-quorum bounds how long they can gather. */
+  /** The send ticks of unconfirmed rounds, ascending. Check-quorum limits how many can accumulate. */
   private readonly sent: { readonly round: number; readonly tick: number }[] = [];
-  /** Never goes back: a late answer to an older round ends no lease. */
+  /** The tick at which the lease expires. A late reply to an older round never lowers it. */
   private untilTick = 0;
-  /** TimeoutNow was sent in this term: the receiver may be leader before the lease ends (D03). */
+  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the lease (D03). */
   private ended = false;
 
-  /** 0: there is none, ever. */
+  /** A `leaseTicks` of 0 disables the lease. */
   constructor(leaseTicks: number) {
     this.leaseTicks = leaseTicks;
   }
 
-  /** `tick` may be early, never late: a lease that begins too early ends too early. */
+  /**
+   * Records when a round was sent. `tick` may be too early, which only shortens the lease, but never too
+   * late.
+   */
   roundSent(round: number, tick: number): void {
     if (this.leaseTicks > 0) this.sent.push({ round, tick });
   }
 
-  /** A quorum has answered `round` or later ones, in each active configuration (D03). */
+  /** Extends the lease after a quorum of each active configuration has acknowledged `round` (D03). */
   roundConfirmed(round: number): void {
     let last: number | undefined;
     while (this.sent.length > 0 && (this.sent[0]?.round ?? Infinity) <= round)
@@ -117,18 +121,18 @@ export class Lease {
     if (last !== undefined) this.untilTick = Math.max(this.untilTick, last + this.leaseTicks);
   }
 
-  /** Over for now: a group that falls quiet has none (rule D03). The next confirmed round begins another. */
+  /** Expires the lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
   lapse(): void {
     this.sent.length = 0;
     this.untilTick = 0;
   }
 
-  /** For the rest of the term, also when the transfer fails: TimeoutNow may arrive at any time. */
+  /** Disables the lease for the rest of the term, because a sent TimeoutNow may arrive at any time. */
   end(): void {
     this.ended = true;
   }
 
-  /** `tick` must not be early: see `Replica.now`. */
+  /** Returns true if the lease holds at `tick`, which must not lag behind real time (see `Replica.now`). */
   isValid(tick: number): boolean {
     return !this.ended && this.leaseTicks > 0 && tick < this.untilTick;
   }

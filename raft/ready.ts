@@ -1,75 +1,73 @@
 /**
- * What the core wants done. The driver asks with `RawNode.ready()`, does it in the order of the
- * fields, and reports back with the completions of `RawNode`.
+ * The output of the Raft core, modelled on `Ready` in etcd/raft. The driver calls `RawNode.ready()`, handles
+ * the fields in their order, and reports completions through methods of `RawNode`.
  *
- * One *persist batch* (hardState, entries, logReset) is in flight at a time: until the driver has
- * called `persisted()` for it, `ready()` leaves these fields and `messagesAfterPersist` empty;
- * everything else keeps flowing, so that heartbeats and appends never wait for this disk
- * (thesis §10.2.1).
+ * Only one persist batch (hardState, entries, logReset) is in flight at a time. Until the driver calls
+ * `persisted()`, `ready()` leaves these fields and `messagesAfterPersist` empty. All other output continues,
+ * so heartbeats and appends never wait for the local disk (thesis §10.2.1).
  *
- * A crash may fall between any two of the duties. What was not done is then lost like a message: the
- * core has not promised anything about it yet, since promises are among the duties and come after what
- * they are about.
+ * A crash between any two steps is safe. The remaining steps are lost like dropped messages, and every vote
+ * or acknowledgement is sent only after the write that it depends on.
  */
 import type { Entry, HardState, LogIndex, ReplicaId, SnapshotMeta, Term } from './types.js';
 import type { Message } from './message.js';
 
-/** (term, index) of an entry; also names a completion, so that a late one is recognised. */
+/** Identifies a log entry by term and index. Completions carry it, so that stale ones can be detected. */
 export interface EntryId {
   readonly term: Term;
   readonly index: LogIndex;
 }
 
 /**
- * Entries wanted from the Raft log, because they are below the window in memory: for a slow
- * follower (`purpose: 'send'`) or to be applied after a restart (`purpose: 'apply'`). Answer with
- * `entriesFetched`; fewer entries than asked are fine, none means "compacted away meanwhile".
+ * A request to read entries that are no longer in memory from the Raft log, either for a slow follower
+ * (`purpose: 'send'`) or to apply them after a restart (`purpose: 'apply'`). The driver responds with
+ * `entriesFetched`. It may return fewer entries than requested, and returns none if they were compacted.
  */
 export interface Fetch {
   readonly purpose: 'send' | 'apply';
   /** The follower for `send`; `noReplica` for `apply`. */
   readonly to: ReplicaId;
   readonly from: LogIndex;
-  /** Inclusive. */
+  /** The last index to read, inclusive. */
   readonly last: LogIndex;
   readonly bytesMax: number;
 }
 
 /**
- * A read may be answered from the state machine once it has applied `index`. `index` is
- * `undefined` when the read was refused (not leader any more, leader unknown): ask again elsewhere.
+ * The result of a ReadIndex request: the read may be served once the state machine has applied `index`. An
+ * undefined `index` means that the read was rejected because the leader changed or is unknown.
  */
 export interface ReadState {
   readonly context: string;
   readonly index: LogIndex | undefined;
 }
 
-/** All lists are the driver's from here on; their elements are shared, and no one changes them. */
+/** One batch of work for the driver. The driver owns the arrays, but must not modify their elements. */
 export interface Ready {
-  /** Send now, in any order; may be lost. Never addressed to this replica. */
+  /** Messages to send immediately, in any order. They may be lost, and none is addressed to this replica. */
   readonly messages: readonly Message[];
   /**
-   * Append to the Raft log, synced together with `entries` and `logReset`. With `logReset` it is kept or
-   * lost as one: its commit index may lie in what the reset brings.
+   * The hard state to write, synced together with `entries` and `logReset`. It must be atomic with
+   * `logReset`, because its commit index may lie within the snapshot.
    */
   readonly hardState: HardState | undefined;
-  /** Entries at or above the first of these indexes are replaced by these. */
+  /** Entries to append to the Raft log. They replace any stored entries from their first index on. */
   readonly entries: readonly Entry[];
-  /** The state machine was restored: the log now begins after `logReset.index`, and is empty. */
+  /** Set after a snapshot was restored: the Raft log must be emptied and restart after `logReset.index`. */
   readonly logReset: SnapshotMeta | undefined;
   /**
-   * Send only after that batch is durable: each is a promise about this disk. One addressed to this
-   * replica itself (its own vote) goes back in through `step()`.
+   * Messages to send only after the persist batch is durable. A message addressed to this replica (its own
+   * vote) must be passed back to `step()`.
    */
   readonly messagesAfterPersist: readonly Message[];
-  /** Apply in order, then `applied(index)`. Always persisted here, never above the commit index. */
+  /** Committed and locally durable entries. The driver applies them in order, then calls `applied(index)`. */
   readonly committed: readonly Entry[];
-  /** Release each once the applied index has reached its own; refused ones at once. */
+  /** Reads to serve once their index is applied. Rejected reads are completed immediately. */
   readonly readStates: readonly ReadState[];
-  /** Each is answered by `entriesFetched`, once. */
+  /** Requests to read entries from disk. The driver calls `entriesFetched` exactly once for each. */
   readonly fetches: readonly Fetch[];
-  /** Followers that need a snapshot: send one at least as new as the log's first index - 1. */
+  /** Followers that need a snapshot. The snapshot must reach at least the log's first index - 1. */
   readonly snapshotsWanted: readonly ReplicaId[];
-  /** A snapshot was accepted: restore the state machine from it, then `restored()`. */
+  /** A snapshot to restore into the state machine. The driver calls `restored()` afterwards. */
   readonly restore: (SnapshotMeta & { readonly from: ReplicaId }) | undefined;
 }

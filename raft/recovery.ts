@@ -1,17 +1,17 @@
 /**
- * Forced recovery of a group that has lost its quorum for good (rule D07): one survivor is made the
- * only voter, in a higher generation. What only the lost majority had is gone, and what this survivor
- * had in its log without being committed becomes committed; no protocol can do better without them.
+ * Forced recovery of a group that has permanently lost its quorum (D07). One survivor becomes the only voter,
+ * in a higher generation. Entries that only the lost majority had are gone, and the survivor's uncommitted
+ * entries become committed.
  *
- * No new mechanism leads there: the survivor's log gets one more entry, the membership of which it is
- * the only voter. When it starts it wins the next term by its own vote and commits all that it has.
+ * Recovery appends one membership entry to the survivor's log, which names it as the only voter. On its next
+ * start, the survivor elects itself and commits its whole log.
  */
 import { assert } from './assert.js';
 import { encodeMembership, membershipOf } from './membership.js';
 import type { RestoredState } from './options.js';
 import { EntryKind, type Entry, type Generation, type HardState, type Member } from './types.js';
 
-/** To be appended and synced as one, while the replica does not run. */
+/** The records of a forced recovery. They must be written atomically while the replica is stopped. */
 export interface ForcedRecovery {
   readonly generation: Generation;
   readonly hardState: HardState;
@@ -19,9 +19,9 @@ export interface ForcedRecovery {
 }
 
 /**
- * `state`: of the survivor `member`, which is chosen by the newest log (last term, then last index), as
- * a voter would choose. Throws RaftInvariantError for a generation that is not above the survivor's,
- * and for one without a usable state machine, which could never get one from anybody.
+ * Builds the recovery records for the survivor `member`, whose stored state is `state`. The caller chooses
+ * the survivor with the most up-to-date log (last term, then last index). Throws RaftInvariantError if
+ * `generation` is not higher than the survivor's, or if the survivor has no usable state machine.
  */
 export function forceRecovery(
   state: Pick<RestoredState, 'generation' | 'hardState' | 'lastIndex' | 'termRuns' | 'restoring'>,
@@ -34,7 +34,7 @@ export function forceRecovery(
   );
   assert(!state.restoring, () => 'the survivor has a usable state machine');
   const lastTerm = state.termRuns[state.termRuns.length - 1]?.term ?? 0;
-  // A term of its own: no other member of this generation has used it, or ever will.
+  // Use a fresh term, which no other member of this generation has used or will use.
   const term = Math.max(state.hardState.term, lastTerm) + 1;
   const entry: Entry = {
     index: state.lastIndex + 1,

@@ -1,15 +1,14 @@
 /**
- * One member of a group: the state that survives changes of role, and what it has to say. The roles
- * (follower.ts, candidate.ts, leader.ts) act on it; core.ts chooses the role.
+ * The state of one Raft member that survives role changes, and its pending output. The roles (follower.ts,
+ * candidate.ts, leader.ts) modify this state, and core.ts chooses the role.
  *
- * Two outputs, and which of them a message takes is what safety under crashes comes down to. News binds
- * nothing and leaves at once (`send`). A promise is about this disk, and leaves when all that it speaks
- * of is durable (`sendAfterPersist`): a vote, a request for votes, an acknowledgement.
+ * Crash safety depends on which of two queues a message uses. Informational messages leave immediately
+ * (`send`). Votes, vote requests and append acknowledgements are promises about the local disk, so they leave
+ * only after the state that they describe is durable (`sendAfterPersist`).
  *
- * A promise may find its term over when it leaves, and entries it names cut off. That is no lie: its
- * receiver counts it in the old term only, and the leader that cut them off was elected by a quorum that one
- * of the old term's quorum belongs to, with a log as new as that one's. Were the entries decided by
- * this promise, that leader would have had them.
+ * By the time such a promise leaves, its term may be over and its entries truncated. That is safe, because
+ * the receiver counts it only in the old term. If the promise could commit those entries, a member of that
+ * quorum would also have voted for the new leader, which would then have the entries too.
  */
 import { assert } from './assert.js';
 import { RaftLog } from './log.js';
@@ -35,52 +34,52 @@ import { CommitPace } from './commit-pace.js';
 
 type Restore = SnapshotMeta & { readonly from: ReplicaId };
 
-/** State and output of one member. No decisions: those are the roles'. */
+/** Holds the state and pending output of one member. The role classes make the decisions. */
 export class Replica {
   readonly id: ReplicaId;
   readonly options: RaftOptions;
   readonly log: RaftLog;
   readonly generation: Generation;
   /**
-   * The highest generation heard of that is not ours; 0: none. From then on this replica is silent
-   * until it is rebuilt: what it knows of the group, and what it promised, was overruled (rule D07).
+   * The highest newer generation that this replica has learned of, or 0. Once set, the replica stays inactive
+   * until it is rebuilt, because a forced recovery has overruled its log and votes (D07).
    */
   outdatedBy: Generation = 0;
   readonly random: Random;
   readonly pace: CommitPace;
-  /** Only `enterTerm` changes these two: a new term begins without a vote. */
+  /** The current term. `enterTerm` advances it and clears `vote`. */
   term: Term;
   vote: ReplicaId;
-  /** Leader of `term`; `noReplica` until one is heard. A term has at most one (election safety, §5.2). */
+  /** The leader of `term`, or `noReplica` if unknown. A term has at most one (election safety, paper §5.2). */
   leader: ReplicaId = noReplica;
   /**
-   * Ticks given since construction. Never ahead of true time: a stalled loop gives none, and makes up
-   * for none. So it measures what must not end too early: promises to a leader, silence after a
-   * restart, patience with a disk. None of them ends because this process stood still.
+   * The number of `tick()` calls so far. This clock never runs ahead of real time, because a stalled event
+   * loop skips ticks. It measures periods that must not end early: the promise not to vote against a leader,
+   * the voting pause after a restart, and the disk stall timeout.
    */
   ticks = 0;
-  /** Ticks that passed without being given, as far as the driver has said (`elapse`). */
+  /** The ticks that were skipped during stalls, as reported by the driver through `elapse`. */
   missedTicks = 0;
   /**
-   * When (in `ticks`) a leader was last heard, of whatever term. It outlives changes of term and role: a leader
-   * may hold a lease on the strength of our answer, and learning a higher term from somebody else
-   * does not take that answer back.
+   * The value of `ticks` when this replica last heard from a leader of any term. It survives term and role
+   * changes: a leader may hold a lease based on our reply, and learning a higher term does not revoke that
+   * reply.
    */
   leaderHeardAt = -Infinity;
-  /** Memberships in the log, ascending; the last is in force, committed or not (thesis §4.1). */
+  /** The memberships in the log, ascending. The last one is in effect even if uncommitted (thesis §4.1). */
   private memberships: MembershipAt[];
-  /** A snapshot is being installed; nothing is applied meanwhile, and no append or commit is taken. */
+  /** The snapshot being installed. Meanwhile the replica applies nothing and ignores appends and commits. */
   restoring: Restore | undefined;
   /** The state machine is not usable until a snapshot is installed (rules D13, D15). */
   needsSnapshot: boolean;
 
   /**
-   * The highest entry that this replica has acknowledged to its leader and does not have; 0: none. Its
-   * disk is older than its promises, votes perhaps among them, so it must not go on (R24).
+   * The highest index that this replica acknowledged to its leader but no longer has, or 0. If set, the disk
+   * has lost durable data, possibly including votes, so the replica must stop (R24).
    */
   forgottenIndex: LogIndex = 0;
 
-  // Output, taken by ready().
+  // Pending output, which `RawNode.ready()` drains.
   messages: Message[] = [];
   messagesAfterPersist: Message[] = [];
   readStates: ReadState[] = [];
@@ -88,12 +87,12 @@ export class Replica {
   snapshotsWanted: ReplicaId[] = [];
   restore: Restore | undefined;
   logReset: SnapshotMeta | undefined;
-  /** Messages dropped, by reason: words of `drop` calls, a few dozen at most. */
+  /** The number of dropped messages per reason. The reasons are the few constants passed to `drop`. */
   readonly dropped: Record<string, number> = {};
-  /** What the last batch handed out said: durable, or on its way there before anything later. */
+  /** The hard state of the last persist batch. It is durable, or will be before any later batch. */
   private hardState: HardState;
 
-  /** Throws RaftInvariantError for a state that no disk of ours can hold. */
+  /** Throws RaftInvariantError if `state` is inconsistent. */
   constructor(options: RaftOptions, state: RestoredState) {
     this.id = options.id;
     this.options = options;
@@ -120,25 +119,24 @@ export class Replica {
       state.restoring || state.appliedIndex >= state.firstIndex - 1,
       () => `applied ${state.appliedIndex} behind a log from ${state.firstIndex} (rule D13)`,
     );
-    // A crash between the install of a snapshot and the batch with its term leaves a log that is
-    // ahead of the hard state. Nothing was promised in that term: a promise follows its batch. So
-    // no vote of that term can have been given, and none is forgotten here.
+    // A crash between installing a snapshot and persisting its term leaves the log ahead of the hard state.
+    // No vote can have been sent in that term, because votes are sent only after their batch is durable.
     const { term, vote } = state.hardState;
     this.term = Math.max(term, this.log.lastTerm);
     this.vote = this.term === term ? vote : noReplica;
   }
 
   /**
-   * Never behind true time, as of the driver's last word. It measures the one thing that must not
-   * last too long: the lease. Two clocks, since one cannot be late and early at once: a heartbeat that
-   * waited in the queue of a stalled process is heard before the driver tells of the stall, and by
-   * this clock the promise that it brings would be shorter by all of it.
+   * The current time in ticks, including the ticks missed in stalls, so it never lags behind the time that
+   * the driver last reported. It measures the lease, which must not last too long. Promises use `ticks`
+   * instead: a heartbeat queued during a stall is processed before the driver reports the stall, so on this
+   * clock the promise would be shortened by the whole stall.
    */
   get now(): number {
     return this.ticks + this.missedTicks;
   }
 
-  /** In force, with the index that brought it: the handle for compare and set (rule D06). */
+  /** The current membership and its log index, which membership changes use for compare-and-swap (D06). */
   get membershipAt(): MembershipAt {
     const last = this.memberships[this.memberships.length - 1];
     assert(last !== undefined, () => 'a member knows the membership of its group');
@@ -149,7 +147,7 @@ export class Replica {
     return this.membershipAt.membership;
   }
 
-  /** The membership in force at an index that is still in the log, or just before it. */
+  /** Returns the membership in effect at `index`, which must be at least `firstIndex - 1`. */
   membershipBefore(index: LogIndex): MembershipAt {
     for (let n = this.memberships.length - 1; n >= 0; n--) {
       const at = this.memberships[n];
@@ -159,9 +157,9 @@ export class Replica {
   }
 
   /**
-   * May this member campaign? A learner or one that was removed may not: no member waits for it. Nor may
-   * one without a state machine: as leader it could answer nothing, nor send anybody a snapshot (D15).
-   * One of a generation that is over has no members to lead (D07).
+   * True if this member may campaign. Learners and removed members may not. Neither may a member without a
+   * usable state machine, which could not serve requests or send snapshots (D15), nor a member of an outdated
+   * generation (D07).
    */
   get canCampaign(): boolean {
     if (this.outdatedBy > 0) return false;
@@ -169,10 +167,9 @@ export class Replica {
   }
 
   /**
-   * A voter of the membership in force, or of an earlier one as long as what replaced it is not known
-   * to be committed: those who are to decide may not have heard of the change, and may need our log,
-   * which has it, to be brought forward by somebody (thesis §4.2.2). Without the own vote, if the
-   * membership in force does not count it.
+   * True if this replica is a voter in the current membership, or in an earlier one whose successor is not
+   * known to be committed. The remaining voters may not have the change yet, and may need this replica to
+   * replicate it (thesis §4.2.2). Its own vote counts only if the current membership includes it.
    */
   private get isVoterStill(): boolean {
     const { memberships, id, log } = this;
@@ -183,7 +180,7 @@ export class Replica {
     });
   }
 
-  /** Vote and term change together, here and on disk: a vote kept for a new term would belong to no candidate. */
+  /** Advances the term and clears the vote and the known leader, which belong to the old term. */
   enterTerm(term: Term): void {
     assert(term > this.term, () => `terms rise: ${term} after ${this.term}`);
     this.term = term;
@@ -192,9 +189,8 @@ export class Replica {
   }
 
   /**
-   * Appends, and follows what the entries say about the membership: each is in force from here on,
-   * committed or not (thesis §4.1). A member sees what is in its log, but not at which moment an entry
-   * became committed: were it that moment, two members could differ about who counts and both be right.
+   * Appends entries to the log. A membership entry takes effect immediately, before it is committed (thesis
+   * §4.1), because members learn of a commit at different times and could then disagree about who votes.
    */
   append(entries: readonly Entry[]): void {
     const first = entries[0];
@@ -207,12 +203,12 @@ export class Replica {
     }
   }
 
-  /** A truncated membership entry was never in force. */
+  /** Rolls back the memberships whose entries are truncated, from `index` on. */
   private forgetMembershipsFrom(index: LogIndex): void {
     while (this.memberships.length > 1 && this.membershipAt.index >= index) this.memberships.pop();
   }
 
-  /** The membership at firstIndex - 1 stays known: a snapshot taken there has to name it. */
+  /** Compacts the log. Keeps the membership at `firstIndex - 1`, because a snapshot at that index needs it. */
   compact(firstIndex: LogIndex): void {
     this.log.compact(firstIndex);
     while (this.memberships.length > 1 && (this.memberships[1]?.index ?? Infinity) < firstIndex) {
@@ -221,9 +217,9 @@ export class Replica {
   }
 
   /**
-   * The state machine holds the snapshot. If our log has its last entry, what follows it stays: it
-   * was acknowledged, and a quorum may rest on it (paper, figure 13, step 6). Otherwise the log is
-   * another history, or too short, and begins anew.
+   * Updates the log after the state machine has restored a snapshot. If the log contains the snapshot's last
+   * entry, the following entries are kept, because a quorum may depend on them (paper, figure 13, step 6).
+   * Otherwise the log conflicts or is too short, and is reset.
    */
   installSnapshot(snapshot: SnapshotMeta): void {
     const { log } = this;
@@ -236,22 +232,22 @@ export class Replica {
     this.logReset = snapshot;
   }
 
-  /** The only thing that happens to a message that is not heard. */
+  /** Counts a message that is ignored for the given reason. */
   drop(reason: string): void {
     this.dropped[reason] = (this.dropped[reason] ?? 0) + 1;
   }
 
-  /** For news: true whatever becomes of this disk. */
+  /** Queues a message that does not depend on the local disk, to be sent immediately. */
   send(message: Message): void {
     this.messages.push(message);
   }
 
-  /** For messages that promise something about this disk. */
+  /** Queues a message to be sent once the pending state is durable. */
   sendAfterPersist(message: Message): void {
     this.messagesAfterPersist.push(message);
   }
 
-  /** Accepts everything up to `index`: true only once all of it is durable here. */
+  /** Acknowledges all entries up to `index`. The reply is sent once they are durable. */
   acknowledge(to: ReplicaId, index: LogIndex): void {
     const { id: from, term } = this;
     this.sendAfterPersist({
@@ -266,12 +262,14 @@ export class Replica {
     });
   }
 
-  /** The hard state, if the batch at hand must carry it. The commit index alone is no reason. */
+  /**
+   * Returns the hard state if it must be written. A new commit index alone is written only along with
+   * entries.
+   */
   takeHardState(withBatch: boolean): HardState | undefined {
     const { term, vote } = this;
-    // Never beyond what is durable already: a write that is torn in the middle could keep this hint
-    // and lose the entries of the same batch, and the member would start with a commit index that
-    // its log does not reach.
+    // Never store a commit index beyond the durable entries. A torn write could keep this hard state but lose
+    // the entries of the same batch, and the replica would restart with a commit index beyond its log.
     const commit = Math.min(this.log.commitIndex, this.log.persistedIndex);
     const old = this.hardState;
     const changed = term !== old.term || vote !== old.vote;
@@ -280,7 +278,7 @@ export class Replica {
     return this.hardState;
   }
 
-  /** Worth a write of its own: these two must be durable before anything is said in the term. */
+  /** True if the term or vote has changed. Both must be durable before a promise is sent in that term. */
   get hardStateChanged(): boolean {
     return this.term !== this.hardState.term || this.vote !== this.hardState.vote;
   }

@@ -1,11 +1,10 @@
 /**
- * How a leader feeds the others: what it knows of each of them, what it sends next, and what it makes
- * of the answers (AppendEntries of paper, figure 2; §5.3).
+ * Log replication on the leader: tracks each follower's progress, sends appends and processes the replies
+ * (AppendEntries; paper, figure 2 and §5.3).
  *
- * Nothing here decides anything. A wrong guess about a follower costs messages and never an entry:
- * every append names the entry before it, the follower compares, and only what it says to be durable
- * and equal raises a `match`. So everything may be lost, doubled or late, and what heals it is always
- * the same: the next heartbeat is answered, and the answer shows who lacks what.
+ * A wrong estimate of a follower's log costs messages but never safety: the follower checks the previous
+ * entry of each append, and only its durable acknowledgement raises `match`. Messages may be lost, duplicated
+ * or delayed. The reply to the next heartbeat makes the leader resend whatever is missing.
  */
 import { entryBytes } from './log.js';
 import type { AppendReply, HeartbeatReply } from './message.js';
@@ -15,34 +14,34 @@ import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId, Term } from './types.js';
 
 export class Replication {
-  /** Progress of every other member, in id order, so that a run can be repeated. */
+  /** The progress of every other member, in id order so that the output is deterministic. */
   peers: readonly Progress[] = [];
   /**
-   * Number of the last heartbeat round sent in this term, from 1. Rounds count the leader's questions
-   * "do I still lead?": an answer to one of them proves it for all moments up to its *send*.
+   * The number of the last heartbeat round sent in this term, from 1. A quorum of replies to a round proves
+   * that this replica was still leader when it sent that round.
    */
   round = 0;
-  /** Commit index that the last appends told the followers. */
+  /** The commit index that was last announced to the followers. */
   private toldCommit: LogIndex;
   private readonly replica: Replica;
 
   constructor(replica: Replica) {
     this.replica = replica;
     this.toldCommit = replica.log.commitIndex;
-    // No member has answered in this term: a leader that no one hears must not last on old answers.
+    // No follower has replied in this term yet, so none counts as active for check-quorum.
     this.followMembership({ newcomersActive: false });
   }
 
-  /** What is known of `id`; undefined for this replica itself and for strangers (rule D01). */
+  /** Returns the progress of `id`, or undefined for this replica and for non-members (D01). */
   peer(id: ReplicaId): Progress | undefined {
     for (const peer of this.peers) if (peer.id === id) return peer;
     return undefined;
   }
 
   /**
-   * Keeps the progress of those who stay. `newcomersActive`: members that are added while this member leads
-   * could not have been heard yet, and must not cost it the quorum at the next check; it has until
-   * the one after that.
+   * Updates `peers` to the current membership, keeping the progress of existing members. With
+   * `newPeersActive`, added members count as active until the next quorum check, because they have had no
+   * chance to reply yet.
    */
   followMembership({ newcomersActive }: { readonly newcomersActive: boolean }): void {
     const { id, membership, log } = this.replica;
@@ -52,8 +51,8 @@ export class Replication {
       .map((member) => {
         let peer = old.get(member.id);
         if (peer === undefined) {
-          // Optimistic, as in figure 2 (nextIndex): most logs agree to the end, and the first
-          // refusal says where another one does.
+          // Start `next` at the end of the log (paper, figure 2). Most logs match, and otherwise the first
+          // rejection gives a hint.
           peer = new Progress(member.id, log.lastIndex + 1, false);
           peer.active = newcomersActive;
         }
@@ -63,10 +62,9 @@ export class Replication {
   }
 
   /**
-   * A heartbeat to `peers`; returns the number of its round. It proves leadership, wakes up probes
-   * and carries the commit index, capped for each by what is known to match there: a heartbeat is
-   * not preceded by a log check, so without the cap a follower could commit an entry of its own that
-   * no other member has (R07). `quiet`: the last one for now (rule D05).
+   * Sends a heartbeat to `peers` and returns the new round number. The commit index is capped at each
+   * follower's match index: heartbeats have no consistency check, so a follower could otherwise commit a
+   * conflicting entry (R07). `quiet` marks the last heartbeat of an idle group (D05).
    */
   beginRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
     this.round++;
@@ -79,19 +77,19 @@ export class Replication {
     return this.round;
   }
 
-  /** Everybody, learners too, has the whole log and was heard since the last check of the quorum. */
+  /** True if every peer, including learners, has the whole log and replied since the last quorum check. */
   get allCaughtUp(): boolean {
     const { lastIndex } = this.replica.log;
     return this.peers.every(({ match, active }) => match === lastIndex && active);
   }
 
-  /** The commit index has risen, and that is worth messages of its own now. */
+  /** True if the commit index has advanced and should be announced now. */
   private get hasNews(): boolean {
     const { log, pace } = this.replica;
     return this.toldCommit < log.commitIndex && pace.isPrompt;
   }
 
-  /** Would `flush` send anything now? Costs O(members). */
+  /** True if `flush` would send a message now. The cost is O(members). */
   get needsFlush(): boolean {
     const { log } = this.replica;
     if (this.hasNews) return true;
@@ -102,9 +100,9 @@ export class Replication {
   }
 
   /**
-   * Sends what may be sent; called once for everything that happened since the last `ready()`, so
-   * that all proposals of a turn leave in one append. It does not wait for our own disk: followers
-   * write at the same time as we do (thesis §10.2.1).
+   * Sends pending entries and commit updates. Called once per `ready()`, so that all proposals of an
+   * event-loop tick share one append. The leader does not wait for its own disk, so followers write in
+   * parallel with it (thesis §10.2.1).
    */
   flush(): void {
     const { log, pace } = this.replica;
@@ -115,8 +113,8 @@ export class Replication {
         if (!this.sendAppend(peer, log.lastIndex)) break;
         told = true;
       }
-      // News of the commit index, for those who have nothing else coming. The next heartbeat would
-      // bring it as well; a follower that waits to answer a read would wait that long.
+      // Send an empty append to announce the commit index. Otherwise a follower read would have to wait for
+      // the next heartbeat.
       if (!told && hasNews && peer.state === 'replicate') this.sendAppend(peer, peer.next - 1);
     }
     if (!hasNews) return;
@@ -131,13 +129,16 @@ export class Replication {
 
   // ---- appends
 
-  /** One append with entries next..last, as many as fit. False when there was nothing to send. */
+  /**
+   * Sends one append with as many entries from `peer.next` to `last` as fit. Returns false if it sent no
+   * entry.
+   */
   private sendAppend(peer: Progress, last: LogIndex): boolean {
     const { log, options } = this.replica;
     const prevIndex = peer.next - 1;
     const prevTerm = log.termAt(prevIndex);
     if (prevTerm === undefined) {
-      // Compacted: what follows cannot be checked any more, let alone sent (paper §7).
+      // The previous entry was compacted, so the follower needs a snapshot (paper §7).
       this.wantSnapshot(peer);
       return false;
     }
@@ -163,7 +164,7 @@ export class Replication {
     const commit = log.commitIndex;
     const to = peer.id;
     this.replica.send({ type: 'append', from, to, term, prevIndex, prevTerm, commit, entries });
-    // An empty append to one that replicates is news or a question: it fills no window.
+    // Except as a probe, an empty append does not count against the in-flight limits.
     if (entries.length === 0 && peer.state !== 'probe') return;
     let bytes = 0;
     for (const entry of entries) bytes += entryBytes(entry);
@@ -172,8 +173,8 @@ export class Replication {
   }
 
   /**
-   * A slow follower wants entries that have left memory. One fetch per follower is out at a time, and
-   * it counts as a full window: what would be read behind it waits for the disk anyway.
+   * Requests entries that are no longer in memory from disk, for a slow follower. Each follower has at most
+   * one fetch in flight, and its replication pauses meanwhile.
    */
   private fetchFor(peer: Progress, last: LogIndex): void {
     const { log, options, fetches } = this.replica;
@@ -182,21 +183,21 @@ export class Replication {
       purpose: 'send',
       to: peer.id,
       from: peer.next,
-      // What is in the window may not be on disk yet.
+      // Fetch only entries below the in-memory window, because those in it may not be on disk yet.
       last: Math.min(last, log.lastBelowWindow),
       bytesMax: options.messageBytesMax,
     });
   }
 
-  /** The answer to a fetch: entries from `from` on; none when they were compacted away meanwhile. */
+  /** Sends fetched entries to their follower. `entries` is empty if they were compacted during the fetch. */
   onFetched(to: ReplicaId, from: LogIndex, entries: readonly Entry[]): void {
     const peer = this.peer(to);
     if (peer === undefined || !peer.fetching) return;
     peer.fetching = false;
-    // It fell back to probing elsewhere while the disk was read.
+    // The follower's next index changed while the disk was being read.
     if (peer.next !== from) return;
     const { log } = this.replica;
-    // An answer from an earlier leadership of this member may hold what was truncated since.
+    // A fetch from an earlier term of leadership may contain entries that have since been truncated.
     if (!entries.every((entry, n) => entry.index === from + n && log.matches(from + n, entry.term)))
       return;
     const prevTerm = log.termAt(from - 1);
@@ -204,9 +205,9 @@ export class Replication {
     else this.sendEntries(peer, { prevIndex: from - 1, prevTerm, entries });
   }
 
-  // ---- answers
+  // ---- replies
 
-  /** The peer, if the answer raised its match index: then there may be something to commit. */
+  /** Handles an append reply. Returns the peer if its match index advanced, which may allow a commit. */
   onAppendReply(message: AppendReply): Progress | undefined {
     const peer = this.peer(message.from);
     if (peer === undefined) {
@@ -227,33 +228,31 @@ export class Replication {
       return false;
     }
     const news = peer.acknowledged(index);
-    // While probing, only the answer to the probe itself ends it: a late answer to something older
-    // says nothing about the place that is being tried.
+    // Ignore a late reply to an older append while probing: it says nothing about the probed index.
     if (peer.state === 'probe' && (news || index === peer.next - 1)) peer.becomeReplicate();
-    // Wherever the snapshot is: the log reaches back to what it has now.
+    // The log can continue from the follower's position, so the snapshot is no longer needed.
     if (peer.state === 'snapshot' && index + 1 >= log.firstIndex) peer.becomeReplicate();
     return news;
   }
 
   /**
-   * The consistency check failed there. Both sides skip whole terms instead of single entries (paper
-   * §5.3, end): the follower names the last place of its log whose term is not above ours, and the
-   * logs can agree at most where our own log has that term or a lower one. So one round trip is paid
-   * per term of conflict, however many entries it has.
+   * Handles a failed consistency check by skipping whole terms (paper §5.3, end). The follower reports its
+   * last index whose term is not above that of the rejected entry, and the logs can match only where ours has
+   * that term or a lower one. So backtracking takes one round trip per conflicting term.
    */
   private onRefused(peer: Progress, message: AppendReply): void {
     const { log } = this.replica;
     if (message.index === 0) {
-      // Its state machine is gone, whatever its log has acknowledged: see `AppendReply`.
+      // Index 0 means that the follower's state machine is unusable (see `AppendReply`).
       this.wantSnapshot(peer);
       return;
     }
-    // Late: what it refused has been acknowledged since, or is not what is being tried now.
+    // Ignore stale rejections: the index has since been acknowledged, or is not the one being probed.
     if (message.index <= peer.match || peer.state === 'snapshot') return;
     if (peer.state === 'probe' && message.index !== peer.next - 1) return;
     const floor = log.firstIndex - 1;
     if (message.hintIndex < floor || message.index <= floor) {
-      // The logs part below our first index: what it needs is compacted away.
+      // The logs diverge below our first index, so the needed entries are compacted.
       this.wantSnapshot(peer);
       return;
     }
@@ -264,7 +263,7 @@ export class Replication {
     peer.becomeProbe(Math.max(agreed + 1, 1));
   }
 
-  /** The peer that answered; undefined if the answer is to be ignored. */
+  /** Records a heartbeat reply. Returns the peer, or undefined if the reply is invalid. */
   onHeartbeatReply(message: HeartbeatReply): Progress | undefined {
     const peer = this.peer(message.from);
     if (peer === undefined) {
@@ -281,25 +280,28 @@ export class Replication {
   }
 
   /**
-   * It is alive: was something lost on the way to it? Lost messages are noticed only here, so one
-   * heartbeat interval is what a loss costs; no timer of its own runs for any message.
+   * Retransmits to a follower that replied to a heartbeat but still has unacknowledged appends. There are no
+   * per-message timers, so a lost message costs one heartbeat interval.
    */
   wake(peer: Progress, answeredRound: number): void {
     const { log } = this.replica;
     if (peer.state === 'probe') {
-      // Only a round begun after the probe shows that its answer is overdue: the heartbeat of an
-      // election overtakes the first append, which would go out twice.
+      // A probe is overdue only if a later round was acknowledged. Otherwise the first heartbeat after an
+      // election, which overtakes the first append, would cause a duplicate.
       if (answeredRound <= peer.probeRound) return;
       peer.probing = false;
       if (peer.next > log.lastIndex && peer.match < log.lastIndex)
         this.sendAppend(peer, log.lastIndex);
     } else if (peer.state === 'replicate' && peer.match < peer.next - 1 && !peer.fetching) {
-      // Is what was sent there? If an append was lost, this empty one behind it is refused.
+      // Send an empty append after the ones in flight. The follower rejects it if one of them was lost.
       this.sendAppend(peer, peer.next - 1);
     }
   }
 
-  /** Its connection broke: what was in flight is probably lost, so do not pile up more behind it. */
+  /**
+   * Switches a follower to probing after its connection broke, because the appends in flight are probably
+   * lost.
+   */
   unreachable(id: ReplicaId): void {
     const peer = this.peer(id);
     if (peer?.state !== 'replicate') return;
@@ -309,7 +311,7 @@ export class Replication {
 
   // ---- snapshots
 
-  /** Asked for once; until `onSnapshotSent` or an acknowledgement nothing else is sent there. */
+  /** Asks the driver once for a snapshot. Appends pause until `onSnapshotSent` or an acknowledgement. */
   private wantSnapshot(peer: Progress): void {
     if (peer.state === 'snapshot') return;
     peer.becomeSnapshot();
@@ -317,9 +319,8 @@ export class Replication {
   }
 
   /**
-   * The transfer ended. Whatever became of it, the follower says where it is when it is probed. After
-   * a failure that waits for the next heartbeat, so that a broken follower is not offered snapshots
-   * in a loop; after a success, too, since the bytes have still to be installed.
+   * Switches to probing after a snapshot transfer ends. The probe waits for the next heartbeat, so that a
+   * broken follower does not get snapshots in a tight loop, and a healthy one has time to install it.
    */
   onSnapshotSent(to: ReplicaId, index: LogIndex, ok: boolean): void {
     const peer = this.peer(to);
@@ -328,7 +329,7 @@ export class Replication {
     peer.probing = true;
   }
 
-  /** A copy for `RawNode.status()`. */
+  /** Returns a copy of the progress of all peers, for `RawNode.status()`. */
   view(): readonly ProgressView[] {
     return this.peers.map(({ id, match, next, state, learner, active }) => ({
       id,

@@ -1,21 +1,20 @@
 /**
- * The term of any index without I/O: one run per leader change, however long the log is.
+ * A run-length encoding of the terms in a log, which gives the term of any index without I/O.
  *
- * Invariant: runs ascend strictly in `from` and in `term`; the first covers the index before the
- * log's first entry (the snapshot's), the last reaches to the last index.
+ * Invariant: runs ascend strictly in `from` and in `term`. The first run covers the index before the log's
+ * first entry (the snapshot index), and the last run extends to the last index.
  *
- * Terms never fall along a log (a leader appends in its own term only, and no term comes back), so a
- * log of a billion entries and a hundred elections is a hundred runs: with them in memory, every
- * consistency check and every vote is decided without the disk.
+ * Terms never decrease along a log, so a billion entries from a hundred leaders need a hundred runs.
+ * Consistency checks and votes therefore never read the disk.
  */
 import { assert } from './assert.js';
 import type { LogIndex, Term, TermRun } from './types.js';
 
-/** Bounds are the caller's: it knows where the log begins and ends, the runs do not. */
+/** Maps log indexes to terms. The caller checks bounds, because the runs do not record where the log ends. */
 export class TermRuns {
   private readonly runs: TermRun[];
 
-  /** `runs`: at least one, ascending; copied. Throws RaftInvariantError for none. */
+  /** Copies `runs`, which must be ascending. Throws RaftInvariantError if it is empty. */
   constructor(runs: readonly TermRun[]) {
     assert(runs.length > 0, () => 'term runs: at least the run of the snapshot index');
     this.runs = [...runs];
@@ -26,11 +25,11 @@ export class TermRuns {
   }
 
   /**
-   * For an index within [first run's from, last index]; the caller checks the bounds. Throws RangeError
-   * below; above the last index the answer is the last term, which nothing backs.
+   * Returns the term at `index`. Throws RangeError below the first run. Beyond the end of the log it returns
+   * the last term, so the caller must check that bound.
    */
   at(index: LogIndex): Term {
-    // The question is nearly always about the newest run or two.
+    // Search backwards, because nearly all lookups are in the last run or two.
     for (let n = this.runs.length - 1; n >= 0; n--) {
       const run = this.runs[n];
       if (run !== undefined && run.from <= index) return run.term;
@@ -47,14 +46,14 @@ export class TermRuns {
     throw new RangeError(`term runs: index ${index} lies before the first run`);
   }
 
-  /** The entry after the last one. Costs nothing but at a change of term. */
+  /** Records the term of a newly appended entry. Only a change of term adds a run. */
   append(index: LogIndex, term: Term): void {
     const last = this.lastRun();
     assert(term >= last.term, () => `terms never fall along a log: ${term} after ${last.term}`);
     if (term > last.term) this.runs.push({ from: index, term });
   }
 
-  /** Forgets everything at and above `index`, which lies above the first run's from: the base stays. */
+  /** Removes the runs that start at or above `index`. The first run always stays. */
   truncate(index: LogIndex): void {
     while (this.runs.length > 1 && this.lastRun().from >= index) this.runs.pop();
   }
@@ -67,7 +66,7 @@ export class TermRuns {
     this.runs.splice(0, drop + 1, { from: index, term });
   }
 
-  /** The log is empty after a snapshot at (index, term). */
+  /** Resets the runs to an empty log that follows a snapshot at (index, term). */
   reset(index: LogIndex, term: Term): void {
     this.runs.splice(0, this.runs.length, { from: index, term });
   }

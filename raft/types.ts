@@ -1,40 +1,38 @@
 /**
- * The nouns of the algorithm: terms, indexes, ids, entries, hard state and membership.
+ * Basic types of the Raft algorithm: terms, indexes, ids, entries, hard state and membership.
  *
- * Terms and indexes are plain numbers (safe integers, asserted where bytes are decoded); ids are
- * branded, because adding two of them, or passing one for another, is a mistake. Index 0 means "none": the
- * first entry of a log has index 1 (paper, figure 2).
- *
- * 2^53 is enough: at a million entries a second it lasts 285 years.
+ * Terms and indexes are plain numbers; decoders check that they are safe integers. At a million entries per
+ * second, 2^53 lasts 285 years. Index 0 means "none", because the first entry of a log has index 1 (paper,
+ * figure 2). Ids are branded, so that the compiler rejects one kind of id in place of another.
  */
 
-/** Raft's logical time. 0 before the first election, then rising by one or more per campaign. */
+/** A Raft term. It is 0 before the first election and increases with each campaign. */
 export type Term = number;
 
 /** Position of an entry in a group's log, from 1. 0 means "none". */
 export type LogIndex = number;
 
 /**
- * Names the last forced recovery of a group and rises with each; 0: there was none. A safe integer.
- * Members of different generations are different groups that happen to have the same ids and a common
- * past (rule D07): so no two recoveries may ever be given the same one.
+ * Identifies the latest forced recovery of a group, or is 0 if there was none. Each recovery raises it.
+ * Replicas of different generations act as separate groups with a shared history (D07), so two recoveries
+ * must never get the same generation.
  */
 export type Generation = number;
 
-/** A process of the cluster. 1 to 2^32-1. */
+/** Identifies a server process of the cluster. The range is 1 to 2^32-1. */
 export type NodeId = number & { readonly __brand: 'NodeId' };
 
-/** A Raft group on the wire and on disk. 0 is the metadata group, shards count from 1. */
+/** Identifies a Raft group in messages and on disk. The metadata group is 0, and shards start at 1. */
 export type GroupId = number & { readonly __brand: 'GroupId' };
 
 /**
- * A member of one group, 1 to 2^32-1. Issued anew for every addition and never used twice in a
- * group, so that a replica removed and added again on the same node cannot meet its own old log or
- * vote. The node that hosts it is part of the membership, not of the id.
+ * Identifies a member of one group, from 1 to 2^32-1. A group never reuses an id, so a replica that is
+ * removed and added again on the same node cannot pick up its old log or vote. The membership maps each
+ * replica id to its node.
  */
 export type ReplicaId = number & { readonly __brand: 'ReplicaId' };
 
-/** No leader known, no vote cast. Never the id of a replica. */
+/** Stands for "no known leader" or "no vote cast". No replica has this id. */
 export const noReplica = 0 as ReplicaId;
 
 const idMax = 0xffff_ffff;
@@ -64,17 +62,17 @@ export function replicaId(value: number): ReplicaId {
 }
 
 /**
- * What an entry is for. The numbers are the ones on disk and on the wire.
+ * The type of a log entry. These numbers are stored on disk and sent over the network.
  *
- * - `noop`: the entry a leader appends on election (paper §8, thesis §6.4); `data` is empty.
+ * - `noop`: appended by a new leader (paper §8, thesis §6.4); `data` is empty.
  * - `command`: `data` is opaque to Raft and goes to the state machine.
- * - `membership`: `data` is `encodeMembership(...)`; in force from the moment it is appended
- *   (thesis §4.1), and undone when it is truncated.
+ * - `membership`: `data` is `encodeMembership(...)`. The membership takes effect when it is appended (thesis
+ *   §4.1), and is rolled back if the entry is truncated.
  */
 export const EntryKind = { noop: 0, command: 1, membership: 2 } as const;
 export type EntryKind = (typeof EntryKind)[keyof typeof EntryKind];
 
-/** A slot in the log. Immutable once built; `data` is never touched again by its giver. */
+/** An entry of the Raft log. It is immutable, so its creator must not modify `data` afterwards. */
 export interface Entry {
   readonly index: LogIndex;
   readonly term: Term;
@@ -83,8 +81,8 @@ export interface Entry {
 }
 
 /**
- * What a member must not forget across a crash (paper, figure 2 "persistent state"; commit is kept
- * as a hint only, so that a restart needs no leader to begin applying).
+ * The state that must survive a crash (paper, figure 2, "persistent state"). The commit index is only a hint,
+ * which lets a restarted replica apply entries before it hears from a leader.
  */
 export interface HardState {
   readonly term: Term;
@@ -100,39 +98,39 @@ export interface Member {
 }
 
 /**
- * Who is in the group. A joint configuration when `outgoing` is not empty: then every decision
+ * The configuration of a group. It is a joint configuration when `outgoing` is not empty: then every decision
  * needs a majority of `incoming` and a majority of `outgoing` (paper §6, thesis §4.3).
  *
- * All arrays are sorted by replica id without duplicates. `members` lists every replica named in
- * the other arrays exactly once, with its node. A replica is never voter and learner of the
- * incoming side at once; `learnersNext` are voters of `outgoing` that become learners on leaving.
+ * All arrays are sorted by replica id and have no duplicates. `members` lists each replica of the other
+ * arrays once, with its node. A replica is never both an incoming voter and a learner. `learnersNext` are
+ * outgoing voters that become learners when the joint configuration ends.
  */
 export interface Membership {
   readonly incoming: readonly ReplicaId[];
   readonly outgoing: readonly ReplicaId[];
   readonly learners: readonly ReplicaId[];
   readonly learnersNext: readonly ReplicaId[];
-  /** A joint configuration with this flag is left by the leader itself as soon as it commits. */
+  /** If set, the leader leaves the joint configuration automatically once it is committed. */
   readonly autoLeave: boolean;
   readonly members: readonly Member[];
 }
 
-/** A membership and the index of the entry (or snapshot) that brought it. */
+/** A membership together with the index of the entry (or snapshot) that introduced it. */
 export interface MembershipAt {
   readonly index: LogIndex;
   readonly membership: Membership;
 }
 
-/** A run of entries of one term: all indexes from `from` up to the next run's `from` - 1. */
+/** Consecutive entries of one term, from index `from` up to the start of the next run. */
 export interface TermRun {
   readonly from: LogIndex;
   readonly term: Term;
 }
 
-/** Names a state machine image: everything up to `index`, whose entry had `term`. */
+/** Describes a snapshot of the state machine that includes all entries up to `index`, whose term is `term`. */
 export interface SnapshotMeta {
   readonly index: LogIndex;
   readonly term: Term;
-  /** The membership in force at `index`, with the index of the entry that brought it. */
+  /** The membership in effect at `index`, with the index of the entry that introduced it. */
   readonly membership: MembershipAt;
 }

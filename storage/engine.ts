@@ -1,13 +1,12 @@
 /**
- * The state engine: an ordered map from bytes to bytes that holds the state machines of all
- * replicas on this node. Two implementations, RocksDB and memory, one contract suite.
+ * The state engine: an ordered key-value store that holds the state machines of all replicas on this node. It
+ * has two implementations, RocksDB and memory, which share one contract test suite.
  *
- * Nothing written without `sync` is promised to survive a crash of the machine (it does survive a
- * crash of the process); the Raft log above it makes good for that, because data and applied index
- * go into one batch, and the log is kept from the *durable* applied index on.
+ * A write without `sync` survives a process crash but may be lost in a power failure. The Raft log can replay
+ * it, because data and applied index are written in one batch, and the log keeps all entries after the
+ * durably applied index.
  *
- * Any failed write leaves the engine broken: every later call rejects with `EngineFailure`, and
- * the node must stop.
+ * A failed write breaks the engine: every later call rejects with `EngineFailure`, and the node must stop.
  */
 
 /** Keys from `start` (inclusive) to `end` (exclusive), in byte order. */
@@ -16,35 +15,35 @@ export interface KeyRange {
   readonly end: Uint8Array;
 }
 
-/** Writes gathered for one atomic batch. Keys and values must not be touched afterwards. */
+/** An atomic batch of writes. The caller must not modify keys and values after adding them. */
 export interface EngineBatch {
   put(key: Uint8Array, value: Uint8Array): void;
   delete(key: Uint8Array): void;
-  /** Number of operations so far, and bytes of their keys and values. */
+  /** The number of operations in the batch. `bytes` is the total size of their keys and values. */
   readonly length: number;
   readonly bytes: number;
 }
 
 export interface IterateOptions extends KeyRange {
   readonly reverse?: boolean;
-  /** Keys and values together per page; at least one pair is returned. */
+  /** The maximum size of the keys and values in one page. A page has at least one pair. */
   readonly pageBytesMax: number;
-  /** Pairs per page. */
+  /** The maximum number of key-value pairs in one page. */
   readonly pageLengthMax?: number;
   readonly keysOnly?: boolean;
 }
 
 export interface Pair {
   readonly key: Uint8Array;
-  /** Empty with `keysOnly`. */
+  /** The value, or an empty array if the iterator was opened with `keysOnly`. */
   readonly value: Uint8Array;
 }
 
-/** Pages of one iteration: one consistent view, taken when it was opened. Close it, always. */
+/** Iterates in pages over the data as it was when the iterator was opened. The caller must close it. */
 export interface EngineIterator {
   /**
-   * The next page; empty at the end. Rejects with `EngineClosed` after `close()`: an empty page would
-   * pass for the end, and what was left for the whole.
+   * Returns the next page, or an empty one at the end. Rejects with `EngineClosed` after `close()`, so that
+   * an interrupted scan is not mistaken for a complete one.
    */
   next(): Promise<readonly Pair[]>;
   close(): Promise<void>;
@@ -56,57 +55,60 @@ export interface ViewPage extends KeyRange {
 }
 
 /**
- * A range as it is at one moment, however long one looks at it. Each call is synchronous, and costs some 10 us and one
- * more for each pair. What is read in the same turn of the event loop is of the same moment. Close it, always.
+ * A point-in-time snapshot of a key range, which later writes do not affect. Calls are synchronous and cost
+ * about 10 us plus 1 us per pair. The caller must close it.
  */
 export interface EngineView {
   get(key: Uint8Array): Uint8Array | undefined;
-  /** The first pairs of a range, or with `reverse` the last ones, from its end on. Large values make it shorter. */
+  /** Returns the first pairs of a range, or the last ones with `reverse`. Large values shorten the page. */
   page(options: ViewPage): readonly Pair[];
   close(): void;
 }
 
 export interface Engine {
-  /** Values in the order of `keys`; undefined where there is none. All from one moment. */
+  /** Reads the values of `keys` atomically and in order. A missing key yields undefined. */
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]>;
   /**
-   * As `getMany`, but looks no further once it has found about `bytesMax` bytes of values. `null` stands
-   * for a key that was not looked at, which says nothing of it. At least one key is answered.
+   * Like `getMany`, but stops after about `bytesMax` bytes of values. `null` marks a key that was not read
+   * and may or may not exist. At least one key is read.
    */
   getSome(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
   iterate(options: IterateOptions): EngineIterator;
-  /** Nothing outside of the range can be seen. `fillsCache`: false if all of it will be read, once. */
+  /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
   view(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineView;
   batch(): EngineBatch;
-  /** Atomic. With `sync` durable on return, together with everything written before it. */
+  /** Writes a batch atomically. With `sync`, this and all earlier writes are durable on return. */
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void>;
-  /** Drops all keys of the range. Not part of any batch (rule D26): never reorder around it. */
+  /**
+   * Deletes all keys in the range. This is not part of any batch, so writes must not be reordered around it
+   * (D26).
+   */
   clear(range: KeyRange): Promise<void>;
   /**
-   * Gives back the room of what was deleted, as far as that would otherwise wait for more writes. Takes
-   * seconds: between steps of some ms it waits for `pause`.
+   * Frees the disk space of deleted data without waiting for further writes to trigger a compaction. It takes
+   * seconds, and awaits `pause` between steps of a few milliseconds.
    */
   reclaim(pause: () => Promise<void>): Promise<void>;
   /**
-   * How far flushes and compactions lag behind the writes: 0 when they keep up, and from 1 on `write` blocks the
-   * calling thread. Never throws.
+   * Returns how far flushes and compactions lag behind the writes: 0 if they keep up, and 1 or more if
+   * `write` would block the calling thread. Never throws.
    */
   backlog(): number;
-  /** Figures for metrics; names as the engine gives them. */
+  /** Returns engine statistics for metrics, under the engine's own names. */
   statistics(): Readonly<Record<string, number>>;
   /** Waits for operations in flight, then closes; later calls reject with `EngineClosed`. */
   close(): Promise<void>;
 }
 
-/** A failed read or write, or damage met: the node must stop and say so. `cause` has the reason. */
+/** A read or write failed, or data is corrupt, so the node must stop. `cause` holds the original error. */
 export class EngineFailure extends Error {
   override readonly name = 'EngineFailure';
 }
 
-/** A call after `close()`, of the engine or of the iterator. */
+/** Thrown when an engine, iterator or engine snapshot is used after `close()`. */
 export class EngineClosed extends Error {
   override readonly name = 'EngineClosed';
 }

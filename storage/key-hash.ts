@@ -1,10 +1,10 @@
-/** A hash of keys for tables in memory. It is never stored, and decides no order. */
+/** Hashes keys for in-memory hash tables. The hash is never stored and determines no order. */
 import { randomInt } from 'node:crypto';
 
-/** Another one in each process, so that a client cannot choose keys that collide. */
+/** The seed is random per process, so that clients cannot craft colliding keys. */
 const seed = randomInt(2 ** 31);
 
-/** Returns 30 bits, which V8 keeps without an object. */
+/** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
 export function keyHash(key: Uint8Array): number {
   let hash = seed;
   for (let at = 0; at < key.length; at++) {
@@ -14,7 +14,7 @@ export function keyHash(key: Uint8Array): number {
   return hash >>> 2;
 }
 
-/** Tells whether `bytes` has `key` at a position. For short keys a loop is faster than a call into Node. */
+/** Returns true if `bytes` contains `key` at `position`. For short keys, a loop beats a native call. */
 export function hasKeyAt(bytes: Uint8Array, position: number, key: Uint8Array): boolean {
   for (let at = 0; at < key.length; at++) if (bytes[position + at] !== key[at]) return false;
   return true;

@@ -1,13 +1,13 @@
 /**
- * The key layout of the state engine (rule D25), all numbers big-endian, so that byte order is the
- * order of (group, replica, slot, instance, kind, user key, subkey):
+ * The key layout of the state engine (D25). Numbers are big-endian, so keys sort by their fields in this
+ * order:
  *
- *   [group u32][replica u32] [slot u16] [instance u64] [kind u8] [user key, escaped] [subkey]
+ * [group u32][replica u32][slot u16][instance u64][kind u8][escaped user key][subkey]
  *
- * A slot is one contiguous range, and so is each instance of it: an instance is the migration that
- * brought the slot (0 at first), so a late range delete of a dead instance never touches a live one.
- * User keys are escaped (00 -> 00 FF, end = 00 01), so that keys of any bytes keep their order, none
- * is a prefix of another, and all keys with a common prefix are one range.
+ * Each slot is a contiguous range, and so is each instance of a slot. The instance is the id of the migration
+ * that brought the slot here (initially 0), so a delayed range delete of an old copy never touches the live
+ * one. User keys are escaped (00 -> 00 FF, terminator 00 01), so that they keep their order, no encoded key
+ * is a prefix of another, and keys with a common prefix form one range.
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import type { KeyRange } from './engine.js';
@@ -15,25 +15,25 @@ import { scratchBytes } from './scratch.js';
 import { fromHalves } from './halves.js';
 
 /**
- * What a key is for. `change` and `tombstone` are there only while the slot migrates; 7 to 9, and 12
- * and up, are free.
+ * The type of record that an engine key holds. `change` and `tombstone` exist only while the slot migrates.
+ * The values 7 to 9 and from 12 up are unused.
  */
 export const KeyKind = {
   value: 1,
   session: 2,
   expiry: 3,
-  /** One element of a collection that has a record for each. */
+  /** One element of a large collection, which stores each element in its own record. */
   element: 4,
-  /** The members of a sorted set by their scores. */
+  /** The score index of a sorted set, which orders its members by score. */
   score: 5,
-  /** A collection that is gone, and has elements left. */
+  /** Marks a deleted collection whose elements have not been garbage-collected yet. */
   garbage: 6,
   change: 10,
   tombstone: 11,
 } as const;
 export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind];
 
-/** Slots: 0 to 16383 by hash, up to 65533 for pins, and two areas of the replica itself. */
+/** Slot numbers 0 to 16383 are hash slots, and up to 65533 pins. The last two are reserved for metadata. */
 const machineArea = 0xfffe;
 const replicaArea = 0xffff;
 const prefixBytes = 8;
@@ -42,7 +42,7 @@ const escape = 0x00;
 const escapedZero = 0xff;
 const terminator = 0x01;
 
-/** The first 8 bytes of every key of a replica. */
+/** Returns the 8-byte prefix that all engine keys of a replica share. */
 export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
   const prefix = Buffer.allocUnsafe(prefixBytes);
   prefix.writeUInt32BE(group, 0);
@@ -50,22 +50,25 @@ export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
   return prefix;
 }
 
-/** Every key of a replica: what is dropped when it is removed. */
+/** Returns the range of all keys of a replica, which is deleted when the replica is removed. */
 export function replicaRange(prefix: Uint8Array): KeyRange {
   return { start: prefix, end: afterPrefix(prefix) };
 }
 
-/** The state machine's own keys: what a snapshot carries. Not the marks of the group layer. */
+/**
+ * Returns the range of the state machine's keys, which Raft snapshots carry. It excludes the replica's
+ * markers.
+ */
 export function machineRange(prefix: Uint8Array): KeyRange {
   return { start: prefix, end: areaKey(prefix, replicaArea, '') };
 }
 
-/** A key of the state machine that belongs to no slot. `name`: ASCII. */
+/** Returns the key of a state machine record that belongs to no slot. `name` must be ASCII. */
 export function machineKey(prefix: Uint8Array, name: string): Uint8Array {
   return areaKey(prefix, machineArea, name);
 }
 
-/** A mark of the group layer: not part of snapshots. `name`: ASCII. */
+/** Returns the key of a replica marker, which is not part of Raft snapshots. `name` must be ASCII. */
 export function replicaKey(prefix: Uint8Array, name: string): Uint8Array {
   return areaKey(prefix, replicaArea, name);
 }
@@ -80,11 +83,11 @@ function areaKey(prefix: Uint8Array, area: number, name: string): Uint8Array {
 
 export interface SlotInstance {
   readonly slot: number;
-  /** Safe integer: the migration that brought the slot, 0 at first. */
+  /** The id of the migration that brought the slot to this shard, or 0 if it never moved. */
   readonly instance: number;
 }
 
-/** A key inside a slot. `subkey` follows the terminated user key unescaped. */
+/** Encodes the engine key of a record in a slot. `subkey` is appended unescaped after the user key. */
 export function slotKey(
   prefix: Uint8Array,
   place: SlotInstance,
@@ -102,7 +105,7 @@ export function slotKey(
   return key;
 }
 
-/** All keys of a slot, whatever instance. */
+/** Returns the range of all keys of a slot, across all its instances. */
 export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
   const start = Buffer.allocUnsafe(prefixBytes + 2);
   start.set(prefix);
@@ -110,7 +113,7 @@ export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
   return { start, end: afterPrefix(start) };
 }
 
-/** All keys of one instance of a slot. */
+/** Returns the range of all keys of one instance of a slot. */
 export function instanceRange(prefix: Uint8Array, place: SlotInstance): KeyRange {
   const head = Buffer.allocUnsafe(headBytes);
   writeHead(head, prefix, place, KeyKind.value);
@@ -118,7 +121,7 @@ export function instanceRange(prefix: Uint8Array, place: SlotInstance): KeyRange
   return { start, end: afterPrefix(start) };
 }
 
-/** All keys of one kind in a slot whose user key begins with `userPrefix` (empty: all). */
+/** Returns the range of a slot's keys of one kind whose user key starts with `userPrefix` (default: all). */
 export function kindRange(
   prefix: Uint8Array,
   place: SlotInstance,
@@ -131,7 +134,7 @@ export function kindRange(
   return { start, end: afterPrefix(start) };
 }
 
-/** All keys of an instance from one kind to another, both included. */
+/** Returns the range of a slot instance's keys from kind `first` to kind `last`, inclusive. */
 export function kindsRange(
   prefix: Uint8Array,
   place: SlotInstance,
@@ -150,7 +153,7 @@ export interface SlotKeyParts extends SlotInstance {
   readonly subkey: Uint8Array;
 }
 
-/** Takes a key of `slotKey` apart. The parts may alias it. Throws RangeError for anything else: damage, or a bug. */
+/** Decodes a key made by `slotKey`. The parts may alias `bytes`. Throws RangeError for a malformed key. */
 export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   if (key.length < headBytes + 2)
@@ -158,11 +161,14 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   const slot = key.readUInt16BE(prefixBytes);
   const instance = fromHalves(key.readUInt32BE(prefixBytes + 2), key.readUInt32BE(prefixBytes + 6));
   const end = key.indexOf(escape, headBytes);
-  // Most keys have no zero.
+  // Fast path: most user keys contain no zero byte and need no unescaping.
   if (end >= 0 && key[end + 1] === terminator)
     return {
-      ...{ slot, instance, kind: key[headBytes - 1] ?? 0 },
-      ...{ userKey: key.subarray(headBytes, end), subkey: key.subarray(end + 2) },
+      slot,
+      instance,
+      kind: key[headBytes - 1] ?? 0,
+      userKey: key.subarray(headBytes, end),
+      subkey: key.subarray(end + 2),
     };
   const userKey = Buffer.allocUnsafe(key.length - headBytes);
   let length = 0;
@@ -190,8 +196,8 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
 }
 
 /**
- * What a user key has behind the prefix of a `kindRange` that begins with `start`, without the time that it takes to take
- * the whole key apart. Undefined: it has zeros. For keys without a subkey.
+ * Returns the part of the user key that follows the start key of a `kindRange`, without decoding the whole
+ * key. Returns undefined if that part contains a zero byte. The key must not have a subkey.
  */
 export function plainRest(key: Uint8Array, { byteLength }: Uint8Array): Uint8Array | undefined {
   const end = key.length - 2;
@@ -227,7 +233,7 @@ function writeEscaped(key: Buffer, from: number, userKey: Uint8Array): number {
   return at;
 }
 
-/** The first key behind all keys that begin with `prefix`. */
+/** Returns the smallest key that sorts after all keys starting with `prefix`. */
 export function afterPrefix(prefix: Uint8Array): Uint8Array {
   const end = Buffer.from(prefix);
   for (let at = end.length - 1; at >= 0; at--) {

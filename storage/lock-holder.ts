@@ -1,13 +1,13 @@
 import { readFileSync, statSync } from 'node:fs';
 
 /**
- * The process that holds the lock of a file, for messages. Undefined where the system does not tell:
- * elsewhere than on Linux, for a process of another container, and on file systems of many devices.
+ * Returns the id of the process that holds the lock on a file, for error messages. Returns undefined outside
+ * Linux, for a process in another container, and on multi-device file systems.
  */
 export function lockHolder(path: string): number | undefined {
   try {
     const { dev, ino } = statSync(path);
-    // As makedev(3) packs them.
+    // Unpack the major and minor device numbers, as encoded by makedev(3).
     const major = (dev >>> 8) & 0xfff;
     const minor = (dev & 0xff) | ((dev >>> 12) & 0xfff00);
     const device = [major, minor].map((part) => part.toString(16).padStart(2, '0')).join(':');

@@ -1,6 +1,6 @@
 /**
- * The state engine in memory: RocksDB's twin for tests and simulation, with faults on demand, and a
- * choice for nodes whose state may be rebuilt from the Raft log.
+ * An in-memory state engine with fault injection. Tests and simulations use it in place of RocksDB, and so
+ * can nodes whose state may be rebuilt from the Raft log.
  */
 import {
   EngineClosed,
@@ -16,22 +16,21 @@ import {
 } from './engine.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
-/** Bytes as text of the same order: latin1 keeps each byte as one code unit. */
+/** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
 const textOf = (key: Uint8Array): string =>
   Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 
 const addedSlack = 1024;
 
 /**
- * A sorted map; what is iterated is copied (references only), so every iteration is one view. Keys are
- * put in order when they are looked at in order: a splice for each new key would cost the length of
- * the whole list.
+ * A map that sorts its keys lazily, on the next range read. Inserting each new key in order would cost O(n).
+ * A range read copies references to the pairs, so later writes do not affect it.
  */
 class SortedMap {
   readonly values: Map<string, Pair>;
-  /** In order; may hold keys that were deleted since. */
+  /** The sorted keys. The list may include keys that have since been deleted. */
   private keys: string[] = [];
-  /** In no order: not in `keys`, or deleted and put again; at most about twice what is held. */
+  /** The keys added since the last sort, unordered. There are at most about twice as many as live keys. */
   private added: string[] = [];
 
   constructor(values: Iterable<[string, Pair]> = []) {
@@ -42,7 +41,7 @@ class SortedMap {
   set(text: string, pair: Pair): void {
     if (!this.values.has(text)) this.added.push(text);
     this.values.set(text, pair);
-    // A key that comes and goes without a read must not pile up here.
+    // Sort now, so that keys which are repeatedly added and deleted do not accumulate.
     if (this.added.length > 2 * this.values.size + addedSlack) this.order();
   }
 
@@ -61,7 +60,7 @@ class SortedMap {
     return pairs;
   }
 
-  /** Merges the new keys in, and leaves the deleted ones out. */
+  /** Merges the added keys into the sorted list and drops deleted keys. */
   private order(): void {
     const { keys, values } = this;
     const added = this.added.sort(compareTexts);
@@ -79,7 +78,7 @@ class SortedMap {
     this.added = [];
   }
 
-  /** Position of the first key not below `text`. */
+  /** Returns the position of the first key that is not below `text`, by binary search. */
   private find(text: string): number {
     let low = 0;
     let high = this.keys.length;
@@ -92,14 +91,14 @@ class SortedMap {
   }
 }
 
-/** By code units, which for latin1 are bytes; `sort` alone does the same, but says so less. */
+/** Compares strings by code unit, which is byte order for latin1. */
 const compareTexts = (a: string, b: string): number => (a < b ? -1 : Number(a > b));
 
 type Change = { readonly operations: readonly EngineOperation[] } | { readonly clear: KeyRange };
 
 export class MemoryEngine implements Engine {
   private live = new SortedMap();
-  /** What a power cut surely leaves; `unsynced` are the changes since. */
+  /** The state that survives a power failure. `unsynced` holds the changes made since the last sync. */
   private durable = new SortedMap();
   private unsynced: Change[] = [];
   private readonly views = new Set<MemoryView>();
@@ -107,19 +106,19 @@ export class MemoryEngine implements Engine {
   private closed = false;
   private failNext: Error | undefined;
 
-  /** The next write fails with this cause, and with it the engine. */
+  /** Makes the next write fail with `cause`, which breaks the engine. */
   failNextWrite(cause: Error): void {
     this.failNext = cause;
   }
 
-  /** How many changes a power cut could lose. */
+  /** The number of changes that a power failure could lose. */
   get unsyncedLength(): number {
     return this.unsynced.length;
   }
 
   /**
-   * An engine as it would be found after a power cut: everything synced, and the first `kept` of the
-   * later changes. This one is closed.
+   * Simulates a power failure and closes this engine. Returns a new engine with all synced changes and the
+   * first `kept` unsynced ones.
    */
   crash(kept = 0): MemoryEngine {
     this.closed = true;
@@ -176,7 +175,7 @@ export class MemoryEngine implements Engine {
     this.check();
     if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
     this.failIfAsked();
-    // Copies: scratch bytes would keep their blocks alive.
+    // Copy the bytes, because scratch buffers would keep their whole blocks alive.
     const operations = batch.operations.map(({ key, value }) => ({
       key: Buffer.from(key),
       value: value && Buffer.from(value),
@@ -193,7 +192,7 @@ export class MemoryEngine implements Engine {
     return Promise.resolve();
   }
 
-  /** What is deleted here is gone at once. */
+  /** Does nothing, because this engine frees deleted data immediately. */
   reclaim(): Promise<void> {
     return Promise.resolve();
   }
@@ -250,7 +249,7 @@ function applyTo(map: SortedMap, change: Change): void {
 
 const noValue = new Uint8Array();
 
-/** It copies what it sees when that is about to change, which it seldom does before the view is closed. */
+/** A copy-on-write engine snapshot: it copies its range only if the engine is written before it is closed. */
 class MemoryView implements EngineView {
   private map: SortedMap;
   private isClosed = false;

@@ -1,7 +1,7 @@
-/** The writes of one atomic batch, in order: the same for every engine. */
+/** The ordered operations of one atomic write batch. Both engines use this implementation. */
 import type { EngineBatch } from './engine.js';
 
-/** `value` undefined: delete. */
+/** A put, or a delete if `value` is undefined. */
 export interface EngineOperation {
   readonly key: Uint8Array;
   readonly value: Uint8Array | undefined;

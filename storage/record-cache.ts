@@ -1,19 +1,20 @@
 /**
- * Small records that were read lately, and keys that were found to have none. Every write reads its old record first, and
- * RocksDB takes ten times as long for that as this cache.
+ * A write-through cache of small, recently read records, including keys known to be absent. Every write reads
+ * the old record first, and RocksDB takes ten times as long for that as this cache.
  *
- * Records lie in one ring of bytes, where new ones overwrite the oldest, so the garbage collector has no work with them.
+ * Records are stored in one ring buffer, where new ones overwrite the oldest, so they cause no garbage
+ * collection. The layout of a record is:
  *
- *   record = key length u16, room for the value u16, value length u16 (65535: no value), key, value
+ * key length u16, value capacity u16, value length u16 (65535: absent), key, value
  */
 import { hasKeyAt, keyHash } from './key-hash.js';
 import { scratchBytes } from './scratch.js';
 
-/** Size of key and value together; larger records would push out many small ones. */
+/** The maximum size of a cached key plus value. Larger records would evict many small ones. */
 export const cachedBytesMax = 4096;
 const [roomAt, lengthAt, headBytes] = [2, 4, 6];
 const noValue = 0xffff;
-/** A bucket has eight entries of two numbers: the hash of a key, and the position of its record. */
+/** A hash bucket has eight entries of two numbers each: the key's hash and the record's position. */
 const bucketLength = 16;
 const ringBytesPerBucket = 1024;
 
@@ -24,11 +25,11 @@ export class RecordCache {
   private readonly ring: Uint8Array;
   private readonly numbers: DataView;
   private readonly entries: Float64Array;
-  /** Positions count all bytes that ever went into the ring. Those below `oldest` are gone, and 0 is none. */
+  /** The position of the oldest valid record. Positions count all bytes ever appended; 0 means no record. */
   private oldest = 1;
   private next = 1;
 
-  /** Takes at most `bytesMax` (8 KiB or more) for records, and an eighth of that for their table. */
+  /** Allocates at most `bytesMax` (8 KiB or more) for records, plus an eighth of that for the hash table. */
   constructor(bytesMax: number) {
     const bytes = 2 ** Math.floor(Math.log2(bytesMax));
     this.memory = new ArrayBuffer(bytes);
@@ -37,7 +38,9 @@ export class RecordCache {
     this.entries = new Float64Array((bytes / ringBytesPerBucket) * bucketLength);
   }
 
-  /** Returns a copy of the value; undefined: the key has none; null: the cache does not know. */
+  /**
+   * Returns a copy of the cached value, undefined if the key is known to be absent, or null on a cache miss.
+   */
   get(key: Uint8Array): Uint8Array | undefined | null {
     const entry = this.find(key, keyHash(key));
     if (entry === undefined) {
@@ -53,7 +56,7 @@ export class RecordCache {
     return value;
   }
 
-  /** Keeps what the engine has answered. */
+  /** Caches the result of an engine read. */
   add(key: Uint8Array, value: Uint8Array | undefined): void {
     const hash = keyHash(key);
     if (this.find(key, hash) !== undefined) return;
@@ -65,7 +68,7 @@ export class RecordCache {
     this.entries[entry + 1] = this.append(key, value);
   }
 
-  /** Follows a write. Keys that are only written, such as those of indexes, stay outside. */
+  /** Updates a cached key after a write. Uncached keys are not added, so write-only index keys stay out. */
   update(key: Uint8Array, value: Uint8Array | undefined): void {
     const entry = this.find(key, keyHash(key));
     if (entry === undefined) return;
@@ -89,7 +92,7 @@ export class RecordCache {
     return undefined;
   }
 
-  /** Returns the position of the record; 0 for one that is too large. */
+  /** Appends a record to the ring buffer and returns its position, or 0 if it is too large to cache. */
   private append(key: Uint8Array, value: Uint8Array | undefined): number {
     const room = value?.length ?? 0;
     if (key.length + room > cachedBytesMax) return 0;
@@ -119,7 +122,10 @@ export class RecordCache {
     return this.entries[entry + 1] ?? 0;
   }
 
-  /** Holds beyond 32 bits, too: `&` takes the low bits of any safe integer. */
+  /**
+   * Maps a position to a ring offset. This works beyond 2^32, because `&` keeps the low bits of a safe
+   * integer.
+   */
   private offsetOf(position: number): number {
     return position & (this.ring.length - 1);
   }

@@ -1,6 +1,6 @@
 /**
- * What the group layer keeps about a replica in the state engine: how far it has applied, and
- * whether a snapshot is being installed. Not part of the state machine, hence not of its snapshots.
+ * The markers that each replica keeps in the state engine: its applied index, and the progress of a snapshot
+ * installation. They are not part of the state machine, so Raft snapshots exclude them.
  */
 import {
   decodeMembership,
@@ -19,7 +19,7 @@ const restoringName = 'restoring';
 const installedName = 'installed';
 const appliedBytes = 1 + 8 + 8;
 
-/** The last entry whose effects are in the engine: written in the same batch as these (R40). */
+/** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
 export interface AppliedMark {
   readonly index: LogIndex;
   readonly term: Term;
@@ -42,7 +42,7 @@ function checkVersion(bytes: Buffer, name: string): void {
     throw new RangeError(`${name} mark has version ${bytes[0]}, this program knows ${version}`);
 }
 
-/** Layout: version u8, index u64, term u64. */
+/** Adds the applied marker to a batch. Its layout is version u8, index u64, term u64. */
 export function putAppliedMark(
   batch: EngineBatch,
   prefix: Uint8Array,
@@ -55,7 +55,7 @@ export function putAppliedMark(
   batch.put(replicaKey(prefix, appliedName), bytes);
 }
 
-/** (0, 0) for a replica that never applied anything. */
+/** Reads the applied marker. Returns index 0 and term 0 if the replica has never applied an entry. */
 export async function readAppliedMark(engine: Engine, prefix: Uint8Array): Promise<AppliedMark> {
   const [value] = await engine.getMany([replicaKey(prefix, appliedName)]);
   if (value === undefined) return { index: 0, term: 0 };
@@ -64,7 +64,7 @@ export async function readAppliedMark(engine: Engine, prefix: Uint8Array): Promi
   return { index: takeUint64(bytes, 1), term: takeUint64(bytes, 9) };
 }
 
-/** Layout: version u8, index u64, term u64, index of the membership u64, membership bytes. */
+/** Encodes snapshot metadata as version u8, index u64, term u64, membership index u64, membership bytes. */
 function encodeSnapshotMark(snapshot: SnapshotMeta): Uint8Array {
   const membership = encodeMembership(snapshot.membership.membership);
   const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.length);
@@ -92,7 +92,7 @@ async function readSnapshotMark(
   };
 }
 
-/** The install of a snapshot begins: until the mark is gone, the state is not to be used (D15). */
+/** Marks the start of a snapshot installation. The state must not be used while this marker exists (D15). */
 export function putRestoringMark(
   batch: EngineBatch,
   prefix: Uint8Array,
@@ -101,7 +101,7 @@ export function putRestoringMark(
   batch.put(replicaKey(prefix, restoringName), encodeSnapshotMark(snapshot));
 }
 
-/** The snapshot whose install was begun and not ended; undefined when there is none. */
+/** Returns the snapshot whose installation was started but not finished, if there is one. */
 export function readRestoringMark(
   engine: Engine,
   prefix: Uint8Array,
@@ -110,8 +110,9 @@ export function readRestoringMark(
 }
 
 /**
- * The install has ended: applied mark, no restoring mark, and the snapshot's head, from which the
- * reset of the Raft log is finished when a crash comes before it (D15). In one synced batch.
+ * Marks a snapshot installation as finished: sets the applied marker, removes the restoring marker, and
+ * stores the snapshot metadata, from which a restart can finish resetting the Raft log (D15). The batch must
+ * be synced.
  */
 export function putInstalled(batch: EngineBatch, prefix: Uint8Array, snapshot: SnapshotMeta): void {
   putAppliedMark(batch, prefix, snapshot);
@@ -119,7 +120,7 @@ export function putInstalled(batch: EngineBatch, prefix: Uint8Array, snapshot: S
   batch.put(replicaKey(prefix, installedName), encodeSnapshotMark(snapshot));
 }
 
-/** The last snapshot that was installed; undefined when there was none. */
+/** Returns the metadata of the last installed snapshot, if there is one. */
 export function readInstalledMark(
   engine: Engine,
   prefix: Uint8Array,

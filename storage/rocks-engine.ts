@@ -1,10 +1,10 @@
 /**
- * The state engine on RocksDB: the only code that knows the binding.
+ * The state engine on RocksDB. This is the only file that uses the native binding.
  *
- * Its synchronous calls are used, behind the asynchronous interface: an unsynced batch costs 4 us a
- * put and a read 8 us, while an asynchronous read costs 45 us of CPU and, over a damaged file, raises
- * an uncaught exception and never settles. What the binding does not keep is kept here: `close`
- * waits for open iterators, and a failed write breaks the engine for good.
+ * The asynchronous interface is implemented with the binding's synchronous calls. An unsynced put costs 4 us
+ * and a read 8 us, while an asynchronous read costs 45 us of CPU and, on a corrupt file, throws an uncaught
+ * exception and never settles. This class also adds two guarantees that the binding lacks: `close` first
+ * closes open iterators, and a failed write breaks the engine permanently.
  */
 import { join } from 'node:path';
 import rocksdb from 'rocksdb';
@@ -27,17 +27,17 @@ import { RecordCache } from './record-cache.js';
 
 const noOptions = {};
 const noValue = new Uint8Array();
-/** Pairs fetched at once; the byte budget usually ends a page earlier. */
+/** The maximum number of pairs per iterator page. The byte limit usually ends a page earlier. */
 const pageLengthMax = 1000;
 /** The binding's `min_write_buffer_number_to_merge`. */
 const memtablesPerTable = 2;
-/** Values of one page of a view, about. */
+/** The approximate size limit of one page read from an engine snapshot. */
 const viewPageBytes = 1024 * 1024;
-/** Key that no replica uses: their keys begin with a prefix of several bytes. */
+/** A key that no replica uses, because all replica keys start with a longer prefix. */
 const nobodysKey = Buffer.of(0xff);
-/** Takes some 5 ms. */
+/** The number of dummy deletes per batch in `reclaim`. One batch takes about 5 ms. */
 const fillerLength = 2000;
-/** RocksDB's own number of them, unless told otherwise. */
+/** The default number of levels in RocksDB. */
 const levels = 7;
 /**
  * RocksDB sleeps inside a write once one of these properties reaches its limit: `level0_slowdown_writes_trigger`,
@@ -49,22 +49,22 @@ const stallLimits = [
   ['rocksdb.num-immutable-mem-table', 5],
 ] as const;
 
-/** A batch of the binding keeps its memory, so a larger one is not used again. */
+/** A native batch keeps its memory, so it is not reused after a write larger than this. */
 const reusedBytesMax = 1024 * 1024;
 
-/** A value; undefined: the key has none; null: it was not read. */
+/** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
 type Found = Uint8Array | undefined | null;
 
 export interface RocksEngineOptions {
-  /** Created if missing. */
+  /** The directory of the database. It is created if missing. */
   readonly directory: string;
-  /** Memtables and block cache together, bytes: half each. At least 8 MiB. */
+  /** The memory for memtables and block cache, half for each. It must be at least 8 MiB. */
   readonly memoryBytesMax: number;
-  /** Size of the record cache, which comes on top; undefined: there is none. */
+  /** The size of the record cache, in addition to `memoryBytesMax`. Undefined disables the cache. */
   readonly recordCacheBytes?: number;
 }
 
-/** The directory is in use by a process that runs. */
+/** Thrown when another running process has locked the engine's directory. */
 export class EngineLocked extends Error {
   override readonly name = 'EngineLocked';
 }
@@ -75,10 +75,10 @@ export class RocksEngine implements Engine {
   private readonly iterators = new Set<RocksEngineIterator>();
   private readonly views = new Set<RocksView>();
   private readonly cache: RecordCache | undefined;
-  /** The batch of the binding, used for one write after another: a new one costs more than a small write. */
+  /** The native batch, which is reused because creating one costs more than a small write. */
   private raw: RocksBatch | undefined;
   private broken: EngineFailure | undefined;
-  /** Since `reclaim` was last called. */
+  /** True if data was deleted since the last call of `reclaim`. */
   private hasDeleted = false;
   private closed = false;
 
@@ -100,14 +100,14 @@ export class RocksEngine implements Engine {
       valueEncoding: 'buffer',
       // One memtable is a quarter of the budget and up to six may exist: 1.5 times the budget.
       memtableMemoryBudget: Math.floor(memoryBytesMax / 3),
-      // The binding keeps it in 32 bits: 4 GiB would be 0, which is no cache at all.
+      // The binding stores the size in 32 bits, so 4 GiB would wrap to 0 and disable the cache.
       cacheSize: Math.min(Math.floor(memoryBytesMax / 2), 2 ** 32 - 1),
       cacheIndexAndFilterBlocks: true,
       compaction: 'level',
       compression: true,
-      // On by default, and 1.4 times slower: the log is short-lived, space is no matter.
+      // WAL compression is on by default but 1.4 times slower, and the WAL is too short-lived to need it.
       walCompression: false,
-      // Filters for memtables and tables and a hash index in blocks: point reads take 0.8 of the time.
+      // Enables bloom filters and a hash index in blocks, which make point reads 20 % faster.
       optimize: 'point-lookup',
       parallelism: 2,
     });
@@ -133,8 +133,8 @@ export class RocksEngine implements Engine {
       const values: Found[] = [];
       let missed: Uint8Array[] = [];
       let bytesLeft = bytesMax;
-      // RocksDB reads the values of up to 32 keys before it counts them, and one of 1 MiB costs 6 ms. With few
-      // keys first it shows early that values are large.
+      // RocksDB reads up to 32 values before it checks the byte limit, and a 1 MiB value costs 6 ms. Start
+      // with few keys, so that large values are detected early.
       for (let count = 4; values.length < keys.length && bytesLeft > 0; count *= 8) {
         let at = values.length;
         while (missed.length < count && bytesLeft > 0) {
@@ -162,7 +162,10 @@ export class RocksEngine implements Engine {
     return this.cache === undefined ? null : this.cache.get(key);
   }
 
-  /** Reads what `values` lacks. The binding looks at no more than 2 GiB of values at once. Nothing is written between two looks. */
+  /**
+   * Reads the keys whose value is still null, in several calls if the values exceed the binding's 2 GiB
+   * limit.
+   */
   private complete(
     keys: readonly Uint8Array[],
     values: readonly Found[],
@@ -173,7 +176,7 @@ export class RocksEngine implements Engine {
     return values.map((value) => (value === null ? rest[next++] : value));
   }
 
-  /** `null`: the look ended before it came to this key. Taken for "no such key" it would lose data. */
+  /** Reads keys from RocksDB and caches them. `null` means not read; treating it as absent would lose data. */
   private look(
     keys: readonly Uint8Array[],
     options: { readonly highWaterMarkBytes?: number },
@@ -199,7 +202,7 @@ export class RocksEngine implements Engine {
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',
       highWaterMarkBytes: pageBytesMax,
-      // A scan of everything must not push the hot blocks out.
+      // A full scan must not evict the hot blocks from the cache.
       fillCache: false,
     });
     const iterator = new RocksEngineIterator(raw, options, this);
@@ -214,11 +217,12 @@ export class RocksEngine implements Engine {
     return view;
   }
 
-  /** An iterator for synchronous use: see `detach`. */
+  /** Opens a native iterator for synchronous use. Close it with `closeNativeIterator`. */
   open({ start, end }: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
     return this.level.iterator({
       gte: start,
-      // From an excluded end on the binding finds nothing, also on the way back.
+      // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound
+      // inclusive.
       ...(reverse ? { lte: end } : { lt: end }),
       reverse,
       keyEncoding: 'buffer',
@@ -242,9 +246,9 @@ export class RocksEngine implements Engine {
       if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
       this.keepViews();
       const raw = (this.raw ??= this.level.batch());
-      // The database would keep each batch until its asynchronous close.
+      // Otherwise the database would retain each batch until it is closed asynchronously.
       this.level.detachResource(raw);
-      // After a failure the engine answers nothing, so the cache may be ahead of the write.
+      // Updating the cache before the write is safe, because the engine serves nothing after a failed write.
       for (const { key, value } of batch.operations) {
         this.cache?.update(key, value);
         if (value === undefined) {
@@ -262,7 +266,7 @@ export class RocksEngine implements Engine {
     this.check();
     this.keepViews();
     try {
-      // The binding deletes within this call, so no read comes between the two.
+      // The binding deletes synchronously within this call, so no read can refill the cache in between.
       this.cache?.clear();
       await this.level.clear({ gte: start, lt: end, keyEncoding: 'buffer' });
     } catch (error) {
@@ -272,9 +276,10 @@ export class RocksEngine implements Engine {
   }
 
   /**
-   * RocksDB gives room back when it compacts tables, and deletes are in no table before two memtables are
-   * full. The binding has no flush. So the memtables are filled up with deletes of a key that does not exist:
-   * 3 bytes of log and some 30 of memory each, a second of CPU in all with the default memory.
+   * Forces a flush, so that compaction can free the space of deleted data. Deletes reach an SST file only
+   * when two memtables are full, and the binding has no flush call. So this fills the memtables with deletes
+   * of an unused key. Each costs 3 bytes of WAL and about 30 of memory, or one CPU second in total by
+   * default.
    */
   async reclaim(pause: () => Promise<void>): Promise<void> {
     if (!this.hasDeleted) return;
@@ -282,7 +287,7 @@ export class RocksEngine implements Engine {
     for (let before = 0; ; await pause()) {
       this.check();
       const full = Number(this.level.getProperty('rocksdb.num-immutable-mem-table'));
-      // They are just being written out, the newest deletes perhaps not among them.
+      // A flush is already running, and may not include the newest deletes.
       if (full >= memtablesPerTable) continue;
       if (full < before) return;
       before = full;
@@ -330,7 +335,7 @@ export class RocksEngine implements Engine {
   async close(): Promise<void> {
     if (this.closed) return;
     this.closed = true;
-    // Nothing may be left open: the binding's close can wait for it forever.
+    // Close all iterators first, because the binding's close can wait for them indefinitely.
     for (const view of this.views) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
     await this.level.close();
@@ -344,18 +349,18 @@ export class RocksEngine implements Engine {
     this.views.delete(view);
   }
 
-  /** Before something is written. */
+  /** Pins the current state for all open engine snapshots. Called before every write. */
   private keepViews(): void {
     for (const view of this.views) view.keep();
   }
 
-  /** Closes an iterator of `open`. */
+  /** Closes an iterator that `openNativeIterator` returned. */
   detach(iterator: RocksIterator): void {
     iterator._closeSync();
     this.level.detachResource(iterator);
   }
 
-  /** A synchronous call of the binding as a promise; what it throws breaks the engine. */
+  /** Runs a synchronous binding call and returns its result as a promise. An exception breaks the engine. */
   run<T>(what: string, call: () => T): Promise<T> {
     try {
       return Promise.resolve(this.runNow(what, call));
@@ -364,7 +369,7 @@ export class RocksEngine implements Engine {
     }
   }
 
-  /** Throws what `run` rejects with. */
+  /** Runs a synchronous binding call. If it fails, breaks the engine and throws EngineFailure. */
   runNow<T>(what: string, call: () => T): T {
     this.check();
     try {
@@ -394,7 +399,7 @@ export class RocksEngine implements Engine {
 
 const isOutOfFiles = (text: string): boolean => text.includes('Too many open files');
 
-/** RocksDB keeps every table open. Their size follows the memory. */
+/** The remedy for "too many open files". RocksDB keeps every SST file open, and sizes them by its memory. */
 export const moreFiles =
   'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
   '--engine-memory-mib, with which tables are larger and fewer';
@@ -434,8 +439,8 @@ function pairsOf(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
 }
 
 /**
- * Until something is written the engine itself shows the moment of the view, and is quicker: an iterator that is opened over
- * many deleted keys walks over them all.
+ * An engine snapshot that reads the live database until the next write, and only then pins native iterators.
+ * This is faster, because opening an iterator over many deleted keys scans all their tombstones.
  */
 class RocksView implements EngineView {
   private isClosed = false;
@@ -450,7 +455,7 @@ class RocksView implements EngineView {
     this.fillsCache = fillsCache;
   }
 
-  /** From now on the engine shows another moment. */
+  /** Pins the current state with two native iterators, because the database is about to change. */
   keep(): void {
     const { engine, range, fillsCache } = this;
     this.kept ??= [engine.open(range, false, fillsCache), engine.open(range, true, fillsCache)];
@@ -469,7 +474,7 @@ class RocksView implements EngineView {
 
   page({ start, end, reverse = false, lengthMax }: ViewPage): readonly Pair[] {
     const found = this.look(() => {
-      // The end itself may be among them, and does not count.
+      // A reverse read may include the exclusive end key, so read one extra pair.
       const length = lengthMax + (reverse ? 1 : 0);
       if (this.kept !== undefined)
         return pageOf(this.kept[reverse ? 1 : 0], reverse ? end : start, length);
@@ -493,7 +498,7 @@ class RocksView implements EngineView {
   }
 
   private look<T>(read: () => T): T {
-    // The binding would throw, and that breaks the engine for good.
+    // Check first, because the binding would throw and break the engine permanently.
     if (this.isClosed) throw new EngineClosed('the view is closed');
     return this.engine.runNow('read', read);
   }
@@ -518,7 +523,7 @@ class RocksEngineIterator implements EngineIterator {
   }
 
   next(): Promise<readonly Pair[]> {
-    // The binding would throw, and that breaks the engine for good.
+    // Check first, because the binding would throw and break the engine permanently.
     if (this.closing !== undefined)
       return Promise.reject(new EngineClosed('the iterator is closed'));
     return this.engine.run('iterate', () => {
@@ -526,7 +531,7 @@ class RocksEngineIterator implements EngineIterator {
       const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
       const { rows, finished } = this.raw._nextvSync(size, noOptions);
       this.finished = finished;
-      // An empty page would pass for the end.
+      // The caller would mistake an empty page for the end of the range.
       if (rows.length === 0 && !finished) throw new Error('a page ended before its first pair');
       return pairsOf(rows);
     });

@@ -7,9 +7,9 @@ declare module 'rocksdb' {
     readonly createIfMissing: boolean;
     readonly keyEncoding: 'buffer';
     readonly valueEncoding: 'buffer';
-    /** Bytes; a quarter of it is one memtable. */
+    /** The memtable budget in bytes. One memtable is a quarter of it. */
     readonly memtableMemoryBudget: number;
-    /** Bytes of the block cache. */
+    /** The size of the block cache in bytes. */
     readonly cacheSize: number;
     readonly cacheIndexAndFilterBlocks: boolean;
     readonly compaction: 'level' | 'universal';
@@ -28,7 +28,7 @@ declare module 'rocksdb' {
   }
 
   export interface RocksIterator {
-    /** Keys and values alternate. */
+    /** Reads the next page. In `rows`, keys and values alternate. */
     _nextvSync(
       size: number,
       options: object,
@@ -36,7 +36,7 @@ declare module 'rocksdb' {
       readonly rows: readonly (Uint8Array | undefined)[];
       readonly finished: boolean;
     };
-    /** The next page begins at this key, or in reverse order at the last one up to it. */
+    /** Moves to the first key at or after `target`, or in reverse order to the last key at or before it. */
     _seekSync(target: Uint8Array): void;
     _closeSync(): void;
     close(): Promise<void>;
@@ -47,12 +47,14 @@ declare module 'rocksdb' {
     open(): Promise<void>;
     close(): Promise<void>;
     batch(): RocksBatch;
-    /** Forgets a batch or iterator that was closed by its synchronous form. */
+    /** Unregisters a batch or iterator from the database, which a synchronous close does not do. */
     detachResource(resource: RocksBatch | RocksIterator): void;
     iterator(options: object): RocksIterator;
     clear(options: object): Promise<void>;
     getProperty(name: string): string;
-    /** `null`: not looked at, as the values before it have more than `highWaterMarkBytes` (2 GiB). */
+    /**
+     * Returns `null` for the keys that it skips once the values exceed `highWaterMarkBytes` (default 2 GiB).
+     */
     _getManySync(
       keys: readonly Uint8Array[],
       options: { readonly highWaterMarkBytes?: number },

@@ -1,10 +1,10 @@
 /**
- * A state machine image as a stream of checksummed chunks.
+ * Serialises a Raft snapshot of a state machine as a stream of checksummed chunks.
  *
- * Chunk: version u8, kind u8 (0 pairs, 1 end), sequence u32, then for pairs: key length u32, key
- * without the replica's prefix, value length u32, value, and so on; for the end: the number of pairs
- * u64. The last 4 bytes are the CRC-32 of everything before. A stream that was cut has no end chunk,
- * one that lost a chunk has a gap in its sequence: neither is ever taken for whole.
+ * A chunk starts with version u8, kind u8 (0 pairs, 1 end) and sequence u32. A pairs chunk continues with key
+ * length u32, key without the replica prefix, value length u32 and value for each pair. The end chunk holds
+ * the total number of pairs as u64. Every chunk ends with a CRC-32 of its other bytes. So a truncated stream
+ * is detected by its missing end chunk, and a lost chunk by a gap in the sequence.
  */
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
@@ -17,17 +17,17 @@ const headBytes = 6;
 const crcBytes = 4;
 const pageBytesMax = 256 * 1024;
 const prefixBytes = 8;
-/** Import: bytes gathered before they are written to the engine. */
+/** An import writes to the engine in batches of about this size. */
 const importBatchBytes = 1024 * 1024;
 
-/** The stream is damaged, cut or out of order: nothing of it may be used. */
+/** Thrown when a snapshot stream is corrupt, truncated or out of order. None of its data may be used. */
 export class SnapshotDamaged extends Error {
   override readonly name = 'SnapshotDamaged';
 }
 
 /**
- * The pairs of a range as chunks, from a view taken now (synchronously). The caller iterates to the
- * end or leaves the loop; either closes the view.
+ * Streams the pairs of a range as chunks, as they are at the time of this call. The iterator is closed when
+ * the caller finishes or leaves the loop, or calls `discard`.
  */
 export function exportSnapshot(
   engine: Engine,
@@ -83,7 +83,7 @@ function encodeEnd(sequence: number, pairs: number): Uint8Array {
   return seal(chunk, chunkKind.end, sequence);
 }
 
-/** One chunk taken apart; `end` has the number of pairs of the whole stream. */
+/** A decoded chunk. The `end` chunk carries the number of pairs in the whole stream. */
 type Chunk =
   | { readonly kind: 'pairs'; readonly pairs: readonly Pair[] }
   | { readonly kind: 'end'; readonly count: number };
@@ -123,9 +123,9 @@ function decodePairs(body: Buffer, sequence: number): readonly Pair[] {
 }
 
 /**
- * Replaces all keys of `range` (of the replica with `prefix`) by the stream's. Not synced, and not
- * atomic: the caller has written a restoring mark before, and removes it in a synced batch after.
- * Throws SnapshotDamaged; then the range holds a part, and the mark must stay.
+ * Replaces all keys of the target range with those of the stream. The import is neither synced nor atomic, so
+ * the caller writes a restoring marker first and removes it in a synced batch afterwards. If this throws
+ * SnapshotDamaged, the range is incomplete and the marker must stay.
  */
 export async function importSnapshot(
   engine: Engine,
@@ -160,9 +160,9 @@ export async function importSnapshot(
 }
 
 /**
- * SHA-256 (hexadecimal) over keys without their prefix and values, in key order, and their number, from
- * a view taken now (synchronously). `betweenPages`, some 256 KiB apart: gets the bytes hashed
- * so far, and lets others have their turn; if it rejects, so does this.
+ * Returns the SHA-256 (in hexadecimal) and the number of the pairs in a range, as they are at the time of
+ * this call. Keys are hashed without their replica prefix. `betweenPages` is awaited about every 256 KiB with
+ * the bytes hashed so far, so that the caller can yield or abort.
  */
 export async function hashReplica(
   engine: Engine,

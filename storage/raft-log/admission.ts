@@ -1,6 +1,6 @@
 /**
- * What may be appended to a group: checked against everything appended before, durable or not, so
- * that a bug of the caller stops the node before it reaches the file.
+ * Validates writes to the Raft log against all earlier writes of the group, durable or not. A bug in the
+ * caller therefore stops the node before it reaches the file.
  */
 import assert from 'node:assert/strict';
 import { noReplica } from '../../raft/index.js';
@@ -9,13 +9,15 @@ import { entryBytes } from './record.js';
 import type { AppendRecord, GroupCheckpoint } from './record.js';
 import type { LogWrite } from './types.js';
 
-/** A frame holds entries up to this, or one larger entry: what a read of one entry has to verify. */
+/**
+ * The maximum entry bytes per frame, except for one larger entry. Reading an entry verifies its whole frame.
+ */
 const frameBytesMax = 1_048_576;
 
-/** A group as its appends leave it. */
+/** Tracks the state of a group after all accepted writes, including those that are not durable yet. */
 export class GroupAdmission {
   readonly replica: ReplicaId;
-  /** Writes with entries or a reset that are not durable yet. */
+  /** The number of this group's writes that are not durable yet. */
   underWay = 0;
   private generation: Generation;
   private firstIndex: LogIndex;
@@ -30,7 +32,7 @@ export class GroupAdmission {
     this.hardState = state.hardState;
   }
 
-  /** Throws on a write that does not follow from what was appended before. */
+  /** Records a write. Throws if it is inconsistent with the earlier writes. */
   admit(write: LogWrite): void {
     if (write.generation !== undefined) this.admitGeneration(write.generation);
     if (write.reset !== undefined) {
@@ -41,7 +43,7 @@ export class GroupAdmission {
     if (write.hardState !== undefined) this.admitHardState(write.hardState);
   }
 
-  /** False when there is nothing to compact. Throws when the mark would cut what is needed. */
+  /** Records a compaction, or returns false if it drops nothing. Throws if it would drop needed entries. */
   admitCompaction(mark: {
     readonly firstIndex: LogIndex;
     readonly appliedDurable: LogIndex;
@@ -89,9 +91,8 @@ export class GroupAdmission {
 }
 
 /**
- * The records of a write, each of which fits a frame. Usually one. When a power cut keeps only the
- * first of several, the replica has the new term and a prefix of the entries: as if less had been
- * appended.
+ * Splits a write into records that each fit in one frame; usually there is one. If a power failure keeps only
+ * the first records, the replica has the new term and a prefix of the entries, which is a valid state.
  */
 export function recordsOf(write: LogWrite, replica: ReplicaId): readonly AppendRecord[] {
   const { group, generation, reset, hardState, entries = [] } = write;
@@ -114,7 +115,7 @@ export function recordsOf(write: LogWrite, replica: ReplicaId): readonly AppendR
   });
 }
 
-/** Positions at which a new frame begins. */
+/** Returns the positions in `entries` at which a new frame must start. */
 function cutsOf(entries: readonly Entry[]): readonly number[] {
   const cuts: number[] = [];
   let bytes = 0;

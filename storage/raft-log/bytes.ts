@@ -1,18 +1,18 @@
 /**
- * Numbers and bytes into a growing buffer and out again, little-endian. 64-bit fields are two
- * 32-bit halves, because terms and indexes are safe integers and a BigInt costs an allocation.
+ * Little-endian binary writer and reader for the Raft log. 64-bit fields are handled as two 32-bit halves,
+ * because terms and indexes are safe integers and a BigInt costs an allocation.
  */
 import { fromHalves } from '../halves.js';
 
 const twoTo32 = 0x1_0000_0000;
 
-/** Bytes being written; reused from turn to turn. */
+/** A growable write buffer, which is reused between writes. */
 export class ByteSink {
   private bytes: Buffer;
   private view: DataView;
   private used = 0;
 
-  /** `capacity`: bytes to begin with; it doubles as needed. */
+  /** `capacity` is the initial size in bytes. The buffer doubles as needed. */
   constructor(capacity: number) {
     this.bytes = Buffer.allocUnsafeSlow(capacity);
     this.view = viewOf(this.bytes);
@@ -22,12 +22,12 @@ export class ByteSink {
     return this.used;
   }
 
-  /** What was written so far; valid until the next write or `clear`. */
+  /** Returns the bytes written so far. They are valid until the next write or `clear`. */
   written(): Buffer {
     return this.bytes.subarray(0, this.used);
   }
 
-  /** Forgets everything; gives memory back when one large turn has grown it past `keepMax`. */
+  /** Empties the buffer, and shrinks it to `keepMax` if a large write has grown it beyond that. */
   clear(keepMax: number): void {
     this.used = 0;
     if (this.bytes.length > keepMax) {
@@ -59,7 +59,7 @@ export class ByteSink {
     this.used += 4;
   }
 
-  /** A safe, non-negative integer in eight bytes. */
+  /** Writes a non-negative safe integer in eight bytes. */
   u64(value: number): void {
     this.reserve(8);
     this.setU64(this.used, value);
@@ -96,7 +96,7 @@ export class ByteSink {
   }
 }
 
-/** Bytes being read. Throws RangeError past the end and on an unsafe integer. */
+/** Reads values from a buffer. Throws RangeError past the end and for an unsafe integer. */
 export class ByteSource {
   private readonly bytes: Buffer;
   private at = 0;
@@ -128,7 +128,7 @@ export class ByteSource {
     return value;
   }
 
-  /** Aliases the source. */
+  /** Returns the next `length` bytes without copying them. */
   raw(length: number): Buffer {
     if (length > this.left) throw new RangeError(`${length} bytes wanted, ${this.left} left`);
     const part = this.bytes.subarray(this.at, this.at + length);

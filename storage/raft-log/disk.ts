@@ -1,56 +1,56 @@
 /**
- * What the Raft log asks of a disk, and the real one over `node:fs` (the only file of the log that
- * knows it). The simulator has a twin that loses, tears and flips bytes.
+ * The disk interface of the Raft log, and its implementation on `node:fs`. Tests substitute a simulated disk
+ * that loses, tears and corrupts writes.
  *
- * Every failure rejects. The log treats each as fatal: after a failed sync it is unknown what the
- * disk holds, and the next sync may well report success (fsyncgate), so there is no retry here.
+ * Every failure rejects, and the log treats it as fatal. After a failed sync the disk contents are unknown,
+ * and a retry may falsely report success (fsyncgate).
  */
 import * as fs from 'node:fs';
 import { dirname } from 'node:path';
 
 /** An open file. Positions and lengths are bytes. */
 export interface DiskFile {
-  /** The bytes from `position`, at most `length`; fewer only at the end of the file. */
+  /** Reads `length` bytes from `position`, or fewer at the end of the file. */
   read(position: number, length: number): Promise<Buffer>;
   /**
-   * Writes all of `bytes` at `position` and syncs them, with the file's size. Until this resolves
-   * any part of them, in any order, may be on disk. `bytes` must not be touched meanwhile.
+   * Writes `bytes` at `position` and syncs the data and the file size. Until this resolves, any subset of the
+   * bytes may be on disk, and the caller must not modify them.
    */
   writeDurably(bytes: Uint8Array, position: number): Promise<void>;
-  /** Cuts the file to `length` and syncs that. */
+  /** Truncates the file to `length` and syncs it. */
   truncateDurably(length: number): Promise<void>;
   size(): Promise<number>;
   close(): Promise<void>;
 }
 
-/** A tree of directories and files. Paths are absolute or relative to the process. */
+/** The file system operations that the Raft log needs. */
 export interface Disk {
   /** Creates the directory if it is missing and syncs its parent. The parent must exist. */
   makeDirectory(path: string): Promise<void>;
-  /** Names in a directory, in no order. */
+  /** Lists the names in a directory, in no particular order. */
   list(path: string): Promise<readonly string[]>;
-  /** A new, empty file; rejects if it exists. Its name is durable after `syncDirectory`. */
+  /** Creates an empty file, and rejects if it exists. The name is durable only after `syncDirectory`. */
   create(path: string): Promise<DiskFile>;
-  /** An existing file, for reading and writing. */
+  /** Opens an existing file for reading and writing. */
   open(path: string): Promise<DiskFile>;
-  /** Removes a name; durable after `syncDirectory`. Open handles stay usable. */
+  /** Unlinks a file, durably after `syncDirectory`. Open handles stay usable. */
   remove(path: string): Promise<void>;
   /** Makes creations and removals in this directory durable. */
   syncDirectory(path: string): Promise<void>;
 }
 
 /**
- * On Linux a write through O_DSYNC is one trip to the thread pool instead of two for write and
- * fdatasync, with the same promise: 0.16 against 0.24 ms for 300 bytes, p99 0.30 against 0.47.
- * Elsewhere (macOS) the flag promises less than fdatasync does, so the two calls are made.
+ * On Linux, an O_DSYNC write is as durable as write plus fdatasync, but needs one thread-pool call instead of
+ * two: 0.16 ms instead of 0.24 ms for 300 bytes (p99 0.30 instead of 0.47). On macOS the flag guarantees
+ * less, so both calls are made.
  */
 const writesAreSynced = process.platform === 'linux' && fs.constants.O_DSYNC !== undefined;
 const openFlags = fs.constants.O_RDWR | (writesAreSynced ? fs.constants.O_DSYNC : 0);
 
-/** Limit of one call: libuv takes lengths up to 2^31 - 1. */
+/** The maximum size of one read call; libuv accepts lengths up to 2^31 - 1. */
 const readBytesMax = 2 ** 30;
 
-/** Callback of node:fs to Promise, without the validation and wrapping of fs/promises. */
+/** Wraps a node:fs callback in a Promise, without the overhead of fs/promises. */
 function settle<T>(start: (done: (error: Error | null, value: T) => void) => void): Promise<T> {
   return new Promise((resolve, reject) => {
     start((error, value) => {
@@ -92,7 +92,7 @@ class RealFile implements DiskFile {
 
   async writeDurably(bytes: Uint8Array, position: number): Promise<void> {
     let written = 0;
-    // A short write is not an error yet: the next call reports what stopped it (no space, say).
+    // Continue after a short write. If there is an error such as a full disk, the next call reports it.
     while (written < bytes.length) {
       written += await settle<number>((done) => {
         fs.write(this.descriptor, bytes, written, bytes.length - written, position + written, done);

@@ -1,6 +1,4 @@
-/**
- * Entries of one group back from the file, every frame verified.
- */
+/** Reads the entries of one group from the segment files, and verifies the checksum of every frame. */
 import type { Entry, GroupId, LogIndex, ReplicaId } from '../../raft/index.js';
 import { RaftLogDamaged } from './failure.js';
 import type { Frame } from './frame.js';
@@ -11,20 +9,20 @@ import type { SegmentSet } from './segment-set.js';
 
 export interface EntryRange {
   readonly from: LogIndex;
-  /** Inclusive. */
+  /** The last index to read, inclusive. */
   readonly last: LogIndex;
-  /** Limit of all payloads; the first entry may be larger. */
+  /** The limit for the total payload size. The first entry is returned even if it is larger. */
   readonly bytesMax: number;
 }
 
-/** Empty when `from` is below the first index or above the last. */
+/** Reads a range of entries. Returns none if `from` is outside the log. */
 export async function readEntries(
   segments: SegmentSet,
   index: GroupIndex,
   range: EntryRange,
 ): Promise<readonly Entry[]> {
   if (range.from < index.firstIndex || range.from > index.lastIndex) return [];
-  // Taken before the first await: the index may change while the file is read, the bytes do not.
+  // Locate the frames before the first await: the index may change during the read, but the bytes do not.
   const plan = planOf(index, range);
   const frames = await segments.readFrames(plan.map(({ place }) => place));
   const entries: Entry[] = [];
@@ -50,7 +48,7 @@ interface PlannedFrame {
   readonly last: LogIndex;
 }
 
-/** Frames until their bytes exceed the limit; the first always. */
+/** Selects the frames to read until their size exceeds the limit. The first frame is always selected. */
 function planOf(index: GroupIndex, range: EntryRange): readonly PlannedFrame[] {
   const { runs } = index;
   const planned: PlannedFrame[] = [];
@@ -67,7 +65,7 @@ function planOf(index: GroupIndex, range: EntryRange): readonly PlannedFrame[] {
   return planned;
 }
 
-/** The entries a verified frame holds for this replica. Throws RaftLogDamaged if it has none. */
+/** Decodes the entries of a verified frame. Throws RaftLogDamaged if they do not belong to this replica. */
 export function entriesIn(
   frame: Frame | undefined,
   expected: {

@@ -1,21 +1,19 @@
-/**
- * The two ways a Raft log ends: what is on disk is wrong, or the disk refuses. Both stop the node.
- */
+/** The two fatal errors of the Raft log: corrupt data and a failed disk operation. Both stop the node. */
 
-/** `ENOSPC` and its like, if the error carries one. */
+/** Returns the system error code, such as `ENOSPC`, if the error has one. */
 function codeOf(error: unknown): string | undefined {
   if (!(error instanceof Error) || !('code' in error)) return undefined;
   return typeof error.code === 'string' ? error.code : undefined;
 }
 
 /**
- * Bytes that were durable are not what was written. Nothing behind the damage can be trusted, and
- * the log holds votes and acknowledged entries, so cutting it here could lose both.
+ * Thrown when previously durable data is corrupt. The log must not be truncated at that point, because it
+ * could lose votes and acknowledged entries.
  */
 export class RaftLogDamaged extends Error {
   override readonly name = 'RaftLogDamaged';
   readonly file: string;
-  /** Bytes from the start of the file. */
+  /** The byte offset of the corruption in the file. */
   readonly offset: number;
   readonly reason: string;
 
@@ -39,11 +37,11 @@ export class RaftLogDamaged extends Error {
   }
 }
 
-/** A write or sync failed. Nothing was acknowledged after it, and nothing is retried. */
+/** Thrown when a write or sync has failed. It is not retried, and no later write is acknowledged. */
 export class RaftLogFailed extends Error {
   override readonly name = 'RaftLogFailed';
   readonly directory: string;
-  /** `ENOSPC`, `EIO`, ...; undefined for an error without a system code. */
+  /** The system error code, such as `ENOSPC` or `EIO`, if there is one. */
   readonly code: string | undefined;
 
   constructor(directory: string, cause: unknown) {

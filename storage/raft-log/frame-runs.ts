@@ -1,22 +1,22 @@
 /**
- * Where a group's entries are: one run per frame, ascending by index, in columns of numbers. A run
- * reaches up to the next one's first index; the last one up to the end of the log. A frame with
- * many entries costs the same 20 bytes as one with a single entry.
+ * Maps the log indexes of a group to frames on disk. Each run holds the consecutive entries of one frame, and
+ * extends to the start of the next run or the end of the log. Runs are stored in typed-array columns and cost
+ * 20 bytes each, however many entries they have.
  */
 import assert from 'node:assert/strict';
 import type { LogIndex } from '../../raft/index.js';
 import type { SegmentUse } from './segment-use.js';
 
-/** A frame in a file. */
+/** The location of a frame in a segment file. */
 export interface FramePlace {
-  /** Segment id; `droppedSegment` while recovery has not met the relocated copy. */
+  /** The segment id, or `droppedSegment` until recovery has found the relocated copy. */
   readonly segment: number;
   readonly offset: number;
-  /** Header and payload, bytes. */
+  /** The size of header and payload in bytes. */
   readonly length: number;
 }
 
-/** Stands for a segment that is gone: recovery begins behind it and must find a copy (rule D10). */
+/** A placeholder id for a deleted segment. Recovery must find its live entries in a later segment (D10). */
 export const droppedSegment = 0;
 
 export class FrameRuns {
@@ -25,7 +25,7 @@ export class FrameRuns {
   private segment = new Uint32Array(8);
   private offset = new Uint32Array(8);
   private bytes = new Uint32Array(8);
-  /** Rows [start, end) are in use: dropping a prefix moves nothing. */
+  /** Rows [start, end) are in use, so dropping a prefix moves no data. */
   private start = 0;
   private end = 0;
 
@@ -37,7 +37,7 @@ export class FrameRuns {
     return this.end - this.start;
   }
 
-  /** First index of run `i`, counted from 0. */
+  /** Returns the first log index of run `i`, counted from 0. */
   fromAt(i: number): LogIndex {
     return this.from[this.rowOf(i)] ?? 0;
   }
@@ -55,7 +55,7 @@ export class FrameRuns {
     return this.segment[this.rowOf(i)] ?? 0;
   }
 
-  /** The run that holds `index`: the last that does not begin above it; -1 if all do. */
+  /** Returns the number of the run that contains `index`, or -1 if `index` is below all runs. */
   find(index: LogIndex): number {
     let low = this.start;
     let high = this.end;
@@ -67,7 +67,7 @@ export class FrameRuns {
     return low - this.start - 1;
   }
 
-  /** A run after all others. */
+  /** Appends a run that starts at log index `from`. */
   push(from: LogIndex, place: FramePlace): void {
     assert(this.length === 0 || this.fromAt(this.length - 1) < from, 'runs must ascend');
     if (this.end === this.from.length) this.makeRoom();
@@ -76,7 +76,7 @@ export class FrameRuns {
     this.use.add(place.segment, place.length);
   }
 
-  /** Drops what is at or above `index`. */
+  /** Drops the runs that start at or above `index`. */
   truncate(index: LogIndex): void {
     while (this.end > this.start && (this.from[this.end - 1] ?? 0) >= index) {
       this.end--;
@@ -84,7 +84,7 @@ export class FrameRuns {
     }
   }
 
-  /** Drops what is below `index`, which is in the log or just behind its end. */
+  /** Drops the entries below `index`, which must be in the log or directly after its end. */
   dropBelow(index: LogIndex): void {
     while (this.end - this.start > 1 && (this.from[this.start + 1] ?? 0) <= index) {
       this.releaseRow(this.start);
@@ -99,8 +99,8 @@ export class FrameRuns {
   }
 
   /**
-   * The entries [from, last] stand at `place` as well, and from now on are read there. What the
-   * runs around them still hold stays theirs. `logLast`: last index of the log.
+   * Points the entries [from, last] at their new copy in `location`. Partly covered runs keep their other
+   * entries. `logLast` is the last index of the log.
    */
   relocate(
     range: { readonly from: LogIndex; readonly last: LogIndex; readonly logLast: LogIndex },
@@ -117,7 +117,7 @@ export class FrameRuns {
     this.replace(first, final - first + 1, rows);
   }
 
-  /** Puts `rows` where `count` runs from run `i` on were. */
+  /** Replaces `count` runs, starting at run `i`, with `rows`. */
   private replace(i: number, count: number, rows: readonly [LogIndex, FramePlace][]): void {
     for (const [, place] of rows) this.use.add(place.segment, place.length);
     for (let row = this.rowOf(i); row < this.start + i + count; row++) this.releaseRow(row);
@@ -149,7 +149,9 @@ export class FrameRuns {
     this.use.release(this.segment[row] ?? 0, this.bytes[row] ?? 0);
   }
 
-  /** Moves the rows to the front when half of the space before them is free; doubles otherwise. */
+  /**
+   * Makes space for more rows: moves them to the front if half of the capacity is free there, or doubles it.
+   */
   private makeRoom(): void {
     const capacity = this.from.length;
     const size = this.start > capacity / 2 ? capacity : capacity * 2;

@@ -1,24 +1,23 @@
 /**
- * The frame: the unit that is written whole, checked whole and cut whole. One record each.
+ * The frame format of the Raft log. A frame holds one record, and is written, verified and discarded as a
+ * unit.
  *
- * The first 12 bytes keep their place and meaning in every version (rule D16). The checksum covers
- * all that follows it and is seeded with the segment's id, so that a frame is valid in one place of
- * one file only: not in blocks the file system handed over from a removed segment, and not when it
- * was copied there as the payload of an entry.
+ * The first 12 header bytes have the same meaning in every format version (D16). The checksum covers the rest
+ * of the frame and is seeded with the segment id. So a frame is valid only at its own offset in its own file,
+ * and not in blocks reused from a deleted segment or inside an entry's payload.
  *
- * `writeStart` is what tells a torn write from damage (rule D11). Writes follow one another only
- * after a sync, so at a power cut only the last one can be incomplete, in any of its frames. A bad
- * frame before a valid frame of the same write is that; a bad frame before the start of a valid
- * frame's write had been synced, and something destroyed it.
+ * `writeStart` distinguishes a torn write from corruption (D11). Each write starts after the previous sync,
+ * so a power failure can tear only the last write. A bad frame followed only by frames of the same write is
+ * torn. A bad frame followed by a later write had been synced, so it is corrupt.
  */
 import assert from 'node:assert/strict';
 import { crc32 } from 'node:zlib';
 import type { ByteSink } from './bytes.js';
 
-/** The version of frames and records this program writes, and the only one it reads. */
+/** The format version of frames and records. No other version can be read. */
 export const formatVersion = 3;
 
-/** Bytes before the payload. */
+/** The size of the frame header that precedes the payload. */
 export const frameHeaderBytes = 28;
 
 // Offsets in the header. Bytes 10 and 11 are zero.
@@ -30,31 +29,31 @@ const offsetAt = 12;
 const writeStartAt = 16;
 const writeNumberAt = 20;
 
-/** Offsets are 32-bit. */
+/** The maximum segment size, because frame offsets have 32 bits. */
 export const segmentBytesLimit = 0xffff_ffff;
 
 /** A valid frame. Its payload aliases the buffer it was read from. */
 export interface Frame {
   readonly kind: number;
-  /** Where it begins in its segment, bytes. */
+  /** The byte offset of the frame in its segment. */
   readonly offset: number;
-  /** Header and payload, bytes. */
+  /** The size of header and payload in bytes. */
   readonly length: number;
   /** Offset of the first frame of the same write; 0 for the write that created the segment. */
   readonly writeStart: number;
-  /** Counts the writes of this log from 1, over all segments. */
+  /** The sequence number of the write, counted from 1 across all segments. */
   readonly writeNumber: number;
   readonly payload: Buffer;
 }
 
-/** What all frames of one write share. */
+/** The header values that all frames of one write share. */
 export interface WriteIdentity {
   readonly seed: number;
   readonly writeStart: number;
   readonly writeNumber: number;
 }
 
-/** Leaves room for the header; returns where the frame begins in the sink. */
+/** Reserves space for a frame header, and returns the position of the frame in the buffer. */
 export function beginFrame(sink: ByteSink): number {
   const start = sink.length;
   sink.skip(frameHeaderBytes);
@@ -62,8 +61,8 @@ export function beginFrame(sink: ByteSink): number {
 }
 
 /**
- * Fills in the header of the frame begun at `start` of the sink. `offset` is where that will be in
- * the segment. Returns the frame's length in bytes.
+ * Fills in the header of the frame that starts at `start` in the buffer and will be written at `offset` in
+ * the segment. Returns the length of the frame in bytes.
  */
 export function endFrame(
   sink: ByteSink,
@@ -88,8 +87,9 @@ export function endFrame(
 }
 
 /**
- * The frame that stands at `offset` of its segment and at `offset - base` of `bytes`, or why there
- * is none. Throws on a valid frame of another version: that is no damage, and nothing to cut.
+ * Verifies and decodes the frame at segment offset `offset`; `bytes` starts at segment offset `base`. Returns
+ * the reason as a string if the frame is invalid. Throws for a valid frame of another format version, which
+ * must not be truncated as a torn write.
  */
 export function readFrame(
   bytes: Buffer,
@@ -118,8 +118,8 @@ export function readFrame(
 }
 
 /**
- * The offset of the first valid frame after a bad one at `offset` whose write began after it, or
- * undefined. Looks at every byte, because nothing tells where the bad frame ends.
+ * Searches after a bad frame at `offset` for a valid frame of a later write, and returns its offset. It tries
+ * every byte position, because the length of the bad frame is unknown.
  */
 export function findLaterWrite(
   bytes: Buffer,
@@ -127,7 +127,7 @@ export function findLaterWrite(
 ): number | undefined {
   const last = bytes.length - frameHeaderBytes;
   for (let offset = place.offset + 1; offset <= last; offset++) {
-    // The offset field alone rules out all but one place in 2^32.
+    // A frame stores its own offset, which cheaply rules out almost all positions.
     if (bytes.readUInt32LE(offset + offsetAt) !== offset) continue;
     const frame = readFrame(bytes, { offset, base: 0, seed: place.seed });
     if (typeof frame !== 'string' && frame.writeStart > place.offset) return offset;

@@ -1,7 +1,6 @@
 /**
- * What the log knows of one group: bounds, terms, memberships, hard state, and where the entries
- * are. Changed by records only, in the order they stand in the file, so that recovery and a
- * running log come to the same state.
+ * The in-memory index of one group's log: bounds, terms, memberships, hard state and entry locations. It is
+ * changed only by applying records in file order, so recovery and a running log reach the same state.
  */
 import assert from 'node:assert/strict';
 import { EntryKind, decodeMembership, noReplica } from '../../raft/index.js';
@@ -18,13 +17,13 @@ export class GroupIndex {
   readonly runs: FrameRuns;
   generation: Generation;
   hardState: HardState;
-  /** `lastIndex + 1` if the log is empty. */
+  /** The first index in the log, or `lastIndex + 1` if the log is empty. */
   firstIndex: LogIndex;
   lastIndex: LogIndex;
   appliedDurable: LogIndex;
-  /** The first begins at firstIndex - 1. */
+  /** The terms of the log. The first run starts at firstIndex - 1. */
   private termRuns: TermRun[];
-  /** The first is in force at firstIndex - 1. */
+  /** The memberships in the log, starting with the one in effect at firstIndex - 1. */
   private memberships: MembershipAt[];
 
   constructor(state: GroupCheckpoint, use: SegmentUse) {
@@ -38,13 +37,13 @@ export class GroupIndex {
     this.termRuns = [...state.termRuns];
     this.memberships = [...state.memberships];
     this.runs = new FrameRuns(use);
-    // Recovery starts with the oldest segment: what its checkpoint knows was written before it.
+    // Entries listed in the oldest checkpoint were in deleted segments, so recovery must find their copies.
     if (this.firstIndex <= this.lastIndex) {
       this.runs.push(this.firstIndex, { segment: droppedSegment, offset: 0, length: 0 });
     }
   }
 
-  /** A copy of the state, for a checkpoint. */
+  /** Returns a copy of the state for a checkpoint record. */
   checkpoint(): GroupCheckpoint {
     const { group, replica, generation, hardState, firstIndex, lastIndex, appliedDurable } = this;
     const termRuns = [...this.termRuns];
@@ -62,7 +61,7 @@ export class GroupIndex {
     };
   }
 
-  /** Term of an index in [firstIndex - 1, lastIndex]. */
+  /** Returns the term of an index in [firstIndex - 1, lastIndex]. */
   termAt(index: LogIndex): Term {
     assert(index >= this.firstIndex - 1 && index <= this.lastIndex, `no entry ${index}`);
     let i = this.termRuns.length - 1;
@@ -70,7 +69,7 @@ export class GroupIndex {
     return this.termRuns[i]?.term ?? 0;
   }
 
-  /** Entries replace what was at or above the first of them. */
+  /** Adds entries, replacing any existing ones from their first index on. */
   append(entries: readonly Entry[], place: FramePlace): void {
     const first = entries[0];
     if (first === undefined) return;
@@ -83,7 +82,7 @@ export class GroupIndex {
     for (const entry of entries) this.addEntry(entry);
   }
 
-  /** The same entries, elsewhere. */
+  /** Records a new location for entries that are already in the log. */
   relocate(entries: readonly Entry[], place: FramePlace): void {
     const from = entries[0]?.index;
     const last = entries.at(-1)?.index;
@@ -110,7 +109,7 @@ export class GroupIndex {
     this.memberships = this.memberships.slice(Math.max(inForce, 0));
   }
 
-  /** Rule D15: the state machine is at `snapshot` durably before this is written. */
+  /** Empties the log after a snapshot, which the state machine has already stored durably (D15). */
   reset(snapshot: SnapshotMeta): void {
     this.runs.clear();
     this.firstIndex = snapshot.index + 1;
@@ -131,7 +130,7 @@ export class GroupIndex {
   private addEntry(entry: Entry): void {
     this.lastIndex = entry.index;
     const lastTerm = this.termRuns.at(-1)?.term ?? 0;
-    // Once per entry: no message is built unless it is needed.
+    // This runs for every entry, so build the message only on failure.
     if (entry.term < lastTerm) {
       assert.fail(`entry ${entry.index} has term ${entry.term} after ${lastTerm}`);
     }
@@ -142,7 +141,7 @@ export class GroupIndex {
   }
 }
 
-/** A log that never held anything: the first entry will be 1 (or come after a reset). */
+/** Returns the state of a newly created group, whose log is empty and starts at index 1. */
 export function emptyGroup(record: GroupCreatedRecord): GroupCheckpoint {
   const { group, replica, generation, membership } = record;
   return {

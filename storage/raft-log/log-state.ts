@@ -1,6 +1,6 @@
 /**
- * The state of the whole log: a function of the records in their order, and of nothing else. A
- * running log applies a record once it is durable, recovery applies it when it is read back.
+ * The in-memory state of the whole Raft log, derived only from the sequence of records. A running log applies
+ * each record once it is durable, and recovery applies it when it reads it back.
  */
 import assert from 'node:assert/strict';
 import { noReplica } from '../../raft/index.js';
@@ -19,12 +19,12 @@ export class LogState {
     return this.groups.get(group);
   }
 
-  /** Ascending by id. */
+  /** Returns all groups in ascending id order. */
   allGroups(): readonly GroupIndex[] {
     return [...this.groups.values()].sort((a, b) => a.group - b.group);
   }
 
-  /** The highest replica id removed here, `noReplica` if none was (rule D01). */
+  /** Returns the highest replica id of the group that was removed on this node, or `noReplica` (D01). */
   removedFloor(group: GroupId): ReplicaId {
     return this.floors.get(group) ?? noReplica;
   }
@@ -39,7 +39,7 @@ export class LogState {
     };
   }
 
-  /** Begins with the checkpoint of the oldest segment. */
+  /** Initialises the state from the checkpoint of the oldest segment. */
   load(checkpoint: CheckpointRecord): void {
     assert(this.groups.size === 0 && this.floors.size === 0, 'a checkpoint is loaded once');
     for (const { group, floor } of checkpoint.removed) this.floors.set(group, floor);
@@ -49,7 +49,7 @@ export class LogState {
     }
   }
 
-  /** `place`: the frame the record is in. Throws when the record does not follow from the state. */
+  /** Applies a record that is stored at `location`. Throws if it is inconsistent with the current state. */
   apply(record: LogRecord, place: FramePlace): void {
     switch (record.kind) {
       case 'append': {

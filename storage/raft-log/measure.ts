@@ -1,6 +1,4 @@
-/**
- * How fast the Raft log is on this disk: what `npm run bench` prints of it.
- */
+/** Benchmarks the Raft log on the local disk, for `npm run bench`. */
 import { EntryKind, groupId, nodeId, replicaId, membershipOf } from '../../raft/index.js';
 import type { Entry } from '../../raft/index.js';
 import { RaftLog } from './raft-log.js';
@@ -10,7 +8,7 @@ export interface RaftLogMeasurement {
   readonly entryBytes: number;
   readonly groups: number;
   readonly entriesPerSecond: number;
-  /** From append to completion of one turn, milliseconds. */
+  /** The median time from append to durability of one batch, in milliseconds. */
   readonly p50Ms: number;
   readonly p99Ms: number;
   /** CPU time of this process per entry, microseconds. */
@@ -19,9 +17,9 @@ export interface RaftLogMeasurement {
 }
 
 /**
- * Appends turns of `entriesPerSync` entries, spread over `groups`, each turn after the last one is
- * durable, in a new log in `directory` (which must not exist; its parent must). The caller removes
- * it. Memory stays bounded: the log is compacted as it goes.
+ * Creates a log in `directory` and appends batches of `entriesPerSync` entries, spread over `groups`. Each
+ * batch starts when the previous one is durable, and the log is compacted to bound memory. The directory must
+ * not exist yet, and the caller removes it.
  */
 export async function measureRaftLog(options: {
   readonly directory: string;
@@ -68,7 +66,7 @@ export async function measureRaftLog(options: {
   };
 }
 
-/** One turn: resolves with its duration in milliseconds. */
+/** Returns a function that appends one batch and resolves with its duration in milliseconds. */
 function turnOf(
   log: RaftLog,
   options: {

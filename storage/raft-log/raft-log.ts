@@ -1,7 +1,7 @@
 /**
- * The Raft log of a node: one append-only segmented file sequence shared by all groups, with one
- * write and one sync per turn for everything the turn gathered. `storage/README.md` has the layout
- * of records and the decisions of recovery.
+ * The write-ahead log of a node: a sequence of append-only segment files that all Raft groups share.
+ * Concurrent appends are batched into one write and one sync (group commit). storage/README.md describes the
+ * format and recovery.
  */
 import assert from 'node:assert/strict';
 import type { Entry, Generation, GroupId, LogIndex, Membership } from '../../raft/index.js';
@@ -22,10 +22,10 @@ import type { SegmentSet } from './segment-set.js';
 import type { LogWrite, RaftLogOptions, RaftLogStatistics, RecoveredGroup } from './types.js';
 import { LogWriter } from './writer.js';
 
-/** What the simulator puts in place of the machine. */
+/** The disk and scheduler of the Raft log, which the simulator replaces. */
 export interface RaftLogDependencies {
   readonly disk: Disk;
-  /** Runs a function when the code that runs now is done, or later: what it appends goes into one write. */
+  /** Schedules `run` after the current synchronous code, so that all appends until then share one write. */
   readonly schedule: (run: () => void) => void;
 }
 
@@ -40,9 +40,9 @@ export class RaftLog {
   private readonly segments: SegmentSet;
   private readonly state: LogState;
   private readonly writer: LogWriter;
-  /** Groups as the appends leave them; `state` has them as they are durable. */
+  /** The state of each group including writes in flight. `state` reflects only durable writes. */
   private readonly admissions = new Map<GroupId, GroupAdmission>();
-  /** The floors that removals under way will leave. */
+  /** The highest removed replica id of each group, including removals that are not durable yet. */
   private readonly floors = new Map<GroupId, ReplicaId>();
   private upkeep: Promise<void> | undefined;
   private closed = false;
@@ -75,8 +75,8 @@ export class RaftLog {
   }
 
   /**
-   * Recovers what is in the directory; everything recovered is durable on return. Throws
-   * RaftLogDamaged (file, offset, remedy) and leaves the files untouched.
+   * Opens the log and recovers its contents, which are durable on return. On corruption, throws
+   * RaftLogDamaged and leaves the files untouched.
    */
   static async open(
     options: RaftLogOptions,
@@ -96,24 +96,24 @@ export class RaftLog {
     }
   }
 
-  /** What `open` found, ascending by group; empty after `forgetRecovered`. */
+  /** The groups that `open` recovered, in id order. The list is empty after `releaseRecovered`. */
   get recovered(): readonly RecoveredGroup[] {
     return this.recoveredGroups;
   }
 
-  /** Gives the memory of the recovered tails back, once every group was started from them. */
+  /** Frees the recovered entries. Called once all groups have started. */
   forgetRecovered(): void {
     this.recoveredGroups = [];
   }
 
-  /** Floors of removed replicas: a replica at or below its group's floor must not be created. */
+  /** Returns the highest removed replica id of a group. Replicas with ids up to it must not be created. */
   removedFloor(group: GroupId): ReplicaId {
     return this.floors.get(group) ?? this.state.removedFloor(group);
   }
 
   /**
-   * A new, empty replica, of generation 0 unless told; durable on return. Refuses ids at or below the
-   * removed floor (D01).
+   * Durably creates an empty log for a replica, by default in generation 0. Rejects ids at or below that of a
+   * removed replica (D01).
    */
   async createGroup(options: {
     readonly group: GroupId;
@@ -136,7 +136,7 @@ export class RaftLog {
     admission.underWay--;
   }
 
-  /** Forgets a group and raises its floor; durable on return. */
+  /** Durably removes the log of a group, and remembers its replica id so that it is never reused. */
   async removeGroup(group: GroupId): Promise<void> {
     this.assertOpen();
     const { replica } = this.admission(group);
@@ -147,8 +147,8 @@ export class RaftLog {
   }
 
   /**
-   * Joins this turn's write. `onDurable` is called in the order of the appends, never within this
-   * call, and never after a failure. The payloads must not be touched until then.
+   * Queues a write for the next group commit. `onDurable` is called asynchronously in append order, and never
+   * after a failure. The caller must not modify the payloads until then.
    */
   append(write: LogWrite, onDurable: () => void): void {
     this.assertOpen();
@@ -167,9 +167,9 @@ export class RaftLog {
   }
 
   /**
-   * At least one entry if there is any, then up to `bytesMax` of payloads. Empty if compacted away.
-   * Waits for the group's writes under way, so that it never sees what they replace. Rejects, and
-   * the log fails, when the file does not hold what was written.
+   * Reads entries up to `bytesMax` of payload, but at least one; returns none if they were compacted. It
+   * first waits for the group's writes in flight, so that it never returns replaced entries. On corruption,
+   * it rejects and fails the log.
    */
   async read(range: {
     readonly group: GroupId;
@@ -180,7 +180,7 @@ export class RaftLog {
     this.assertOpen();
     const admission = this.admissions.get(range.group);
     if ((admission?.underWay ?? 0) > 0) await this.durable([]);
-    // Meanwhile the group may have been removed, and made anew.
+    // The group may have been removed and recreated during the wait.
     const index = this.state.group(range.group);
     if (index === undefined || index.replica !== admission?.replica) return [];
     try {
@@ -192,8 +192,8 @@ export class RaftLog {
   }
 
   /**
-   * Drops entries below `firstIndex`, which must be at most `appliedDurable` + 1. Durable with some
-   * later turn; until then a restart finds the entries again.
+   * Drops the entries below `firstIndex`, which must be at most `appliedDurable` + 1. This becomes durable
+   * asynchronously; a restart before that finds the entries again.
    */
   compact(mark: {
     readonly group: GroupId;
@@ -207,7 +207,7 @@ export class RaftLog {
     this.writer.enqueue({ records: [record], bytes: 0, onDurable: () => undefined });
   }
 
-  /** For metrics; cheap. */
+  /** Returns statistics for metrics. This call is cheap. */
   statistics(): RaftLogStatistics {
     const { syncs, writtenBytes, lastWriteBytes } = this.writer;
     return {
@@ -221,8 +221,8 @@ export class RaftLog {
   }
 
   /**
-   * Waits for what was appended, marks the log as closed, and closes its files. After a failure,
-   * which `onFailure` has reported, it only closes them.
+   * Waits for pending appends, writes a `closed` record and closes the files. After a failure, which
+   * `onFailure` has reported, it only closes the files.
    */
   async close(): Promise<void> {
     this.assertOpen();
@@ -255,7 +255,7 @@ export class RaftLog {
     assert(!this.closed, 'the Raft log is closed');
   }
 
-  /** Drops and empties old segments beside the writes; one such job at a time. */
+  /** Starts relocating and deleting old segments in the background, unless that is already running. */
   private startUpkeep(): void {
     if (this.closed || this.upkeep !== undefined || !this.hasUpkeep()) return;
     this.upkeep = this.doUpkeep()
@@ -297,7 +297,7 @@ export class RaftLog {
   }
 }
 
-/** Leaves a segment half of its 32-bit offsets for the write that crosses the limit. */
+/** The largest allowed segment size. The rest of the 32-bit offset range is for the write that crosses it. */
 export const segmentBytesMax = 2 ** 31;
 
 function assertOptions(options: RaftLogOptions): void {
@@ -325,7 +325,7 @@ async function recoveredGroup(
   return { ...state, hardState: { ...hardState, commit }, tail };
 }
 
-/** The longest suffix of the log whose payloads fit. */
+/** Reads the longest suffix of the log whose payloads fit in `bytesMax`. */
 async function readTail(
   segments: SegmentSet,
   index: GroupIndex,

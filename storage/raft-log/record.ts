@@ -1,8 +1,8 @@
 /**
- * The records of the log: what one frame says, and how that is laid out in its payload.
+ * The record types of the Raft log and their binary encoding. Each frame holds one record.
  *
- * Every record of a group begins with the group and the replica id (rule D01), so that nothing
- * written for a removed replica can be taken for its successor's.
+ * Every record of a group starts with the group id and replica id, so that a new replica never picks up the
+ * records of a removed one (D01).
  */
 import assert from 'node:assert/strict';
 import { EntryKind, decodeMembership, encodeMembership, groupId } from '../../raft/index.js';
@@ -13,7 +13,7 @@ import type { TermRun } from '../../raft/index.js';
 import { ByteSource } from './bytes.js';
 import type { ByteSink } from './bytes.js';
 
-/** The numbers of the kinds in frames. Never given anew. */
+/** The record kinds as stored in frame headers. A number must never be reassigned. */
 export const RecordKind = {
   checkpoint: 1,
   append: 2,
@@ -24,7 +24,7 @@ export const RecordKind = {
   closed: 7,
 } as const;
 
-/** Everything the log knows of a group but where its entries are. */
+/** The state of one group's log, without the entries and their locations. */
 export interface GroupCheckpoint {
   readonly group: GroupId;
   readonly replica: ReplicaId;
@@ -50,19 +50,19 @@ export interface CheckpointRecord {
   readonly removed: readonly RemovedFloor[];
 }
 
-/** In this order: generation, reset, entries (replacing those at or above the first), hard state. */
+/** A write of one group, applied in this order: generation, reset, entries, hard state. */
 export interface AppendRecord {
   readonly kind: 'append';
   readonly group: GroupId;
   readonly replica: ReplicaId;
-  /** A higher one than before: the group was recovered by force (rule D07). */
+  /** The new, higher generation after a forced recovery (D07). */
   readonly generation: Generation | undefined;
   readonly reset: SnapshotMeta | undefined;
   readonly entries: readonly Entry[];
   readonly hardState: HardState | undefined;
 }
 
-/** Entries below `firstIndex` are not needed; the state machine had applied `appliedDurable`. */
+/** Discards the entries below `firstIndex`. The state machine had durably applied up to `appliedDurable`. */
 export interface CompactionRecord {
   readonly kind: 'compaction';
   readonly group: GroupId;
@@ -71,7 +71,7 @@ export interface CompactionRecord {
   readonly appliedDurable: LogIndex;
 }
 
-/** A new, empty log. */
+/** Creates an empty log for a new replica. */
 export interface GroupCreatedRecord {
   readonly kind: 'groupCreated';
   readonly group: GroupId;
@@ -80,17 +80,14 @@ export interface GroupCreatedRecord {
   readonly membership: Membership;
 }
 
-/** The group's log is forgotten; its replica id becomes the floor. */
+/** Discards the log of a group. Replica ids up to this one are rejected from then on. */
 export interface GroupRemovedRecord {
   readonly kind: 'groupRemoved';
   readonly group: GroupId;
   readonly replica: ReplicaId;
 }
 
-/**
- * Entries copied forward from an old segment. They are in the log already and stay what they are:
- * unlike an append, this never truncates (rule D10).
- */
+/** Copies of live entries from an old segment. Unlike an append, this record never truncates the log (D10). */
 export interface RelocationRecord {
   readonly kind: 'relocation';
   readonly group: GroupId;
@@ -98,7 +95,9 @@ export interface RelocationRecord {
   readonly entries: readonly Entry[];
 }
 
-/** Written on a clean close: being a later write, it vouches for everything before it. */
+/**
+ * Written on a clean shutdown. As a later write, it proves to recovery that all earlier writes were complete.
+ */
 export interface ClosedRecord {
   readonly kind: 'closed';
 }
@@ -112,10 +111,10 @@ export type LogRecord =
   | RelocationRecord
   | ClosedRecord;
 
-/** Bytes of an entry besides its payload: term, kind, length. */
+/** The size of an entry's header: term, kind and length. */
 const entryHeaderBytes = 13;
 
-/** What an entry takes in a frame, bytes. */
+/** Returns the encoded size of an entry in bytes. */
 export function entryBytes(entry: Entry): number {
   return entryHeaderBytes + entry.data.length;
 }
@@ -125,7 +124,7 @@ const hasHardState = 2;
 const hasGeneration = 4;
 const knownFlags = hasReset | hasHardState | hasGeneration;
 
-/** Adds the payload of `record` to the sink. */
+/** Encodes `record` as a frame payload. */
 export function encodeRecord(record: LogRecord, sink: ByteSink): void {
   switch (record.kind) {
     case 'append':
@@ -151,8 +150,8 @@ export function encodeRecord(record: LogRecord, sink: ByteSink): void {
 }
 
 /**
- * The record in a frame's payload. Payloads of its entries alias `payload`. Throws RangeError on
- * bytes that are no record of that kind: with a valid checksum that is a bug or another program.
+ * Decodes a frame payload. The data of its entries aliases `payload`. Throws RangeError for a malformed
+ * record, which after a valid checksum means a bug or an incompatible version.
  */
 export function decodeRecord(kind: number, payload: Buffer): LogRecord {
   const source = new ByteSource(payload);
@@ -321,7 +320,7 @@ function takeSnapshotMeta(source: ByteSource): SnapshotMeta {
   return { index: source.u64(), term: source.u64(), membership: takeMembershipAt(source) };
 }
 
-/** The index of the first stands once; the others follow without gaps. */
+/** Encodes consecutive entries. Only the index of the first one is stored. */
 function putEntries(entries: readonly Entry[], sink: ByteSink): void {
   const first = entries[0]?.index ?? 0;
   sink.u32(entries.length);

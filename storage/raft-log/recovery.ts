@@ -1,9 +1,9 @@
 /**
- * From files to state, and proof that nothing is missing.
+ * Crash recovery of the Raft log: replays the segment files and verifies that nothing is missing.
  *
- * What the disk may do at a power cut: lose or tear any part of the last write, lose the name of a
- * segment whose creation was not yet synced, keep the name of one being dropped. Everything else is
- * damage: then this throws and touches nothing. Repairs come after the whole proof.
+ * A power failure may lose or tear any part of the last write, lose a segment whose creation was not synced,
+ * or keep a segment that was being deleted. Anything else is corruption, for which recovery throws. It
+ * modifies no file until all checks have passed.
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
@@ -25,11 +25,11 @@ import type { RaftLogOptions } from './types.js';
 export interface RecoveredLog {
   readonly segments: SegmentSet;
   readonly state: LogState;
-  /** Number of the last write on disk. */
+  /** The sequence number of the last write on disk. */
   readonly writeNumber: number;
 }
 
-/** The log in `directory`; a new one if there is none and may be none. Durable on return. */
+/** Recovers the log in `directory`, or creates one unless `mustExist` is set. The result is durable. */
 export async function recoverLog(
   disk: Disk,
   { directory, mustExist = false }: Pick<RaftLogOptions, 'directory' | 'mustExist'>,
@@ -44,7 +44,7 @@ export async function recoverLog(
   }
 }
 
-/** The last write on disk: the only one that may never have been synced. */
+/** The last write on disk, which is the only one that may not have been synced. */
 interface LastWrite {
   readonly start: number;
   readonly bytes: Buffer;
@@ -58,7 +58,7 @@ class Recovery {
   private writeNumber = 0;
   private writeStart = 0;
   private lastWrite: LastWrite = { start: 0, bytes: Buffer.alloc(0) };
-  /** A last segment whose creation was never completed, so that nothing was acknowledged in it. */
+  /** The last segment, if its creation was interrupted. Nothing in it was ever acknowledged. */
   private unfinished: Segment | undefined;
 
   constructor(disk: Disk, directory: string) {
@@ -122,7 +122,7 @@ class Recovery {
     }
   }
 
-  /** The decision of rule D11. */
+  /** Throws if the scan found corruption. Only a torn last write in the last segment is tolerated (D11). */
   private refuseDamage(scan: SegmentScan, id: number, isLast: boolean): void {
     if (scan.problem === undefined) return;
     const { offset, reason, laterFrame } = scan.problem;
@@ -145,7 +145,7 @@ class Recovery {
     }
   }
 
-  /** Writes follow one another without gaps, and so do the frames of one. */
+  /** Checks that the frame continues the current write or starts the next one in sequence. */
   private followWrite({ offset, writeStart, writeNumber }: Frame): void {
     const isNext = writeNumber === this.writeNumber + 1;
     const begins = writeStart === offset || writeStart === 0;
@@ -159,7 +159,7 @@ class Recovery {
     this.writeStart = writeStart;
   }
 
-  /** The oldest segment's checkpoint is the start; each other must say what was replayed. */
+  /** Loads the checkpoint of the oldest segment. Each later checkpoint must equal the replayed state. */
   private followCheckpoint(record: LogRecord, payload: Buffer): void {
     assert(record.kind === 'checkpoint', 'a segment begins with a checkpoint');
     if (this.opened.length === 1) {
@@ -172,7 +172,7 @@ class Recovery {
     assert(same, 'the checkpoint does not say what the segments before it say');
   }
 
-  /** Every entry of every group has a place. */
+  /** Checks that every entry of every group was found in some segment. */
   private proveComplete(): void {
     for (const { group, firstIndex, lastIndex, runs } of this.state.allGroups()) {
       for (let i = 0; i < runs.length; i++) {
@@ -200,8 +200,8 @@ class Recovery {
       if ((await active.file.size()) > active.size) {
         await active.file.truncateDurably(active.size);
       }
-      // Written once more, not only synced: after a failed sync the page cache may call bytes clean
-      // that never reached the disk, and a new sync would report success (R45).
+      // Rewrite the last write instead of only syncing it. After a failed sync, the page cache may mark
+      // unwritten pages as clean, and another sync would falsely succeed (R45).
       await active.file.writeDurably(this.lastWrite.bytes, this.lastWrite.start);
     }
     await this.disk.syncDirectory(this.directory);

@@ -1,11 +1,10 @@
 /**
- * Copies the live entries of the oldest segment forward, so that a group that lags cannot hold all
- * segments behind it (rule D10).
+ * Segment cleaning: copies the live entries of the oldest segment to the end of the log, so that one lagging
+ * group cannot keep all later segments on disk (D10).
  *
- * It runs beside the appends: a piece is read, then offered to the writer, which asks for the
- * records only when their turn begins. What was truncated, compacted or removed meanwhile is left
- * out then. The old segment is dropped after the last piece is durable, by the code that drops unused
- * segments.
+ * Relocation runs concurrently with appends. It reads a chunk of frames, and the writer builds the records
+ * only when their write starts, leaving out entries that were truncated, compacted or removed meanwhile. The
+ * old segment is deleted once the last chunk is durable.
  */
 import assert from 'node:assert/strict';
 import type { Entry, GroupId, LogIndex, ReplicaId } from '../../raft/index.js';
@@ -18,7 +17,7 @@ import type { Segment } from './segment.js';
 import type { SegmentSet } from './segment-set.js';
 import type { LogWriter } from './writer.js';
 
-/** Read and written in one go: what a turn of appends may have to wait for, about 2 ms. */
+/** The amount relocated in one write. Appends may have to wait for it, for about 2 ms. */
 const pieceBytesMax = 1_048_576;
 
 /** A live frame of the segment being emptied. */
@@ -31,14 +30,13 @@ interface LiveFrame {
 
 type ReadFrame = LiveFrame & { readonly entries: readonly Entry[] };
 
-/** Above so many segments, room matters more than what is copied. */
+/** Above this many segments, freeing disk space takes priority over write amplification. */
 const manySegments = 16;
 
 /**
- * Whether the oldest segment should be emptied: more are held than wished, and most of what is on disk
- * is not needed. Without the second condition a log whose entries are all needed would be copied for
- * ever; with it, a byte is copied at most once per three bytes that are freed, or per byte when there
- * are many segments.
+ * Returns true if the oldest segment should be relocated: too many segments are retained, and most of their
+ * bytes are dead. The second condition prevents endless copying. At most one byte is copied per three freed,
+ * or per one freed when there are many segments.
  */
 export function relocationDue(
   segments: SegmentSet,
@@ -50,7 +48,7 @@ export function relocationDue(
   return held > heldSegmentsMax && segments.bytes >= factor * state.use.bytes;
 }
 
-/** Resolves when nothing live is left in `oldest`; rejects if the log fails. */
+/** Relocates all live entries out of `oldest`. Rejects if the log fails. */
 export async function emptySegment(
   oldest: Segment,
   log: {
@@ -100,7 +98,7 @@ function piecesOf(frames: readonly LiveFrame[]): readonly (readonly LiveFrame[])
   return pieces;
 }
 
-/** The entries this frame is still the place of; undefined if there are none. */
+/** Returns the range of entries that are still read from this frame, or undefined if there are none. */
 function liveRange(
   state: LogState,
   frame: LiveFrame,
@@ -120,7 +118,7 @@ function isLive(state: LogState, frame: LiveFrame): boolean {
   return liveRange(state, frame) !== undefined;
 }
 
-/** What of these frames is live now; neighbours of one group go into one record. */
+/** Builds relocation records for the entries that are still live, merging adjacent frames of one group. */
 function relocationOf(state: LogState, frames: readonly ReadFrame[]): readonly RelocationRecord[] {
   const records: { group: GroupId; replica: ReplicaId; entries: Entry[] }[] = [];
   let bytes = 0;
@@ -143,5 +141,5 @@ function relocationOf(state: LogState, frames: readonly ReadFrame[]): readonly R
   return records.map((record) => ({ kind: 'relocation', ...record }));
 }
 
-/** Small enough that reading one entry of a joined frame stays cheap. */
+/** The size limit of a merged frame. Reading one entry verifies its whole frame, so frames stay small. */
 const joinedBytesMax = 65_536;

@@ -1,5 +1,6 @@
 /**
- * Reads one segment from its bytes, and says where it stops being valid and what stands behind.
+ * Parses the bytes of one segment into frames, and reports the first invalid one and whether a later write
+ * follows it.
  */
 import { findLaterWrite, readFrame } from './frame.js';
 import type { Frame } from './frame.js';
@@ -8,20 +9,20 @@ import { headerProblem, segmentHeaderBytes, segmentSeed } from './segment.js';
 export interface SegmentScan {
   /** The frames up to the first bad one. */
   readonly frames: readonly Frame[];
-  /** End of the last valid frame; 0 if header or checkpoint are bad: it was never completed. */
+  /** The end of the last valid frame, or 0 if the segment's header or checkpoint is invalid. */
   readonly validEnd: number;
-  /** What is wrong at `validEnd`; undefined if the segment is valid to its last byte. */
+  /** The problem found at `validEnd`, or undefined if the whole segment is valid. */
   readonly problem: ScanProblem | undefined;
 }
 
 export interface ScanProblem {
   readonly offset: number;
   readonly reason: string;
-  /** Where a valid frame of a later write stands: then this is damage, not a torn write (D11). */
+  /** The offset of a valid frame of a later write. If set, this is corruption and not a torn write (D11). */
   readonly laterFrame: number | undefined;
 }
 
-/** Throws RangeError on a format version or a header that this program must not touch. */
+/** Scans a segment. Throws RangeError for an unknown format version or the header of another segment. */
 export function scanSegment(bytes: Buffer, id: number): SegmentScan {
   const seed = segmentSeed(id);
   const frames: Frame[] = [];
@@ -36,7 +37,7 @@ export function scanSegment(bytes: Buffer, id: number): SegmentScan {
       end += frame.length;
     }
   }
-  // Header and checkpoint are one write: without both the segment was not yet in use.
+  // Header and checkpoint are written together. If either is invalid, the segment was never used.
   const validEnd = frames.length === 0 ? 0 : end;
   if (problem === undefined) return { frames, validEnd, problem: undefined };
   const laterFrame = findLaterWrite(bytes, { offset: end, seed });

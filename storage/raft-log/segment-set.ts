@@ -1,6 +1,6 @@
 /**
- * The segments of an open log, oldest first. The last one is active: writes go there; the others
- * are sealed and never change again until they are dropped, oldest first.
+ * The segment files of an open log, oldest first. Writes go to the last, active segment. The others are
+ * sealed: they are immutable, and are deleted in order of age.
  */
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
@@ -13,7 +13,7 @@ import { segmentName, segmentSeed } from './segment.js';
 import type { Segment } from './segment.js';
 import type { SegmentUse } from './segment-use.js';
 
-/** Neighbouring frames are read together up to this: a thread-pool trip costs more than 256 KiB. */
+/** Nearby frames are read together up to this size, which is cheaper than another thread-pool call. */
 const spanBytesMax = 262_144;
 
 export class SegmentSet {
@@ -34,12 +34,12 @@ export class SegmentSet {
     return active;
   }
 
-  /** Where a segment is, or was. */
+  /** Returns the path of a segment, even if it has been deleted. */
   pathOf(id: number): string {
     return join(this.directory, segmentName(id));
   }
 
-  /** Undefined while there is only the active one. */
+  /** The oldest sealed segment, or undefined if only the active one exists. */
   get oldestSealed(): Segment | undefined {
     return this.segments.length > 1 ? this.segments[0] : undefined;
   }
@@ -48,20 +48,20 @@ export class SegmentSet {
     return this.segments.length;
   }
 
-  /** On disk. */
+  /** The total size of all segments on disk. */
   get bytes(): number {
     return this.segments.reduce((sum, segment) => sum + segment.size, 0);
   }
 
-  /** Seals the active segment, which is durable, and continues in the next. */
+  /** Makes `segment` the active one, which seals the previous segment. */
   add(segment: Segment): void {
     assert(segment.id === this.active.id + 1, `segment ${segment.id} after ${this.active.id}`);
     this.segments.push(segment);
   }
 
   /**
-   * Drops sealed segments that no group uses, oldest first. Each name is gone durably before the next
-   * is removed: a power cut must not leave a hole in the sequence.
+   * Deletes the sealed segments without live entries, oldest first. Each deletion is synced before the next,
+   * so that a power failure cannot leave a gap in the sequence.
    */
   async dropUnused(use: SegmentUse): Promise<void> {
     for (;;) {
@@ -76,9 +76,8 @@ export class SegmentSet {
   }
 
   /**
-   * The frames at these places, verified. Throws RaftLogDamaged naming file and offset: bytes that
-   * fail their checksum are never served. The places must be live when this is called; they may be
-   * dropped while it runs.
+   * Reads and verifies the frames at `locations`. Throws RaftLogDamaged on a checksum mismatch. The frames
+   * must be live at the time of the call, but their segments may be deleted during the read.
    */
   async readFrames(places: readonly FramePlace[]): Promise<readonly Frame[]> {
     const spans = spansOf(places).map((span) => ({ span, segment: this.segmentOf(span) }));
@@ -110,12 +109,12 @@ export class SegmentSet {
   }
 }
 
-/** Frames that are read in one go. */
+/** A byte range of a segment that covers several frames and is read in one call. */
 interface Span {
   readonly segment: number;
   readonly start: number;
   end: number;
-  /** Size of the wanted frames; the rest belongs to other groups. */
+  /** The size of the requested frames. The rest of the span belongs to other groups. */
   wantedBytes: number;
   readonly places: FramePlace[];
 }
@@ -145,7 +144,7 @@ function spansOf(places: readonly FramePlace[]): readonly Span[] {
 async function readSpan(segment: Segment, span: Span): Promise<readonly Frame[]> {
   const bytes = await segment.file.read(span.start, span.end - span.start);
   const seed = segmentSeed(segment.id);
-  // With many groups a span is mostly frames of others: the payloads must not keep it alive.
+  // If the span is mostly frames of other groups, copy the payloads so that they do not retain its buffer.
   const sparse = 2 * span.wantedBytes < bytes.length;
   return span.places.map(({ offset, length }) => {
     const frame = readFrame(bytes, { offset, base: span.start, seed });

@@ -1,17 +1,17 @@
 /**
- * How much of each segment is still needed: the bytes of frames with live entries. A segment that
- * is not in use can go, because the next one begins with a checkpoint of everything else.
+ * Counts the live bytes of each segment: the size of its frames that hold needed entries. A segment without
+ * live bytes can be deleted, because the next one starts with a checkpoint of all other state.
  */
 export class SegmentUse {
   private readonly bytesOf = new Map<number, number>();
   private total = 0;
 
-  /** Live bytes of all segments. */
+  /** The total live bytes of all segments. */
   get bytes(): number {
     return this.total;
   }
 
-  /** Live bytes of one segment. */
+  /** Returns the live bytes of one segment. */
   of(segment: number): number {
     return this.bytesOf.get(segment) ?? 0;
   }

@@ -1,6 +1,6 @@
 /**
- * A segment: one file of the log. Header, then frames. Its first frame is a checkpoint of every
- * group (rule D10), so that earlier segments can go once no group needs their entries.
+ * A segment is one file of the Raft log: a header followed by frames. The first frame is a checkpoint of all
+ * groups, so older segments can be deleted once their entries are no longer needed (D10).
  */
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
@@ -10,7 +10,7 @@ import { beginFrame, endFrame, formatVersion } from './frame.js';
 import { RecordKind, encodeRecord } from './record.js';
 import type { CheckpointRecord } from './record.js';
 
-/** Magic, version and three zeros, id, checksum. */
+/** The size of a segment header: magic, version, three zero bytes, id and checksum. */
 export const segmentHeaderBytes = 20;
 
 const magic = Buffer.from('quoralog', 'latin1');
@@ -21,30 +21,30 @@ const namePattern = /^(\d{10})\.segment$/;
 
 /** A segment of an open log. */
 export interface Segment {
-  /** Counts from 1 without gaps; never used twice in a log for anything that was acknowledged. */
+  /** The segment number, consecutive from 1. It is never reused once a write in it was acknowledged. */
   readonly id: number;
   readonly path: string;
   readonly file: DiskFile;
-  /** Durable bytes. */
+  /** The number of durable bytes in the file. */
   size: number;
-  /** Reads under way, each of which needs the file open. */
+  /** The number of reads in flight, which keep the file open. */
   readers: number;
-  /** Closes the file as soon as no read uses it. */
+  /** True if the file should be closed as soon as no read uses it. */
   closing: boolean;
 }
 
-/** `0000000007.segment` */
+/** Returns the file name of a segment, for example `0000000007.segment`. */
 export function segmentName(id: number): string {
   return `${String(id).padStart(10, '0')}.segment`;
 }
 
-/** The id in a file name, or undefined if it is not the name of a segment. */
+/** Returns the segment id in a file name, or undefined for other files. */
 export function segmentIdOf(name: string): number | undefined {
   const digits = namePattern.exec(name)?.[1];
   return digits === undefined ? undefined : Number(digits);
 }
 
-/** Seed of the checksums of a segment's frames: known from the file's name alone. */
+/** Returns the seed for the frame checksums of a segment. It depends only on the segment id. */
 export function segmentSeed(id: number): number {
   return crc32(headerBody(id));
 }
@@ -57,8 +57,8 @@ export function encodeSegmentHeader(id: number): Buffer {
 }
 
 /**
- * Why these bytes do not begin a segment; undefined if they do. Throws on a sound header of another
- * version, or of another segment: a renamed or copied file is no torn write.
+ * Returns why the segment header is invalid, or undefined if it is valid. Throws for a valid header of
+ * another version or another segment, because a renamed or copied file is not a torn write.
  */
 export function headerProblem(bytes: Buffer, id: number): string | undefined {
   if (bytes.length < segmentHeaderBytes) return `${bytes.length} bytes are no segment header`;
@@ -75,8 +75,8 @@ export function headerProblem(bytes: Buffer, id: number): string | undefined {
 }
 
 /**
- * Creates a segment with its header and checkpoint, as one write with its directory entry: durable
- * on return, before anything can be acknowledged in it.
+ * Creates a segment with its header and checkpoint. The file and its directory entry are durable on return,
+ * before any write in it can be acknowledged.
  */
 export async function createSegment(
   place: { readonly disk: Disk; readonly directory: string },

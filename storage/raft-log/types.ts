@@ -1,6 +1,4 @@
-/**
- * What goes into the Raft log of a node and what comes out of it after a restart.
- */
+/** Types of the Raft log interface: options, writes, recovered state and statistics. */
 import type {
   Entry,
   Generation,
@@ -14,64 +12,64 @@ import type {
 } from '../../raft/index.js';
 
 export interface RaftLogOptions {
-  /** Created if missing; its parent directory must exist. */
+  /** The directory of the segment files. It is created if missing, but its parent must exist. */
   readonly directory: string;
-  /** The node has run before: a missing log is damage, because the node's votes were in it. */
+  /** Set if the node has run before. A missing log then counts as corruption, because it held votes. */
   readonly mustExist?: boolean;
-  /** A segment is sealed when it has grown past this. */
+  /** A segment is sealed once it has grown past this size. */
   readonly segmentBytes: number;
-  /** Zeros that a small write may put behind itself, for the next ones to overwrite; undefined: none. */
+  /** The maximum number of zero bytes to preallocate after a small write. Undefined disables this. */
   readonly aheadBytesMax?: number;
-  /** Entries of a group's tail kept for its first window, bytes. */
+  /** The maximum size of the last entries that recovery preloads for each group. */
   readonly tailBytesMax: number;
-  /** Segments a lagging group may hold back before its live entries are copied forward. */
+  /** The number of sealed segments that a lagging group may retain before its entries are relocated. */
   readonly heldSegmentsMax: number;
-  /** Called once, with the first failed write or sync; the node must stop (never retried). */
+  /** Called once, on the first failed write or sync. The node must then stop. */
   readonly onFailure: (error: Error) => void;
-  /** For metrics: called with each synced write's bytes; what it returns, when that is durable. */
+  /** A metrics hook, called with the size of each write. Its result is called when that write is durable. */
   readonly onWrite?: (bytes: number) => () => void;
 }
 
-/** What recovery found of one group. */
+/** The state of one group as recovered from the log. */
 export interface RecoveredGroup {
   readonly group: GroupId;
   readonly replica: ReplicaId;
   readonly generation: Generation;
-  /** The commit index is a hint, and never above `lastIndex` here. */
+  /** The stored hard state. Its commit index is only a hint, and is capped at `lastIndex`. */
   readonly hardState: HardState;
   readonly firstIndex: LogIndex;
-  /** `firstIndex - 1` if the log is empty. */
+  /** The last index in the log, or `firstIndex - 1` if it is empty. */
   readonly lastIndex: LogIndex;
   /** Terms of [firstIndex - 1, lastIndex]; the first run begins at firstIndex - 1. */
   readonly termRuns: readonly TermRun[];
-  /** Ascending; the first is the one in force at firstIndex - 1. */
+  /** The memberships in ascending index order, starting with the one in effect at firstIndex - 1. */
   readonly memberships: readonly MembershipAt[];
   /** A suffix of the log; its payloads are at most `tailBytesMax` bytes. */
   readonly tail: readonly Entry[];
   /**
-   * The durable applied index that the last compaction (or reset) relied on: a state machine that
-   * has applied less has lost data and must be rebuilt by a snapshot (rule D13).
+   * The durably applied index that the last compaction or reset relied on. A state machine below this index
+   * has lost data and must be rebuilt from a snapshot (D13).
    */
   readonly appliedDurable: LogIndex;
 }
 
-/** One group's share of a turn, all of it durable together. */
+/** One group's part of a group commit. All of it becomes durable with the same sync. */
 export interface LogWrite {
   readonly group: GroupId;
-  /** Raises the replica's generation: forced recovery alone does (rule D07). */
+  /** A new, higher generation for the replica. Only forced recovery sets this (D07). */
   readonly generation?: Generation | undefined;
   readonly hardState?: HardState | undefined;
-  /** Contiguous; entries at or above the first index are replaced. */
+  /** Consecutive entries, which replace any stored entries from their first index on. */
   readonly entries?: readonly Entry[] | undefined;
-  /** Empties the log; it then begins after this snapshot (written before `entries`). */
+  /** Empties the log so that it starts after this snapshot. The reset comes before `entries`. */
   readonly reset?: SnapshotMeta | undefined;
 }
 
-/** Figures of an open log. */
+/** Statistics of an open Raft log. */
 export interface RaftLogStatistics {
-  /** Bytes in the segments that exist now. */
+  /** The total size of the existing segments. */
   readonly bytes: number;
-  /** Those of them in frames that hold entries somebody still needs. */
+  /** The size of the frames that hold entries which are still needed. */
   readonly liveBytes: number;
   readonly segments: number;
   /** Synced writes since the log was opened. */

@@ -1,11 +1,10 @@
 /**
- * Group commit. What is appended while nothing is under way is gathered until the end of the event
- * loop's turn; what is appended during a write is gathered for the next. One write with one sync
- * per turn, whatever the number of groups; completions in the order of the appends.
+ * Group commit for the Raft log. Appends are queued until the current synchronous code or the write in flight
+ * finishes. Each batch takes one write and one sync, however many groups it covers, and its callbacks run in
+ * append order.
  *
- * Only this loop writes. The state is changed after the sync and before the completions, so that
- * it always mirrors what is durable, and a new segment's checkpoint can be taken from it between
- * two writes.
+ * Only this loop writes to the log. It updates the in-memory state after the sync and before the callbacks,
+ * so that state always matches the disk, and a new segment's checkpoint can be taken from it between writes.
  */
 import assert from 'node:assert/strict';
 import { ByteSink } from './bytes.js';
@@ -16,23 +15,23 @@ import type { LogRecord } from './record.js';
 import { createSegment, segmentSeed } from './segment.js';
 import type { SegmentSet } from './segment-set.js';
 
-/** One synced write takes about this much from the queue: bounds the wait of those behind it. */
+/** The approximate size limit of one batch, which bounds how long later appends wait. */
 const turnBytesMax = 4_194_304;
-/** Zeros pay where they make room for at least so many writes. */
+/** Preallocation pays off only if it covers at least this many writes of the current size. */
 const writesAheadMin = 8;
 
-/** Something to be made durable as a whole. */
+/** A queued write, whose records become durable in the same batch. */
 export interface PendingWrite {
-  /** None: a barrier, completed in its turn. */
+  /** The records to write. Without records, the write is a barrier that completes after all earlier ones. */
   readonly records: readonly LogRecord[];
-  /** Roughly, for the size of a turn. */
+  /** The approximate size of the records, for the batch limit. */
   readonly bytes: number;
   readonly onDurable: () => void;
-  /** The log failed before this was durable. Whether it is on disk is unknown. */
+  /** Called if the log fails before this write is durable. The write may or may not be on disk. */
   readonly onLost?: (error: Error) => void;
 }
 
-/** Records decided on when their turn begins, against the durable state. */
+/** A write whose records are computed from the durable state only when its batch starts. */
 export interface LateWrite {
   readonly records: () => readonly LogRecord[];
   readonly onDurable: () => void;
@@ -42,16 +41,16 @@ export interface LateWrite {
 export interface WriterOptions {
   readonly segments: SegmentSet;
   readonly state: LogState;
-  /** Number of the last write on disk. */
+  /** The sequence number of the last write on disk. */
   readonly writeNumber: number;
   readonly segmentBytes: number;
   readonly aheadBytesMax: number;
-  /** As in RaftLogDependencies. */
+  /** Schedules the write loop to start after the current synchronous code. */
   readonly schedule: (run: () => void) => void;
-  /** After each turn: what is durable has changed. */
+  /** Called after each batch has become durable. */
   readonly onTurn: () => void;
   readonly onWrite?: ((bytes: number) => () => void) | undefined;
-  /** The first failure; nothing is written or completed after it. */
+  /** Called on the first failure. Nothing is written or acknowledged afterwards. */
   readonly onFailure: (cause: unknown) => Error;
 }
 
@@ -65,7 +64,7 @@ export class LogWriter {
   private queue: PendingWrite[] = [];
   private first: LateWrite | undefined;
   private writeNumber: number;
-  /** End of the zeros behind the frames of the active segment; there are none once the frames have reached it. */
+  /** The end of the preallocated zeros in the active segment. None are left once the frames reach it. */
   private zerosEnd = 0;
   private loop: Promise<void> | undefined;
   private failure: Error | undefined;
@@ -84,7 +83,7 @@ export class LogWriter {
     this.wake();
   }
 
-  /** To be written before everything queued. One at a time. */
+  /** Queues a write ahead of all others. Only one such write may be pending. */
   enqueueFirst(write: LateWrite): void {
     assert(this.first === undefined, 'one relocation at a time');
     if (this.failure !== undefined) {
@@ -95,7 +94,7 @@ export class LogWriter {
     this.wake();
   }
 
-  /** Stops for good. Returns false if it had stopped already. */
+  /** Fails the log permanently. Returns false if it had already failed. */
   fail(cause: unknown): boolean {
     if (this.failure !== undefined) return false;
     const failure = this.options.onFailure(cause);
@@ -108,7 +107,7 @@ export class LogWriter {
     return true;
   }
 
-  /** Waits for the last write, and cuts off the zeros behind it. */
+  /** Waits for the last write, and truncates the preallocated zeros. */
   async close(): Promise<void> {
     await this.loop;
     const { file, size } = this.options.segments.active;
@@ -125,7 +124,7 @@ export class LogWriter {
     });
   }
 
-  /** Never rejects. */
+  /** Writes batches until the queue is empty. Never rejects. */
   private async run(): Promise<void> {
     try {
       while (this.failure === undefined && (this.queue.length > 0 || this.first !== undefined)) {
@@ -134,7 +133,7 @@ export class LogWriter {
     } catch (error) {
       this.fail(error);
     }
-    // In the same breath as the last look at the queue: what comes later starts a new loop.
+    // No await lies between the last queue check and this line, so any later append starts a new loop.
     this.loop = undefined;
   }
 
@@ -150,7 +149,7 @@ export class LogWriter {
       for (const write of all) write.onLost?.(this.failure ?? new Error('the Raft log failed'));
       return;
     }
-    // A read may have met damage while the write was under way: nothing is acknowledged then.
+    // A read may have found corruption during the write. In that case, acknowledge nothing.
     if (this.failure !== undefined) {
       for (const write of all) write.onLost?.(this.failure);
       return;
@@ -177,7 +176,7 @@ export class LogWriter {
     return count === queue.length ? queue : queue.slice(0, count);
   }
 
-  /** Durable and applied on return. */
+  /** Writes and syncs one batch, then applies its records to the in-memory state. */
   private async writeAll(writes: readonly PendingWrite[]): Promise<void> {
     const { segments, state } = this.options;
     const { active } = segments;
@@ -218,9 +217,9 @@ export class LogWriter {
   }
 
   /**
-   * Lets a small write that makes the file longer bring room for the next ones. Their syncs then change neither the size
-   * of the file nor its blocks, and take half as long. Recovery cuts zeros off like an incomplete write. It allows that
-   * in the last segment only, so they end where a segment is full.
+   * Preallocates zeros after a small write that extends the file. The following syncs then change neither the
+   * file size nor its block map, and take half as long. Recovery truncates zeros like a torn write, which it
+   * allows only in the last segment, so they never extend beyond `segmentBytes`.
    */
   private addZeros(end: number): void {
     const { aheadBytesMax, segmentBytes } = this.options;
