@@ -1,6 +1,7 @@
 /**
- * Ports that take TLS. In front of the server that knows the protocol there is one that looks at the first
- * byte: a TLS handshake begins with 0x16, and nothing else that a node understands does.
+ * TLS termination for the ports of a node. A listener in front of each protocol server inspects the first
+ * byte of a connection: a TLS handshake starts with 0x16, and no other supported protocol does. So one port
+ * can serve both TLS and plaintext.
  */
 import { constants } from 'node:crypto';
 import { Server, type ServerOpts, type Socket } from 'node:net';
@@ -11,21 +12,24 @@ import type { Credentials } from './credentials.js';
 import type { TlsMode } from './dial.js';
 import { identityOf } from './identity.js';
 
-/** What differs between the ports of a node. */
+/** The TLS settings that differ between the ports of a node. */
 export interface PortTerms {
-  /** Options of the sockets, as the server behind has them. */
+  /** The socket options of the protocol server behind the listener. */
   readonly sockets: ServerOpts;
-  /** `nodes`: others are refused. `anyone`: who has a certificate may show it. `browsers`: no client is asked for one. */
+  /**
+   * `nodes` requires a node certificate, `anyone` requests an optional certificate, and `browsers` requests
+   * none.
+   */
   readonly callers: 'nodes' | 'anyone' | 'browsers';
-  /** Said over TLS about the protocol behind it (ALPN). */
+  /** The application protocols to advertise in the TLS handshake (ALPN). */
   readonly protocols?: readonly string[];
-  /** Tells a client without TLS, in its own protocol, why the connection ends. */
+  /** The error sent to a plaintext client, in its own protocol, before the connection is closed. */
   readonly refusal?: string | Uint8Array;
 }
 
 export interface TlsPortsOptions {
   readonly credentials: Credentials;
-  /** `prefer`: connections without TLS are taken, too. */
+  /** With `prefer`, plaintext connections are accepted too. */
   readonly mode: TlsMode;
   readonly nodeName: string;
   readonly clock: Clock;
@@ -35,22 +39,25 @@ export interface TlsPortsOptions {
 export const tlsOnly = 'this port takes only connections with TLS';
 
 /**
- * Each costs a millisecond, and clients may all come back at once: heartbeats of the groups have their turn
- * in between. Nodes do not wait.
+ * The maximum number of client handshakes started per event-loop tick. Each costs a millisecond, so a
+ * reconnect storm must not delay Raft heartbeats. Handshakes on the peer port are not queued.
  */
 const handshakesPerTurn = 8;
-/** Also for the first byte, where only TLS is taken: Redis clients without it may wait with their first command. */
+/**
+ * The handshake timeout. It covers the first byte only if TLS is required, as plaintext clients may stay
+ * idle.
+ */
 const handshakeMsMax = 10_000;
-/** Anybody can connect to the peer port, and must not fill the disk with its log. */
+/** Rate-limits rejection log lines, so that connections to the peer port cannot fill the disk. */
 const refusalLinesPerSecond = 10;
 const expiryCheckEveryMs = 1000;
-/** A resumed session skips the verification of the client's certificate, and renews its own ticket without end (D78). */
+/** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely (D78). */
 const noResumption = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
 const handshakeByte = 0x16;
 
-/** All ports of one node. */
+/** The TLS state that all ports of one node share. */
 export class TlsPorts {
-  /** Open connections without TLS. */
+  /** The number of open plaintext connections. */
   plainConnections = 0;
   readonly options: TlsPortsOptions;
   private readonly waiting = new Map<Socket, () => void>();
@@ -61,12 +68,12 @@ export class TlsPorts {
     this.options = options;
   }
 
-  /** Returns the server that is to listen; `server` gets its connections. */
+  /** Returns a listener that terminates TLS and hands its connections to `server`. */
   inFrontOf(server: Server, terms: PortTerms): Server {
     return new Front(this, server, terms);
   }
 
-  /** Logs why a connection to the peer port was refused, unless there are too many. */
+  /** Logs why a connection to the peer port was rejected, subject to a rate limit. */
   logRefusal(fields: Parameters<Log>[1], message: string): void {
     const second = Math.floor(this.options.clock.monotonicMs() / 1000);
     if (second !== this.refusals.second) this.refusals = { second, count: 0 };
@@ -77,7 +84,7 @@ export class TlsPorts {
     return this.waiting.size;
   }
 
-  /** Runs it in its turn. */
+  /** Queues a TLS handshake, to be started within the per-tick limit. */
   enqueue(socket: Socket, handshake: () => void): void {
     this.waiting.set(socket, handshake);
     // Evicted connections leave the queue, so the connection budget bounds it.
@@ -106,7 +113,7 @@ class Front extends Server {
   private readonly behind: Server;
   private readonly terms: PortTerms;
   private readonly tls: TlsServer;
-  /** Not given to the server behind yet, by the address of the other end. */
+  /** The connections not yet handed to the protocol server, by remote address and port. */
   private readonly silent = new Map<string, Socket>();
 
   constructor(ports: TlsPorts, behind: Server, terms: PortTerms) {
@@ -119,7 +126,7 @@ class Front extends Server {
       ...credentials.pem,
       ...noResumption,
       requestCert: terms.callers !== 'browsers',
-      // Who has no valid certificate has no identity, and may have a token.
+      // Accept clients without a valid certificate, because they may authenticate with a token.
       rejectUnauthorized: false,
       handshakeTimeout: handshakeMsMax,
       ...(terms.protocols && { ALPNProtocols: [...terms.protocols] }),
@@ -134,7 +141,7 @@ class Front extends Server {
     this.tls.on('secureConnection', (socket) => {
       this.onSecure(socket);
     });
-    // Some servers begin their work then, such as HTTP with its time limits.
+    // Forward the event, because the HTTP server starts enforcing its timeouts on it.
     this.once('listening', () => behind.emit('listening'));
     this.on('connection', (socket: Socket) => {
       this.look(socket);
@@ -167,7 +174,7 @@ class Front extends Server {
         return;
       }
       socket.unshift(first);
-      // A tick later the socket is again as if nothing had been read from it.
+      // Wait one tick, so that the socket is back in its unread state.
       process.nextTick(() => {
         if (first[0] === handshakeByte) this.shakeHands(socket);
         else this.onPlain(socket);
@@ -204,7 +211,9 @@ class Front extends Server {
     this.pass(socket);
   }
 
-  /** The peer connects again at once, with its renewed certificate if it has one (D78). */
+  /**
+   * Closes a peer connection when its certificate expires. The peer then reconnects with a renewed one (D78).
+   */
   private closeAtExpiry(socket: TLSSocket, expiresAtMs: number): void {
     const { clock, log } = this.ports.options;
     const stop = clock.every(expiryCheckEveryMs, () => {

@@ -1,6 +1,6 @@
 /**
- * Who may do what: checked once, where a request enters the cluster. Nodes may do everything. A node that passes a
- * request on has checked it before.
+ * Authentication and role-based access control (RBAC). A request is checked once, on the node where it enters
+ * the cluster. Nodes have all permissions, because a node that forwards a request has already checked it.
  */
 import { createHash, timingSafeEqual } from 'node:crypto';
 import type { Duplex } from 'node:stream';
@@ -10,31 +10,34 @@ import type { Identity } from './identity.js';
 import { Prefixes } from './prefixes.js';
 import type { Rights, StoredToken } from './rights.js';
 
-/** What a user may do. `node`: only nodes may. */
+/** A permission that a request can require. Only nodes have `node`. */
 export type Right = 'read' | 'write' | 'backup' | 'operate' | 'node';
 
 export interface AccessControlOptions {
-  /** Undefined: this node does not know them yet. */
+  /** Returns the cluster's roles, users and tokens, or undefined if this node has not loaded them yet. */
   readonly rights: () => Rights | undefined;
-  /** False: they have changed since, and this node is getting them. */
+  /** Returns false while this node is fetching a newer version of the permissions. */
   readonly isCurrent: () => boolean;
-  /** By the certificate of a connection. */
+  /** Returns the identity in the client certificate of a connection. */
   readonly identityOf: (socket: Duplex) => Identity | undefined;
   readonly budget?: ConnectionBudget;
   readonly wallMs: () => number;
   readonly onRefused: (user: string, reason: string) => void;
 }
 
-/** The certificate was valid when its connection was made. The hint to retry tells clients that a new connection may succeed. */
+/**
+ * Thrown when a certificate expires during a connection. It is retryable, because a new connection may
+ * succeed.
+ */
 export class CertificateExpired extends KvError {
   constructor() {
     super('the certificate of this connection has expired: connect again with a renewed one', {
-      ...{ code: 'KV_UNAUTHENTICATED', outcome: 'notApplied', retryAfterMs: 25 },
+      code: 'KV_UNAUTHENTICATED', outcome: 'notApplied', retryAfterMs: 25,
     });
   }
 }
 
-/** The rights of one user, at one version. Each `need` throws KvError if the right is missing. */
+/** The permissions of one user at one version. The `require` methods throw KvError if one is missing. */
 export class Access {
   readonly user: string;
   private readonly read: Prefixes;
@@ -90,11 +93,11 @@ export class Access {
   }
 }
 
-/** Knows the rights of all users. There is one on each node. */
+/** Holds the access rules for all users. Each node has one instance. */
 export class AccessControl {
   readonly options: AccessControlOptions;
   readonly identityOf: AccessControlOptions['identityOf'];
-  /** Undefined: rights are off, and nothing is checked. Another object after each change. */
+  /** The current rules, or undefined if access control is off. Each change creates a new object. */
   rules: Rules | undefined;
 
   constructor(options: AccessControlOptions) {
@@ -107,7 +110,7 @@ export class AccessControl {
     return this.rules !== undefined;
   }
 
-  /** Called when the rights have changed. */
+  /** Rebuilds the rules. Called when the permissions have changed. */
   follow(): void {
     const rights = this.options.rights();
     this.rules = rights?.enabled === false ? undefined : new Rules(rights, this.options);
@@ -117,7 +120,7 @@ export class AccessControl {
 }
 
 interface Found {
-  /** Undefined: a node. */
+  /** The user's permissions, or undefined for a node, which has all of them. */
   readonly access: Access | undefined;
   readonly expiresAtMs: number;
 }
@@ -134,7 +137,7 @@ class Rules {
     this.tokens = new Map(rights?.tokens.map((token) => [token.id, token]));
   }
 
-  /** A token comes before the certificate: with that of a node it is a way to try a token. Throws KvError. */
+  /** Authenticates a caller, or throws KvError. A token takes precedence over even a node's certificate. */
   find(identity: Identity | undefined, token: string | undefined): Found {
     if (token !== undefined) return this.ofToken(token);
     if (identity === undefined) {
@@ -188,19 +191,22 @@ class Rules {
     return access;
   }
 
-  /** Throws while a change is on its way: it may bring the user or the token. */
+  /**
+   * Throws a retryable error while the permissions are outdated, because the update may add the user or
+   * token.
+   */
   private checkKnown(): void {
     if (this.rights !== undefined && this.options.isCurrent()) return;
     throw new KvError('this node does not know the newest rights of users yet: try again', {
-      ...{ code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },
+      code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200,
     });
   }
 }
 
-/** One who calls, over one connection or stream. Remembers the last answer. */
+/** The client of one connection or stream. It caches the result of the last authentication. */
 export class Caller {
   private readonly control: AccessControl;
-  /** Costs 50 us, and is asked for once. */
+  /** Reads the identity from the certificate. This costs 50 us, so the result is cached. */
   private readonly identify: () => Identity | undefined;
   private identity: { readonly is: Identity | undefined } | undefined;
   private rules: Rules | undefined;
@@ -213,8 +219,8 @@ export class Caller {
   }
 
   /**
-   * Undefined: may do everything, because it is a node, or because rights are off. `token`: may be a whole header
-   * `authorization`. Throws KvError for a caller that is not known.
+   * Authenticates the caller and returns its permissions, or undefined if it is a node or access control is
+   * off. `token` may be a whole `authorization` header. Throws KvError if authentication fails.
    */
   access(token?: string): Access | undefined {
     const { rules } = this.control;
@@ -229,7 +235,7 @@ export class Caller {
     return this.found.access;
   }
 
-  /** Tells whether `access` succeeds. A caller that has shown no credentials is not logged as refused. */
+  /** Returns true if the caller can be authenticated. A caller without credentials is not logged as denied. */
   isKnown(token: string | undefined): boolean {
     if (token === undefined && (this.who()?.kind ?? 'rejected') === 'rejected') return false;
     try {
@@ -247,7 +253,10 @@ export class Caller {
   }
 }
 
-/** The token in a header `authorization`; browsers send it as the password of any name. */
+/**
+ * Extracts the token from an `authorization` header. Browsers send it as the password of basic
+ * authentication.
+ */
 function tokenIn(header: string | undefined): string | undefined {
   const [, scheme = '', value = ''] = /^(Bearer|Basic) +(\S+) *$/i.exec(header ?? '') ?? [];
   if (scheme.toLowerCase() !== 'basic') return value === '' ? header : value;
@@ -255,7 +264,7 @@ function tokenIn(header: string | undefined): string | undefined {
   return text.slice(text.indexOf(':') + 1);
 }
 
-/** What the cluster stores of a token. */
+/** Returns the SHA-256 of a token, which the cluster stores instead of the token itself. */
 export function hashOf(token: string): Buffer {
   return createHash('sha256').update(token).digest();
 }

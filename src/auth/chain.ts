@@ -1,17 +1,17 @@
-/** Files with several certificates, and the chain from a certificate up to its root CA. */
+/** Parses PEM bundles and follows a certificate chain up to its root CA. */
 import type { X509Certificate } from 'node:crypto';
 
 const pemBlocks = /-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]+-----END \1-----/g;
 
-/** When a chain stops being valid. */
+/** The earliest expiry in a certificate chain. */
 export interface Expiry {
-  /** Milliseconds since 1970. */
+  /** The expiry time in Unix milliseconds. */
   readonly atMs: number;
-  /** The name of the CA that expires then; undefined: the certificate itself does. */
+  /** The name of the CA that expires first, or undefined if the leaf certificate does. */
   readonly ca: string | undefined;
 }
 
-/** Returns the text of each certificate. */
+/** Splits a PEM bundle into its certificates. */
 export function splitPem(text: string): readonly string[] {
   return text.match(pemBlocks) ?? [];
 }

@@ -1,10 +1,12 @@
 /**
- * Admission control for the connections that a node accepts, on all its ports together (D76). Each connection takes a file
- * descriptor, and a node stops when its storage cannot open a file, so connections get only half of the process's limit.
+ * Admission control for the connections that a node accepts, across all its ports (D76). Each connection uses
+ * a file descriptor, and a node stops when its storage cannot open a file, so connections get only half of
+ * the process's limit.
  *
- * A new connection is anonymous. When there is no room, an anonymous connection is closed: the oldest one of the address that has
- * the most, so that one flooding host evicts only its own. A connection that has logged in is never closed for another. Clients may
- * take only three quarters of the budget, which leaves room for other nodes, health checks and logins.
+ * A new connection is anonymous. At capacity, the node evicts the oldest anonymous connection of the address
+ * that has the most, so a flooding host evicts only its own. Authenticated connections are never evicted.
+ * Clients may use only three quarters of the budget, which leaves capacity for other nodes, health checks and
+ * logins.
  */
 import type { Server, Socket } from 'node:net';
 
@@ -12,7 +14,7 @@ import type { Server, Socket } from 'node:net';
 const acceptedShare = 0.5;
 /** The share of the budget for clients that have logged in. */
 const clientShare = 0.75;
-/** Limits anonymous connections where a login is needed. Each can hold about 200 KiB of an unfinished handshake or request. */
+/** The limit for anonymous connections when logins are required. Each can buffer about 200 KiB. */
 const anonymousMax = 2048;
 
 type Holder = 'client' | 'node';
@@ -20,7 +22,7 @@ type Holder = 'client' | 'node';
 interface Accepted {
   readonly socket: Socket;
   readonly address: string;
-  /** Undefined: the connection is anonymous. */
+  /** The kind of authenticated peer, or undefined while the connection is anonymous. */
   holder: Holder | undefined;
 }
 
@@ -29,14 +31,14 @@ export class ConnectionBudget {
   readonly clientsMax: number;
   /** While permissions are off every client is trusted, and a pool may open all its connections before it uses one. */
   isLoginNeeded = false;
-  /** By both ends: the servers behind a port see wrappers of the accepted socket, such as a TLS socket. */
+  /** The accepted connections, keyed by both endpoints, because servers see wrappers such as TLS sockets. */
   private readonly accepted = new Map<string, Accepted>();
   /** The keys of anonymous connections by remote address, oldest first. */
   private readonly anonymous = new Map<string, Set<string>>();
   private readonly counts = { anonymous: 0, client: 0, node: 0 };
   private readonly onEvicted: (address: string) => void;
 
-  /** `filesMax`: the process's limit of file descriptors. */
+  /** `filesMax` is the file descriptor limit of the process. */
   constructor(filesMax: number, onEvicted: (address: string) => void) {
     this.connectionsMax = Math.floor(filesMax * acceptedShare);
     this.clientsMax = Math.floor(this.connectionsMax * clientShare);
@@ -57,7 +59,7 @@ export class ConnectionBudget {
     if (connection === undefined || connection.holder !== undefined) return true;
     this.removeAnonymous(key, connection);
     if (holder === 'client' && this.counts.client >= this.clientsMax) {
-      // It is in use, so idle connections go before it.
+      // Move the connection to the end of the eviction order, because it is active.
       this.addAnonymous(key, connection);
       return false;
     }
@@ -66,7 +68,7 @@ export class ConnectionBudget {
     return true;
   }
 
-  /** For metrics. */
+  /** Returns the connection counts and their limits, for metrics. */
   queues(): readonly { queue: string; length: number; limit: number }[] {
     return [
       { queue: 'connections', length: this.accepted.size, limit: this.connectionsMax },
@@ -82,7 +84,7 @@ export class ConnectionBudget {
       return;
     }
     const key = keyOf(socket);
-    // An earlier connection with the same ends is dead, although its socket may not have noticed.
+    // An earlier connection with the same endpoints is dead, although its socket may not have noticed.
     this.close(key);
     const connection: Accepted = { socket, address, holder: undefined };
     this.accepted.set(key, connection);

@@ -1,6 +1,6 @@
 /**
- * The folder with a program's certificate, `tls.crt` with `tls.key`, and the CAs that it trusts, `ca.crt`.
- * Read again while the program runs: a new certificate, or a further CA, needs no restart.
+ * Loads TLS credentials from a directory: the certificate `tls.crt`, its key `tls.key`, and the trusted CAs
+ * in `ca.crt`. The files are reloaded while the process runs, so rotating them needs no restart.
  */
 import { createPrivateKey, X509Certificate } from 'node:crypto';
 import { readFileSync } from 'node:fs';
@@ -13,7 +13,7 @@ import { findFirstToExpire, normalizePem, splitPem, type Expiry } from './chain.
 import { findHandshakeProblem } from './self-handshake.js';
 import { identityIn } from './identity.js';
 
-/** Text of the three files, by the names that `node:tls` has for them. */
+/** The contents of the three PEM files, under the option names of `node:tls`. */
 export interface Pem {
   readonly ca: string;
   readonly cert: string;
@@ -25,26 +25,26 @@ const remedy =
   'make the folder with `quorate cert node` or `quorate cert user`, or name another one with --tls';
 const lookEveryMs = 10_000;
 
-/** The message names the file and the remedy. */
+/** Thrown for unusable certificate files. The message names the file and the remedy. */
 export class CertificateError extends Error {
   override readonly name = 'CertificateError';
 }
 
 export class Credentials {
-  /** For new connections; those that are open go on with what they began with. */
+  /** The TLS context for new connections. Open connections keep the context that they started with. */
   context: SecureContext;
   pem: Pem;
   /** The expiry of the certificate, or of a CA of its chain if that is earlier. */
   expiry: Expiry;
-  /** Called with each new pair of certificate and key, and each new list of CAs. */
+  /** Listeners that are called when a new certificate, key or CA list is in use. */
   readonly onChange: (() => void)[] = [];
   readonly directory: string;
   readonly wallMs: () => number;
   readonly nodeName: string | undefined;
-  /** Why other nodes would refuse the files in use, as `verify` has found. */
+  /** The reason why other nodes would reject the current files, as found by `verify`. */
   problem: string | undefined;
 
-  /** `nodeName`: the certificate must be that of a node. Throws an error that names the file and the remedy. */
+  /** Loads the files, or throws CertificateError. With `nodeName`, the certificate must be a node's. */
   constructor(directory: string, wallMs: () => number, nodeName?: string) {
     this.directory = directory;
     this.wallMs = wallMs;
@@ -54,29 +54,30 @@ export class Credentials {
     this.context = createSecureContext(this.pem);
   }
 
-  /** When the chain expires, in milliseconds since 1970. */
+  /** The time at which the certificate chain expires, in Unix milliseconds. */
   get endsMs(): number {
     return this.expiry.atMs;
   }
 
-  /** For a node: tries the files in a handshake with itself, and sets `problem`. */
+  /** Tests a node's files in a TLS handshake with itself, and sets `problem`. */
   async verify(): Promise<void> {
     this.problem = await this.findProblem(this.pem);
   }
 
-  /** For a client: takes what has changed. Throws like the constructor, and then keeps what it has. */
+  /** Reloads a client's files if they have changed. If they are invalid, throws and keeps the old ones. */
   refresh(): void {
     const pem = this.readChanged();
     if (pem !== undefined) this.use(pem, check(pem, this));
   }
 
-  /** For a node: as `refresh`, but also rejects files that fail in a handshake with itself. Returns whether it took new ones. */
+  /** Like `refresh`, but for a node: it also tests the files in a handshake. Returns true if they changed. */
   async reload(): Promise<boolean> {
     const pem = this.readChanged();
     if (pem === undefined) return false;
     const expiry = check(pem, this);
     const problem = await this.findProblem(pem);
-    // A single node may run with a problem, and must be able to renew its certificate with the same one.
+    // A single-node cluster may run despite a problem, and must be able to renew a certificate that has it
+    // too.
     if (problem !== undefined && problem !== this.problem) throw new CertificateError(problem);
     this.problem = problem;
     this.use(pem, expiry);
@@ -100,7 +101,7 @@ export class Credentials {
     for (const tell of this.onChange) tell();
   }
 
-  /** Looks at the files again and again; logs each problem once. */
+  /** Reloads the files periodically, and logs each problem once. */
   follow(clock: Clock, log: Log): Cancel {
     let known = '';
     return clock.every(lookEveryMs, () => {
@@ -136,7 +137,7 @@ function readPem(directory: string): Pem {
   };
 }
 
-/** Returns when the chain expires. Throws for the mistakes that show without a handshake. */
+/** Checks the files as far as possible without a handshake, and returns when the chain expires. */
 function check(
   { ca, cert, key }: Pem,
   { directory, wallMs, nodeName }: Pick<Credentials, 'directory' | 'wallMs' | 'nodeName'>,
@@ -169,7 +170,7 @@ function check(
   return findFirstToExpire(own, chain, trusted);
 }
 
-/** At least one. */
+/** Parses the certificates of a PEM bundle. Throws if it has none. */
 function certificatesIn(text: string, path: string): [X509Certificate, ...X509Certificate[]] {
   const [first, ...rest] = splitPem(text).map((block) =>
     parsed(path, () => new X509Certificate(block)),

@@ -1,6 +1,6 @@
 /**
- * Connections to nodes with TLS. The other end must have a certificate for the name of nodes, whatever
- * its address is.
+ * Opens TLS connections to nodes. The server's certificate is checked against the DNS name that all nodes
+ * share, and not against its address.
  */
 import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
@@ -8,17 +8,17 @@ import { connect, TLSSocket, type SecureContext } from 'node:tls';
 import { dialPlain, type Dial, type DialAddress } from '../../proto/dial.js';
 import { defaultNodeName, identityIn } from './identity.js';
 
-/** `prefer`: also without TLS, where the other end refuses it. */
+/** With `prefer`, a connection falls back to plaintext if the other end does not speak TLS. */
 export type TlsMode = 'prefer' | 'require';
 
 export interface TlsDialOptions {
-  /** Read for each connection, so that it may change. */
+  /** The credentials are read for each connection, so that certificates can be rotated. */
   readonly credentials: { readonly context: SecureContext };
   readonly nodeName?: string;
   readonly mode?: TlsMode;
 }
 
-/** An address that has refused TLS is dialled without it for so long, ms: the caller comes again at once. */
+/** How long an address that rejected TLS is dialled in plaintext. The caller is expected to retry at once. */
 const plainMs = 5000;
 
 export function tlsDial({ mode = 'require', ...options }: TlsDialOptions): Dial {
@@ -26,7 +26,7 @@ export function tlsDial({ mode = 'require', ...options }: TlsDialOptions): Dial 
   return mode === 'require' ? dial : preferring(dial);
 }
 
-/** Calls `fire` once the other end can be written to, and is known to be a node if there is TLS. */
+/** Calls `listener` once the socket is connected and, with TLS, the server is verified as a node. */
 export function onceConnected(socket: Socket, fire: () => void): void {
   socket.once(socket instanceof TLSSocket ? 'secureConnect' : 'connect', fire);
 }
@@ -55,13 +55,13 @@ function dialTls(
   return socket.setNoDelay(true);
 }
 
-/** Tries TLS first. After a refusal the next connection to that address is a plain one. */
+/** Wraps a TLS dialler so that, after an address rejects TLS, the next connection to it uses plaintext. */
 function preferring(dial: Dial): Dial {
   const refused = new Set<string>();
   return (address) => {
     const key = `${address.host}:${address.port}`;
     if (refused.has(key)) {
-      // The other end may have been restarted with TLS.
+      // Try TLS again after this connection, because the other end may have been restarted with TLS.
       return dialPlain(address).once('close', () => refused.delete(key));
     }
     const socket = dial(address);
@@ -73,14 +73,14 @@ function preferring(dial: Dial): Dial {
   };
 }
 
-/** The other end takes connections, and ends this one before there is a certificate to judge. */
+/** Calls `listener` if the other end accepts the connection but fails it before presenting a certificate. */
 function onRefusal(socket: Socket, fire: () => void): void {
   let isHandshaking = false;
   socket.once('connect', () => (isHandshaking = true));
   socket.once('secureConnect', () => (isHandshaking = false));
   socket.once('error', (error: NodeJS.ErrnoException) => {
     const isJudged = socket instanceof TLSSocket && Boolean(socket.authorizationError);
-    // An error without a code is this end's own, such as a timeout.
+    // An error without a code is a local one, such as a timeout.
     if (isHandshaking && !isJudged && error.code !== undefined) fire();
   });
 }

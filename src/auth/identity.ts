@@ -1,6 +1,6 @@
 /**
- * Who is at the other end of a connection, by its certificate. A certificate names an identity, not an
- * address: `node.quorate` is a node, `alice.user.quorate` the user alice.
+ * Identifies the other end of a mutual TLS connection by its certificate. A certificate names an identity and
+ * not an address: `node.quorate` is a node, and `alice.user.quorate` is the user alice.
  */
 import type { X509Certificate } from 'node:crypto';
 import type { Duplex } from 'node:stream';
@@ -9,29 +9,29 @@ import { TLSSocket } from 'node:tls';
 type Holder = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
 
 export type Identity =
-  /** A connection can outlive its certificate, so `expiresAtMs` is checked with each request (D78). Absent: never. */
+  /** A connection can outlive its certificate, so each request checks `expiresAtMs`, if it is set (D78). */
   | (Holder & { readonly expiresAtMs?: number })
-  /** The other end has shown a certificate that gives it no identity. */
+  /** The other end presented a certificate that is invalid or names no identity. */
   | { readonly kind: 'rejected'; readonly reason: string };
 
 /** DNS name in the certificates of nodes, unless a cluster has its own (`--tls-name`). */
 export const defaultNodeName = 'node.quorate';
 
-/** Ends the DNS name of a user; one label before it is the user's name. */
+/** The suffix of the DNS name in a user certificate. The single label before it is the user name. */
 export const userSuffix = '.user.quorate';
 
 const userNames = /\bDNS:([a-z0-9_-]+)\.user\.quorate\b/gi;
 
-/** Only names of the list for them count, letter by letter: not the subject, no wildcards. */
+/** Match only subject alternative names, exactly: ignore the subject and allow no wildcards. */
 const exactly = { subject: 'never', wildcards: false } as const;
 
 /**
- * Undefined without TLS, and without a certificate. Costs about 50 us: ask once for each
- * connection. The socket of an HTTP/2 session will do.
+ * Returns the identity of the peer, or undefined without TLS or without a certificate. This costs about 50
+ * us, so call it once per connection. It also accepts the socket of an HTTP/2 session.
  */
 export function identityOf(socket: Duplex, nodeName = defaultNodeName): Identity | undefined {
   if (!(socket instanceof TLSSocket)) return undefined;
-  // A client that resumes its session counts as authorized, also if it never had a certificate.
+  // Check for a certificate first: a resumed TLS session counts as authorized even without one.
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return undefined;
   if (!socket.authorized)
@@ -44,7 +44,7 @@ export function identityOf(socket: Duplex, nodeName = defaultNodeName): Identity
   };
 }
 
-/** Says why a certificate was not verified, and what to do. `code` is that of OpenSSL. */
+/** Explains an OpenSSL verification error code and names the remedy. */
 export function explainRejection(code: string): string {
   switch (code) {
     case 'CERT_HAS_EXPIRED':
@@ -66,7 +66,7 @@ export function explainRejection(code: string): string {
   }
 }
 
-/** The identity that a verified certificate gives. */
+/** Returns the node or user that a verified certificate names, or undefined if it names neither. */
 export function identityIn(
   certificate: X509Certificate,
   nodeName = defaultNodeName,
@@ -75,7 +75,7 @@ export function identityIn(
   const found = (certificate.subjectAltName ?? '').matchAll(userNames);
   const names = new Set([...found].map(([, name = '']) => name.toLowerCase()));
   const [name, other] = names;
-  // Other kinds of names can contain the same text: the last word has the comparison by OpenSSL.
+  // Other kinds of alternative names can contain the same text, so let OpenSSL confirm the match.
   const isUser =
     name !== undefined &&
     other === undefined &&

@@ -1,6 +1,6 @@
 /**
- * Makes the certificates of a cluster. One names who its holder is, never an address: callers check that name at
- * each address they know. Only `quorate cert`, `quorate dev` and tests load this file and its packages.
+ * Issues the CA, node and user certificates of a cluster. A certificate names an identity and not an address.
+ * Only `quorate cert`, `quorate dev` and tests load this file and its dependencies.
  */
 import 'reflect-metadata';
 import * as x509 from '@peculiar/x509';
@@ -13,27 +13,27 @@ import { normalizePem } from './chain.js';
 
 const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const dayMs = 86_400_000;
-/** A certificate begins so long ago: machines whose clocks are a little behind accept it at once. */
+/** Certificates are backdated by this much, so that machines with slightly slow clocks accept them. */
 const earlierMs = 3_600_000;
 
 const { KeyUsageFlags: usage, ExtendedKeyUsage: purpose } = x509;
 
-/** Where files go, and how long the certificate is valid. */
+/** The output directory and validity period of a new certificate. */
 export interface Issued {
   readonly directory: string;
-  /** Replaces files that exist. */
+  /** If set, existing files are overwritten. */
   readonly force?: boolean;
   readonly days?: number;
-  /** Begin of the validity, in milliseconds since 1970; now if absent. */
+  /** The start of the validity period in Unix milliseconds. The default is one hour ago. */
   readonly fromMs?: number;
 }
 
 export interface IssuedNode extends Issued {
-  /** Folder of the CA. */
+  /** The directory of the CA. */
   readonly ca: string;
-  /** DNS name by which nodes know each other. */
+  /** The DNS name that identifies the nodes of the cluster. */
   readonly tlsName?: string;
-  /** Addresses, for clients that check these: DNS names and IP addresses. */
+  /** Additional DNS names and IP addresses, for clients that verify the host name. */
   readonly hosts?: readonly string[];
 }
 
@@ -42,12 +42,12 @@ export interface IssuedUser extends Issued {
   readonly name: string;
 }
 
-/** Writes `ca.crt` and `ca.key`. Valid for ten years if nothing else is said: each node must learn of a new one. */
+/** Writes `ca.crt` and `ca.key`. The default validity is ten years, because a new CA must reach every node. */
 export async function createCa({ days = 3650, ...issued }: Issued): Promise<void> {
   checkAbsent(issued, ['ca.crt', 'ca.key']);
   const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
   const certificate = await x509.X509CertificateGenerator.createSelfSigned({
-    // Two CAs of one name would be confused while a cluster changes from one to the other.
+    // A random suffix keeps the old and the new CA distinct during a CA rotation.
     name: `CN=Quorate CA ${randomBytes(4).toString('hex')}`,
     keys,
     signingAlgorithm: algorithm,
@@ -61,7 +61,7 @@ export async function createCa({ days = 3650, ...issued }: Issued): Promise<void
   write(issued.directory, { 'ca.key': privateKey(keys), 'ca.crt': pemOf(certificate) });
 }
 
-/** Writes the folder of a node: `ca.crt`, `tls.crt` and `tls.key`. */
+/** Issues a node certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
 export function createNode({
   tlsName = 'node.quorate',
   hosts = [],
@@ -71,14 +71,14 @@ export function createNode({
   return issue(issued, { subject: 'node', names: [tlsName, ...hosts], purposes });
 }
 
-/** Writes the folder of a user: `ca.crt`, `tls.crt` and `tls.key`. */
+/** Issues a user certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
 export function createUser({ name, ...issued }: IssuedUser): Promise<void> {
   const names = [`${name}.user.quorate`];
   return issue(issued, { subject: name, names, purposes: [purpose.clientAuth] });
 }
 
 interface Holder {
-  /** For people; programs read `names`. */
+  /** The common name, which is only informational. Identity is read from `names`. */
   readonly subject: string;
   readonly names: readonly string[];
   readonly purposes: x509.ExtendedKeyUsageType[];
@@ -101,7 +101,7 @@ async function issue(
     signingKey: issuer.key,
     signingAlgorithm: algorithm,
     notBefore,
-    // Without its CA it is worth nothing.
+    // A certificate must not outlive its CA.
     notAfter: notAfter < issuer.certificate.notAfter ? notAfter : issuer.certificate.notAfter,
     extensions: [
       new x509.BasicConstraintsExtension(false, undefined, true),
@@ -120,7 +120,7 @@ async function issue(
   });
 }
 
-/** `trusted`: all of `ca.crt`. The first certificate there is the CA's own, others may follow it. */
+/** A loaded CA. `trusted` is all of `ca.crt`: the CA's own certificate, possibly followed by others. */
 interface Ca {
   readonly certificate: x509.X509Certificate;
   readonly key: webcrypto.CryptoKey;
@@ -165,7 +165,7 @@ function checkAbsent(
     throw new Error(`${found} exists: name another folder, or replace it with --force`);
 }
 
-/** The key comes first: a node that reads the folder meanwhile refuses a pair that does not match. */
+/** Writes the files in order, key first. A node that reloads meanwhile rejects the mismatched pair. */
 function write(directory: string, files: Readonly<Record<string, string>>): void {
   makeDirectoryDurably(directory);
   for (const [name, text] of Object.entries(files))

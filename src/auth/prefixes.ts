@@ -1,6 +1,6 @@
 /** A set of key prefixes. */
 export class Prefixes {
-  /** In byte order, and none of them begins with another one. */
+  /** The prefixes in byte order. None of them starts with another. */
   private readonly sorted: readonly Buffer[];
 
   constructor(prefixes: readonly Uint8Array[]) {
@@ -13,8 +13,8 @@ export class Prefixes {
   }
 
   /**
-   * Tells whether the key begins with one of the prefixes, and so does all that begins with the key. Only the last
-   * prefix that is not behind the key can be its beginning, because none begins with another one.
+   * Returns true if `key` starts with one of the prefixes. Only the greatest prefix that sorts at or before
+   * the key can match, so a binary search finds it.
    */
   cover(key: Uint8Array): boolean {
     const { sorted } = this;

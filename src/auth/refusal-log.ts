@@ -1,16 +1,16 @@
-/** One line in the log for each refusal, but a user who tries again and again does not fill the disk. */
+/** Logs denied requests with a per-user rate limit, so that repeated attempts cannot fill the disk. */
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
 const linesMax = 10;
 const everyMs = 1000;
-/** Users counted at a time; what others try is counted together. */
+/** The maximum number of users counted separately. All further users share one counter. */
 const usersMax = 1000;
 
 export class RefusalLog {
   private readonly log: Log;
   private readonly clock: Clock;
-  /** Refusals of this second by user. */
+  /** The number of denials per user in the current second. */
   private counts = new Map<string, number>();
 
   constructor(log: Log, clock: Clock) {
@@ -18,7 +18,7 @@ export class RefusalLog {
     this.clock = clock;
   }
 
-  /** `user`: empty if the caller is not known. */
+  /** Logs a denial. `user` is empty if the caller is not authenticated. */
   add(user: string, reason: string): void {
     if (this.counts.size === 0)
       this.clock.after(everyMs, () => {

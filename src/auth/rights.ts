@@ -1,16 +1,16 @@
 /**
- * The rights of a cluster as data: roles, the users that have them, and the tokens by which users are known.
- * `src/meta/rights.ts` changes them, `access.ts` answers by them.
+ * The data model of role-based access control: roles, the users that have them, and their tokens. The
+ * metadata group changes this data, and access.ts enforces it.
  */
 
 export interface Role {
   readonly name: string;
-  /** Prefixes of keys in base64. The empty one is that of all keys. */
+  /** The readable key prefixes, in base64. An empty prefix covers all keys. */
   readonly read: readonly string[];
   readonly write: readonly string[];
-  /** May read everything for a backup. */
+  /** True if the role may read all data for a backup. */
   readonly backup: boolean;
-  /** May change the cluster, its rights included. */
+  /** True if the role may administer the cluster, including its permissions. */
   readonly operate: boolean;
 }
 
@@ -19,21 +19,21 @@ export interface User {
   readonly roles: readonly string[];
 }
 
-/** What the cluster keeps of a token. The secret has 256 random bits, so that its hash tells nothing of it. */
+/** The stored form of a token. The secret has 256 random bits, so it cannot be guessed from its hash. */
 export interface StoredToken {
   readonly id: string;
   readonly user: string;
-  /** SHA-256 of the whole token, as hexadecimal digits. */
+  /** The SHA-256 of the whole token, in hexadecimal. */
   readonly hash: string;
-  /** Milliseconds since 1970; 0: never. */
+  /** The expiry time in Unix milliseconds, or 0 if the token never expires. */
   readonly expiresAtMs: number;
 }
 
-/** Each list is sorted by name. */
+/** All roles, users and tokens of a cluster. Each list is sorted by name. */
 export interface Rights {
-  /** Map version of their last change; 0: there has been none. */
+  /** The map version at which the permissions last changed, or 0 if they never have. */
   readonly version: number;
-  /** False: everyone may do everything. */
+  /** If false, access control is off and every caller may do everything. */
   readonly enabled: boolean;
   readonly roles: readonly Role[];
   readonly users: readonly User[];

@@ -1,13 +1,14 @@
 /**
- * Tries a node's certificate in a TLS handshake with itself, in memory. A node is both server and client to its peers, so OpenSSL
- * judges the chain in both roles exactly as they will: signatures, key usages, path lengths, name constraints and key sizes.
+ * Tests a node's certificate in an in-memory TLS handshake with itself. A node is both server and client to
+ * its peers, so OpenSSL verifies the chain in both roles exactly as they will: signatures, key usages, path
+ * lengths, name constraints and key sizes.
  */
 import { Duplex } from 'node:stream';
 import { connect, createServer, type SecureContextOptions, type TLSSocket } from 'node:tls';
 import { messageOf } from '../errors.js';
 import { explainRejection } from './identity.js';
 
-/** Returns what is wrong, as the rest of a sentence about the certificate; undefined if both ends accept it. */
+/** Returns undefined if both ends accept the certificate, or else a phrase that follows its file name. */
 export async function findHandshakeProblem(pem: SecureContextOptions): Promise<string | undefined> {
   const [near, far] = createPipe();
   try {
@@ -21,7 +22,7 @@ export async function findHandshakeProblem(pem: SecureContextOptions): Promise<s
   }
 }
 
-/** `usage`: what `verifier` needs of the other end's certificate. */
+/** Describes why `verifier` rejected the other end's certificate. `usage` is the key usage that it requires. */
 function judge(verifier: TLSSocket, usage: string): string | undefined {
   if (verifier.authorized) return undefined;
   const code = String(verifier.authorizationError);
@@ -32,7 +33,7 @@ function judge(verifier: TLSSocket, usage: string): string | undefined {
 
 function connectOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
   return new Promise((resolve, reject) => {
-    // The caller has checked the name.
+    // The caller has already checked the certificate's name.
     const terms = { rejectUnauthorized: false, checkServerIdentity: () => undefined };
     const client: TLSSocket = connect({ ...pem, ...terms, socket }, () => {
       resolve(client);
@@ -50,13 +51,13 @@ function acceptOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocke
   });
 }
 
-/** Returns two streams: what is written to one is read from the other. */
+/** Returns two connected in-memory streams: bytes written to one are read from the other. */
 function createPipe(): [Duplex, Duplex] {
   const createEnd = (other: () => Duplex): Duplex =>
     new Duplex({
       read: () => undefined,
       write: (bytes: Buffer, _, done) => {
-        // OpenSSL must have returned from this write before it gets the answer.
+        // Deliver asynchronously, because OpenSSL must return from this write before it receives the reply.
         queueMicrotask(() => {
           other().push(bytes);
           done();

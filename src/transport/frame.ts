@@ -1,11 +1,10 @@
 /**
- * Frames: what travels on a peer connection.
+ * Length-prefixed framing for connections between nodes.
  *
- *   frame = length u32 (of the payload), CRC-32 of the payload u32, payload
- *   payload = kind u8, rest
+ * - frame: payload length u32, CRC-32 of the payload u32, payload
+ * - payload: kind u8, body
  *
- * TCP's own checksum is too weak for gigabytes of log; a frame that does not match its checksum
- * closes the connection.
+ * TCP's own checksum is too weak for gigabytes of log, so a CRC mismatch closes the connection.
  */
 import { crc32 } from 'node:zlib';
 import { ByteWriter } from '../bytes.js';
@@ -23,15 +22,15 @@ export const FrameKind = {
 export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 
 const headBytes = 8;
-/** A largest entry (a request of 4 MiB by default, 256 MiB at most) must fit. */
+/** The maximum frame size. It must fit the largest entry (4 MiB by default, configurable up to 256 MiB). */
 export const frameBytesMax = 320 * 1024 * 1024;
 /**
- * Hellos, pongs and verdicts are far smaller. Who has not said yet who it is, or has nothing else to
- * say, cannot make this node gather more.
+ * The frame size limit before the handshake, and for replies (hellos, pongs and snapshot results). It bounds
+ * the memory that an unidentified peer can make this node buffer.
  */
 export const smallFrameBytesMax = 64 * 1024;
 
-/** A frame under construction: `begin`, write the rest of the payload, `end`. */
+/** Builds one frame: call `begin`, write the body to `payload`, then call `end`. */
 export class FrameWriter {
   readonly payload = new ByteWriter();
   private empty = true;
@@ -40,7 +39,7 @@ export class FrameWriter {
     return this.empty;
   }
 
-  /** Bytes so far, head included. */
+  /** The current size of the frame in bytes, including its header. */
   get size(): number {
     return this.payload.size;
   }
@@ -52,7 +51,7 @@ export class FrameWriter {
     this.payload.u8(kind);
   }
 
-  /** The finished frame. */
+  /** Fills in the length and checksum, and returns the finished frame. */
   end(): Buffer {
     const payload = this.payload.view(headBytes);
     this.payload.patchU32(0, payload.length);
@@ -62,7 +61,7 @@ export class FrameWriter {
   }
 }
 
-/** A whole frame from its kind and the rest of its payload. */
+/** Encodes a complete frame from its kind and body. */
 export function frameOf(kind: FrameKind, rest: Uint8Array): Buffer {
   const frame = Buffer.allocUnsafe(headBytes + 1 + rest.length);
   frame[headBytes] = kind;
@@ -74,28 +73,31 @@ export function frameOf(kind: FrameKind, rest: Uint8Array): Buffer {
 
 export interface Frame {
   readonly kind: number;
-  /** The payload after its kind; aliases what was received. */
+  /** The payload after the kind byte. It aliases the receive buffer. */
   readonly rest: Buffer;
 }
 
-/** Cuts a byte stream into frames, wherever the pieces end. */
+/** Splits a byte stream into frames, regardless of how the bytes arrive. */
 export class FrameParser {
-  /** The longest payload that is taken; holds from the next frame on. */
+  /** The maximum payload size. A change takes effect from the next frame on. */
   payloadBytesMax: number;
   private pieces: Buffer[] = [];
   private have = 0;
-  /** Bytes wanted before anything can be cut: a head, then a whole frame. */
+  /** The number of bytes needed to continue parsing: first a header, then the whole frame. */
   private wanted = headBytes;
 
   constructor(payloadBytesMax = frameBytesMax) {
     this.payloadBytesMax = payloadBytesMax;
   }
 
-  /** Throws MalformedMessage for a wrong checksum or an absurd length: close the connection. */
+  /**
+   * Adds received bytes and passes on each complete frame. Throws MalformedMessage for a bad checksum or
+   * length.
+   */
   push(piece: Buffer, take: (frame: Frame) => void): void {
     this.pieces.push(piece);
     this.have += piece.length;
-    // Joined only once a whole frame is there: a large frame in small pieces is not copied for each.
+    // Concatenate only once a whole frame has arrived, so that a large frame is not copied repeatedly.
     while (this.have >= this.wanted) {
       const bytes =
         this.pieces.length === 1 ? (this.pieces[0] ?? piece) : Buffer.concat(this.pieces);
@@ -105,7 +107,10 @@ export class FrameParser {
     }
   }
 
-  /** Takes all whole frames; returns the bytes used, and sets how many are wanted next. */
+  /**
+   * Passes on all complete frames in `bytes`, updates `bytesNeeded`, and returns the number of bytes
+   * consumed.
+   */
   private cut(bytes: Buffer, take: (frame: Frame) => void): number {
     let at = 0;
     for (;;) {

@@ -1,13 +1,13 @@
 /**
- * Who speaks to whom. The first frame in each direction: Hello, then HelloReply (peer.proto). A
- * connection from another cluster, for another node, from an unknown node, or from a node whose data
- * directory is not the one it had before is refused, with a code and a sentence (D40, R24).
+ * The handshake between nodes. The first frames of a connection are Hello and HelloReply (peer.proto). A node
+ * rejects, with a code and a message, connections from another cluster, for another node, from an unknown
+ * node, or from a node whose data directory has been replaced (D40, R24).
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { NodeId } from '../../raft/index.js';
 import { decodeClusterLevel } from '../config/level.js';
 
-/** 3: messages and snapshots carry the generation of their group, in 8 bytes. */
+/** The version of the peer protocol. In version 3, messages and snapshots carry an 8-byte group generation. */
 export const peerProtocol = 3;
 
 export interface Hello {
@@ -34,26 +34,26 @@ export interface HelloReply {
 export const helloCodec = codecOf<Hello>('quorate.v1.Hello');
 export const helloReplyCodec = codecOf<HelloReply>('quorate.v1.HelloReply');
 
-/** Directory ids of the nodes as first met; kept across restarts. */
+/** Stores the data directory id that each node presented on first contact. It survives restarts. */
 export interface DirectoryRegistry {
   known(node: number): Uint8Array | undefined;
-  /** Durable on return. */
+  /** Stores the directory id of a node, durably on return. */
   remember(node: number, directoryId: Uint8Array): void;
 }
 
 export interface OwnIdentity {
   readonly clusterId: string;
   readonly nodeId: NodeId;
-  /** 16 bytes. */
+  /** The 16-byte id of this node's data directory. */
   readonly directoryId: Uint8Array;
-  /** The highest cluster level that this program knows. */
+  /** The highest cluster level that this binary supports. */
   readonly level: number;
 }
 
-/** What a node knows of those that may be its peers. */
+/** The information that a node needs to validate its peers. */
 export interface KnownPeers {
   readonly registry: DirectoryRegistry;
-  /** The cluster's level: a program that does not know it would stop at the next entry. */
+  /** Returns the cluster level. A peer whose binary does not support it would stop at the next new entry. */
   readonly levelMin: () => number;
 }
 
@@ -72,7 +72,10 @@ export interface Verdict {
   readonly message: string;
 }
 
-/** Checks a Hello that came in; undefined: welcome (and remembered). */
+/**
+ * Validates an incoming Hello and records a new peer's directory id. Returns a rejection, or undefined to
+ * accept.
+ */
 export function judgeHello(
   hello: Hello,
   own: OwnIdentity,
@@ -117,7 +120,7 @@ export function judgeHello(
   );
 }
 
-/** `address`: where a process speaks from that has the same identity, and is connected (R24). */
+/** Returns the rejection for a node that is already connected from `address` with the same identity (R24). */
 export function runsTwice({ nodeId }: Hello, address: string): Verdict {
   return {
     code: 'RUNS_TWICE',
@@ -127,14 +130,14 @@ export function runsTwice({ nodeId }: Hello, address: string): Verdict {
   };
 }
 
-/** Checks the answer to our Hello; undefined: it is the node that was asked for, and welcomes us. */
+/** Validates the reply to our Hello. Returns a rejection, or undefined if the expected node has accepted us. */
 export function judgeReply(
   reply: HelloReply,
   node: NodeId,
   peers: KnownPeers,
 ): { readonly code: string; readonly message: string } | undefined {
   if (!reply.accepted) return reply;
-  // Before the directory: what a stranger says must not become what is known of another node.
+  // Check the node id first, so that another node's directory id is never recorded for `node`.
   if (reply.nodeId !== node) {
     return {
       code: 'OTHER_NODE',
@@ -161,7 +164,7 @@ function judgeLevel(
   };
 }
 
-/** Trust on first use: the first directory id of a node is the one it must keep. */
+/** Checks a node's directory id by trust on first use: the node must keep the first id that it presented. */
 export function judgeDirectory(
   node: number,
   directoryId: Uint8Array,
@@ -183,7 +186,7 @@ export function judgeDirectory(
   };
 }
 
-/** A full disk is no reason to stop, but who cannot be remembered cannot be recognised later. */
+/** Records a new peer's directory id. If that fails, for example on a full disk, the peer is rejected. */
 function rememberDirectory(
   node: number,
   directoryId: Uint8Array,

@@ -1,6 +1,6 @@
 /**
- * A connection that a peer opened to this node: checked once, then either Raft messages and probes,
- * or one snapshot.
+ * A connection that a peer opened to this node. After the handshake, it carries either Raft messages and
+ * pings, or one snapshot.
  */
 import type { Socket } from 'node:net';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
@@ -39,12 +39,12 @@ import {
   type TransportReceiver,
 } from './transport.js';
 
-/** Chunks waiting to be taken before the socket is not read any more (256 KiB each: 2 MiB). */
+/** Backpressure: the socket is paused when this many snapshot chunks (256 KiB each) are queued. */
 const chunksWaitingMax = 8;
-/** Pongs that the peer has not fetched: a few thousand. It probes, and does not read the answers. */
+/** The limit for unsent pongs (a few thousand), which pile up if a peer pings without reading the replies. */
 const unreadBytesMax = 64 * 1024;
 const pingBytes = 8;
-/** Told with an answer to a probe: so many fit into its frame. */
+/** The maximum number of led shards reported in a pong, so that it fits in a small frame. */
 const ledShardsMax = 10_000;
 
 export interface IncomingOptions extends KnownPeers {
@@ -54,25 +54,27 @@ export interface IncomingOptions extends KnownPeers {
   readonly clock: Clock;
   readonly log: Log;
   readonly handshakeMsMax: number;
-  /** Calls of `probe` without a byte of the peer after which it is gone, by purpose. */
+  /** The number of `probe` calls without received data after which a connection is closed, per purpose. */
   readonly silentProbesMax: { readonly raft: number; readonly snapshot: number };
   readonly count: (name: string, by?: number) => void;
-  /** This node's disk is nearly full: told with each answer to a probe. */
+  /** Returns true if this node's disk is nearly full. Every pong reports this. */
   readonly isDiskFull: () => boolean;
-  /** Told with each answer to a probe, too: its port opens and closes while peers are connected. */
+  /**
+   * Returns this node's Redis address. Every pong reports it, because the port can open or close at any time.
+   */
   readonly redisAddress: () => string;
   readonly ledShards: () => readonly number[];
-  /** The peer has said who it is, and may stay. */
+  /** Called when the peer has passed the handshake. */
   readonly onWelcome: (connection: IncomingConnection) => void;
-  /** Where the same node speaks from already. */
+  /** Returns the remote address of an existing connection from the same node, if there is one. */
   readonly twinOf: (hello: Hello) => string | undefined;
-  /** One more snapshot may come in; false: refuse it. */
+  /** Reserves capacity for one more incoming snapshot. Returns false if the snapshot must be rejected. */
   readonly admitSnapshot: (connection: IncomingConnection) => boolean;
 }
 
 export class IncomingConnection {
   private peer: NodeId | undefined;
-  /** Cluster level that the peer's program knows. */
+  /** The highest cluster level that the peer's binary supports. */
   private level = 0;
   private purpose = '';
   private snapshot: ChunkQueue | undefined;
@@ -109,12 +111,15 @@ export class IncomingConnection {
     this.socket.destroy();
   }
 
-  /** The cluster has this level from now on: ends the connection if the peer does not know it. */
+  /** Closes the connection if the peer's binary does not support the new cluster level. */
   raiseLevel(level: number): void {
     if (this.peer !== undefined && this.level < level) this.socket.destroy();
   }
 
-  /** Where this node's Raft messages come from, if it was heard since the last probe but one. */
+  /**
+   * Returns the remote address if this is a Raft connection from `node` that was active in the last two
+   * probes.
+   */
   speaker(node: number): string | undefined {
     const isLive = this.silentProbes <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
     return this.peer === node && this.purpose === 'raft' && isLive
@@ -123,9 +128,9 @@ export class IncomingConnection {
   }
 
   /**
-   * Called regularly: cuts a connection whose other end is gone without a word, which would hold its
-   * socket forever, and the install of its snapshot too. Calls are counted, not time: after a stall
-   * of this process the peer's bytes are still waiting to be read.
+   * Called periodically to close a connection whose peer has silently disappeared, which would otherwise hold
+   * its socket and any snapshot installation indefinitely. It counts calls and not time, because after a
+   * stall of this process the peer's data is still waiting to be read.
    */
   probe(): void {
     if (this.peer === undefined || this.snapshot?.isOurTurn === true) this.silentProbes = 0;
@@ -147,9 +152,9 @@ export class IncomingConnection {
         this.onFrame(frame);
       });
     } catch (error) {
-      // What the receiver throws is a bug of this node, which must not go on.
+      // Any other error is a local bug and must stop the node.
       if (!(error instanceof MalformedMessage)) throw error;
-      // Bytes that no node sends: whatever is wrong over there, this connection is worth nothing.
+      // The peer sent invalid data, so nothing else on this connection can be trusted.
       this.options.count('malformed');
       this.options.log(
         'warn',
@@ -266,7 +271,7 @@ export class IncomingConnection {
   }
 }
 
-/** Chunks between the socket and the install of the snapshot; a full queue stops the reading. */
+/** Buffers snapshot chunks between the socket and the installer. A full queue pauses the socket. */
 class ChunkQueue implements AsyncIterable<Uint8Array> {
   private readonly chunks: Buffer[] = [];
   private ended = false;
@@ -279,7 +284,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
     this.socket = socket;
   }
 
-  /** True if the install must make progress, or the sender has sent all and waits for the verdict. */
+  /** True if the sender is waiting for this node, because the socket is paused or all chunks have arrived. */
   get isOurTurn(): boolean {
     return !this.discarding && (this.ended || this.socket.isPaused());
   }
@@ -293,8 +298,8 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
   }
 
   /**
-   * The verdict is spoken. What still comes is read and forgotten: on a paused socket the end of the
-   * connection would never be seen, and the socket never be closed.
+   * Discards all further chunks after the result was sent. The socket must keep reading, because a paused
+   * socket would never see the end of the connection.
    */
   discard(): void {
     this.discarding = true;

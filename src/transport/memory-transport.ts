@@ -1,6 +1,6 @@
 /**
- * The transport in memory, for tests and simulation: the same frames and the same codec as over TCP,
- * a network that can be cut, slowed and listened to, and no sockets.
+ * An in-memory transport for tests and simulation. It uses the same frames and codec as TCP, on a network
+ * that tests can partition, delay and inspect.
  */
 import type { NodeId } from '../../raft/index.js';
 import { ByteReader } from '../bytes.js';
@@ -17,7 +17,7 @@ import {
   type TransportReceiver,
 } from './transport.js';
 
-/** What the network does with one message; `lose` is decided when it is sent. */
+/** Decides, when a message is sent, whether the network delivers or loses it. */
 export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'pass' | 'lose';
 
 interface Transfer {
@@ -32,36 +32,36 @@ const broken: Verdict = { ok: false, reason: 'the connection broke' };
 
 export interface MemoryNetworkOptions {
   readonly clock: Clock;
-  /** Time on the way of every frame, ms; 0: the next turn. */
+  /** The delay of every frame. With 0, frames arrive at the end of the event-loop tick. */
   readonly delayMs?: number;
 }
 
 export class MemoryNetwork {
   /** Called for every message that is sent over a link which is up. */
   filter: LinkFilter = () => 'pass';
-  /** Called with every snapshot chunk; it may wait, change it, or throw to break the transfer. */
+  /** Called with every snapshot chunk. It may delay or change the chunk, or throw to break the transfer. */
   onChunk: (chunk: Uint8Array, to: NodeId) => Promise<Uint8Array> = (chunk) =>
     Promise.resolve(chunk);
-  /** Frames delivered so far. */
+  /** The number of frames delivered so far. */
   frames = 0;
   private readonly options: MemoryNetworkOptions;
   private readonly ends = new Map<NodeId, MemoryTransport>();
   private readonly transfers = new Set<Transfer>();
-  /** Directed links that are cut. */
+  /** The directed links that are currently cut. */
   private readonly cuts = new Set<string>();
 
   constructor(options: MemoryNetworkOptions) {
     this.options = options;
   }
 
-  /** The transport of a node that starts anew; one that had its id before hears nothing any more. */
+  /** Creates the transport for a starting node. An earlier transport with the same id receives nothing more. */
   attach(node: NodeId): MemoryTransport {
     const end = new MemoryTransport(this, node, this.options.clock);
     this.ends.set(node, end);
     return end;
   }
 
-  /** Cuts or mends the way from one node to another; the way back stays as it is. */
+  /** Cuts or restores the link from one node to another. The reverse direction is not affected. */
   setLink(from: NodeId, to: NodeId, up: boolean): void {
     if (up) this.cuts.delete(linkName(from, to));
     else if (!this.cuts.has(linkName(from, to))) {
@@ -71,7 +71,7 @@ export class MemoryNetwork {
     }
   }
 
-  /** Cuts a node off, or brings it back. */
+  /** Isolates a node from all others, or reconnects it. */
   setNode(node: NodeId, up: boolean): void {
     for (const other of this.ends.keys()) {
       if (other === node) continue;
@@ -88,7 +88,7 @@ export class MemoryNetwork {
     return [...this.ends.keys()];
   }
 
-  /** Delivers the bytes of a frame unless the link, or the node behind it, is gone by then. */
+  /** Delivers a frame after the delay, unless the link or its destination is down by then. */
   carry(from: NodeId, to: NodeId, frame: Buffer): void {
     const { clock, delayMs = 0 } = this.options;
     const arrive = (): void => {
@@ -129,7 +129,7 @@ export class MemoryNetwork {
     });
   }
 
-  /** A node went away, or a link was cut: the snapshots on their way there are lost. */
+  /** Fails the snapshot transfers whose link was cut or whose node has stopped. */
   breakTransfers(): void {
     for (const { from, to, end } of [...this.transfers]) {
       if (!this.isUp(from, to) || !this.isUp(to, from)) end(broken);
@@ -157,7 +157,7 @@ export class MemoryTransport implements Transport {
   private readonly node: NodeId;
   private readonly clock: Clock;
   private readonly parser = new FrameParser();
-  /** The frame that leaves next, for each peer. */
+  /** The frame under construction for each peer. */
   private readonly frames = new Map<NodeId, FrameWriter>();
   private readonly counts = { framesOut: 0, messagesOut: 0, messagesIn: 0, messagesDropped: 0 };
   private flushScheduled = false;
@@ -213,7 +213,7 @@ export class MemoryTransport implements Transport {
     return { ...this.counts };
   }
 
-  /** The process is gone, or stops: nothing comes out of it and nothing goes in any more. */
+  /** Stops sending and receiving, as if the process had exited. */
   async close(): Promise<void> {
     this.receiver = undefined;
     this.frames.clear();
@@ -221,7 +221,7 @@ export class MemoryTransport implements Transport {
     return Promise.resolve();
   }
 
-  /** Bytes from the network. */
+  /** Decodes a frame from the network and delivers its messages. */
   onFrame(from: NodeId, bytes: Buffer): void {
     this.parser.push(bytes, ({ rest }) => {
       const reader = new ByteReader(rest);

@@ -1,6 +1,6 @@
 /**
- * Raft messages as bytes between nodes. Big-endian; 64-bit fields as two halves, asserted to be safe
- * integers when read.
+ * The wire format of Raft messages. Numbers are big-endian, and the decoder rejects 64-bit fields that are
+ * not safe integers.
  *
  *   message  = version u8, type u8, group u32, generation u64, from u32, to u32, term u64, body
  *   vote, preVote            lastIndex u64, lastTerm u64, transfer u8
@@ -13,8 +13,8 @@
  *   timeoutNow               (nothing)
  *   readIndex                length u16, context          readIndexReply  index u64, refused u8, length u16, context
  *
- * A decoded entry aliases the received bytes if it makes up half of them. Smaller ones are copied: they would keep all
- * these bytes alive until they leave the log's window.
+ * A decoded entry aliases the receive buffer if it fills at least half of it. Smaller entries are copied, so
+ * that they do not retain the whole buffer while they stay in memory.
  */
 import {
   decodeMembership,
@@ -51,15 +51,15 @@ const typeOfCode = new Map(
   Object.entries(typeCodes).map(([type, code]) => [code, type as MessageType]),
 );
 const entryKinds = new Set<number>(Object.values(EntryKind));
-/** index, term, kind, length: an entry is at least so long. */
+/** The minimum size of an encoded entry: index, term, kind and length. */
 const entryHeadBytes = 21;
 
-/** Bytes that no node of this version sends: the connection they came on is closed. */
+/** Thrown for bytes that no node of this version would send. The connection is then closed. */
 export class MalformedMessage extends Error {
   override readonly name = 'MalformedMessage';
 }
 
-/** Reads bytes of a peer: whatever is thrown at bad ones becomes the error that closes a connection. */
+/** Runs a decoder on bytes from a peer, and converts any error into MalformedMessage. */
 export function wellFormed<T>(what: string, read: () => T): T {
   try {
     return read();
@@ -156,7 +156,7 @@ export function encodeSnapshotMeta(
   writer.raw(encoded);
 }
 
-/** Reads one message. Throws MalformedMessage; then nothing of the frame may be used. */
+/** Decodes one message. If this throws MalformedMessage, the whole frame must be discarded. */
 export function decodeMessage(reader: ByteReader): GroupMessage {
   try {
     return decode(reader);
@@ -238,14 +238,14 @@ function decodeBody(reader: ByteReader, type: MessageType, { from, to, term }: H
 
 function decodeEntries(reader: ByteReader): readonly Entry[] {
   const count = reader.u32();
-  // A length that promises more than is there must not allocate first.
+  // Reject an impossible count before allocating memory for it.
   if (count * entryHeadBytes > reader.left)
     throw new MalformedMessage(`${count} entries in ${reader.left} bytes`);
   const entries: Entry[] = [];
   for (let n = 0; n < count; n++) {
     const [index, term, kind] = [reader.u64(), reader.u64(), reader.u8()];
     if (!entryKinds.has(kind)) throw new MalformedMessage(`entry kind ${kind}`);
-    // One of the numbers of EntryKind, as just checked.
+    // The cast is safe, because the kind was just checked.
     entries.push({ index, term, kind: kind as EntryKind, data: keepable(reader.sized()) });
   }
   return entries;

@@ -1,6 +1,6 @@
 /**
- * The connection this node opens to one peer, for Raft messages: opened again, without end, when it
- * breaks, with growing pauses; probed for life, round trip and clock.
+ * The connection on which this node sends Raft messages to one peer. It reconnects indefinitely with
+ * exponential backoff, and uses pings to check liveness and to measure the round trip and the peer's clock.
  */
 import type { Socket } from 'node:net';
 import type { Dial } from '../../proto/dial.js';
@@ -32,8 +32,8 @@ import { encodeMessage, MalformedMessage, wellFormed } from './message-codec.js'
 import type { GroupMessage } from './transport.js';
 
 /**
- * A frame that is longer leaves at once: with the largest entry behind it, it stays below what a receiver
- * takes (32 + 256 < 320 MiB), however much there is to say.
+ * A frame is flushed early once it exceeds this size. Even with the largest entry added, it then stays below
+ * the receiver's limit (32 + 256 < 320 MiB).
  */
 const frameBytesWanted = 32 * 1024 * 1024;
 
@@ -43,13 +43,13 @@ export interface PeerAddress {
 }
 
 export interface ConnectionLimits {
-  /** Unsent bytes of one connection; above it frames are dropped. */
+  /** The maximum unsent bytes of one connection. Further frames are dropped. */
   readonly queueBytesMax: number;
   readonly handshakeMsMax: number;
   readonly pingEveryMs: number;
-  /** Without an answer for so long a connection is dead. */
+  /** A connection is closed after this long without a reply. */
   readonly silenceMsMax: number;
-  /** A snapshot of which nothing moves for so long is given up, at both ends. */
+  /** Both ends abort a snapshot transfer that makes no progress for this long. */
   readonly snapshotStallMsMax: number;
   readonly reconnectMsMin: number;
   readonly reconnectMsMax: number;
@@ -68,7 +68,7 @@ export interface OutgoingOptions extends KnownPeers {
   readonly onFrame?: ((bytes: number) => void) | undefined;
 }
 
-/** What a Hello says about this node, for either purpose. */
+/** Encodes this node's Hello frame for a Raft or snapshot connection. */
 export function helloFrame(
   options: Pick<OutgoingOptions, 'own' | 'node' | 'clock'>,
   purpose: 'raft' | 'snapshot',
@@ -92,9 +92,9 @@ export function helloFrame(
 export class OutgoingConnection {
   connected = false;
   roundTripUs = 0;
-  /** The peer's, as it said last. */
+  /** True if the peer's last pong reported that its disk is nearly full. */
   isDiskFull = false;
-  /** Cluster level that the peer's program knows; undefined without a connection. */
+  /** The highest cluster level that the peer's binary supports, or undefined while disconnected. */
   level: number | undefined;
   redisAddress: Address | undefined;
   ledShards: readonly number[] = [];
@@ -103,9 +103,9 @@ export class OutgoingConnection {
   private readonly frame = new FrameWriter();
   private messages = 0;
   private pauseMs: number;
-  /** The peer's wall clock minus our monotonic clock. Our wall clock may jump, and the peer must not seem to jump with it. */
+  /** The peer's wall clock minus our monotonic clock, so that a step of our wall clock does not affect it. */
   private clockBaseMs: number | undefined;
-  /** Probes sent since the peer was last heard of. */
+  /** The number of pings sent since data last arrived from the peer. */
   private silentProbes = 0;
   private atLastProbe = { queued: 0, taken: 0 };
   private cancelReconnect: Cancel = () => undefined;
@@ -119,7 +119,7 @@ export class OutgoingConnection {
     this.open();
   }
 
-  /** Joins the frame that leaves next; false when there is no connection. */
+  /** Adds a message to the next frame. Returns false if there is no connection. */
   add(message: GroupMessage): boolean {
     if (!this.connected) return false;
     if (this.frame.size > frameBytesWanted) this.flush();
@@ -129,7 +129,7 @@ export class OutgoingConnection {
     return true;
   }
 
-  /** Sends what has been added, as one frame and with one write. */
+  /** Sends the queued messages as one frame in one write. */
   flush(): void {
     if (this.frame.isEmpty) return;
     const { limits, count } = this.options;
@@ -141,7 +141,7 @@ export class OutgoingConnection {
       !this.connected ||
       this.socket.writableLength > limits.queueBytesMax
     ) {
-      // Raft sends again what matters.
+      // Dropping is safe, because Raft retransmits.
       count('messagesDropped', messages);
       return;
     }
@@ -157,15 +157,15 @@ export class OutgoingConnection {
   }
 
   /**
-   * Called regularly: probes the connection, and cuts one that is dead. Probes are counted, not
-   * time: after a stall of this process the answers are still waiting to be read.
+   * Called periodically to send a ping, and to close the connection if the peer is unresponsive. It counts
+   * pings and not time, because after a stall of this process the replies are still waiting to be read.
    */
   probe(): void {
     const { clock, limits } = this.options;
     if (!this.connected || this.socket === undefined) return;
     const queued = this.socket.writableLength;
     const taken = this.socket.bytesWritten - queued;
-    // A full send buffer has made room: the peer takes bytes, and the probes wait behind others.
+    // The peer is draining our send buffer, so it is alive and the pings are merely queued.
     if (this.atLastProbe.queued > 0 && taken > this.atLastProbe.taken) this.silentProbes = 0;
     this.atLastProbe = { queued, taken };
     if (++this.silentProbes > Math.ceil(limits.silenceMsMax / limits.pingEveryMs)) {
@@ -177,13 +177,13 @@ export class OutgoingConnection {
     this.socket.write(frameOf(FrameKind.ping, writer.view()));
   }
 
-  /** What the peer's wall clock shows now; undefined without a connection. */
+  /** The peer's current wall-clock time, or undefined while disconnected. */
   get wallMs(): number | undefined {
     const { clockBaseMs, options } = this;
     return clockBaseMs === undefined ? undefined : clockBaseMs + options.clock.monotonicMs();
   }
 
-  /** The cluster has this level from now on: ends the connection if the peer does not know it. */
+  /** Closes the connection if the peer's binary does not support the new cluster level. */
   raiseLevel(level: number): void {
     if (this.level !== undefined && this.level < level) this.socket?.destroy();
   }
@@ -224,7 +224,7 @@ export class OutgoingConnection {
     log('debug', { peer, error: error.message }, 'peer connection failed');
     const reason = tlsProblem(error, undefined);
     if (reason === undefined) return;
-    // Logs each reason once: the connection is tried again without end.
+    // Log each reason only once, because the connection is retried indefinitely.
     if (reason !== this.lastRefusal)
       log('error', { peer, reason }, 'this node and the peer do not agree on TLS');
     this.lastRefusal = reason;
@@ -237,7 +237,7 @@ export class OutgoingConnection {
         this.onFrame(socket, frame);
       });
     } catch (error) {
-      // What the receiver throws is a bug of this node, which must not go on.
+      // Any other error is a local bug and must stop the node.
       if (!(error instanceof MalformedMessage)) throw error;
       this.options.count('malformed');
       this.options.log(
@@ -261,7 +261,7 @@ export class OutgoingConnection {
     const wrong = judgeReply(reply, node, this.options);
     if (wrong !== undefined) {
       const { code, message: reason } = wrong;
-      // Logs each reason once: the connection is tried again without end.
+      // Log each reason only once, because the connection is retried indefinitely.
       if (code !== this.lastRefusal)
         log(
           'error',
@@ -288,7 +288,7 @@ export class OutgoingConnection {
     const { clock } = this.options;
     const reader = new ByteReader(rest);
     const [sentUs, peerMs] = wellFormed('pong', () => [reader.u64(), reader.u64()]);
-    // A node of an older version does not say: then its disk has room, and it serves no Redis clients.
+    // Older versions omit these fields, which means that the disk is not full and there is no Redis port.
     this.isDiskFull = reader.left > 0 && wellFormed('pong', () => reader.bool());
     this.redisAddress =
       reader.left > 0 ? parseAddress(wellFormed('pong', () => reader.text())) : undefined;
@@ -296,8 +296,8 @@ export class OutgoingConnection {
     while (reader.left > 0) ledShards.push(wellFormed('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
-    // The peer read its clock between ping and pong. An estimate that fits into this period stays, so that a pong that was
-    // held up does not look like a step of the clock.
+    // The peer read its clock between ping and pong. Keep the previous estimate if it fits this interval, so
+    // that a delayed pong does not look like a clock step.
     const [leastMs, mostMs] = [peerMs - clock.monotonicMs(), peerMs - sentUs / 1000];
     this.clockBaseMs = Math.min(Math.max(this.clockBaseMs ?? leastMs, leastMs), mostMs);
   }
@@ -316,7 +316,7 @@ export class OutgoingConnection {
       log('warn', { peer: node }, 'connection to peer lost');
       this.options.onConnection(false);
     }
-    // Between half and all of the pause, so that nodes do not knock in step.
+    // Add jitter, so that nodes do not all reconnect at the same time.
     const pause = this.pauseMs * (0.5 + Math.random() / 2);
     this.pauseMs = Math.min(this.pauseMs * 2, limits.reconnectMsMax);
     this.cancelReconnect = clock.after(pause, () => {

@@ -1,6 +1,6 @@
 /**
- * One snapshot to one peer, on a connection of its own: hello, head, chunks as fast as the receiver
- * takes them, an empty chunk for the end, and the receiver's verdict.
+ * Sends one snapshot to a peer on a dedicated connection: hello, header, chunks with backpressure, and an
+ * empty chunk that marks the end. The receiver then replies with the result.
  */
 import type { Socket } from 'node:net';
 import { onceConnected } from '../auth/dial.js';
@@ -26,7 +26,7 @@ export class SnapshotSender {
   private readonly parser = new FrameParser(smallFrameBytesMax);
   private readonly options: SenderOptions;
   private settle: (result: SnapshotResult) => void = () => undefined;
-  /** Fulfilled once, by the verdict or by the end of the connection. */
+  /** Resolves with the receiver's result, or with a failure when the connection ends. */
   readonly result: Promise<SnapshotResult>;
   private ended = false;
   private accepted: () => void = () => undefined;
@@ -74,9 +74,9 @@ export class SnapshotSender {
       if (this.ended) return await this.result;
       this.socket.write(headFrame(header));
       for await (const chunk of chunks) {
-        // The verdict or the end of the connection may have come meanwhile.
+        // The receiver may have replied, or the connection closed, while the chunk was being read.
         if (this.ended) break;
-        // An empty one would mean the end.
+        // Skip empty chunks, because an empty chunk marks the end of the snapshot.
         if (chunk.length === 0) continue;
         if (!this.socket.write(frameOf(FrameKind.snapshotChunk, chunk))) await this.drained();
       }
@@ -94,7 +94,7 @@ export class SnapshotSender {
   private drained(): Promise<void> {
     return new Promise((resolve) => {
       this.onDrain = resolve;
-      // The end may have come before, and then wakes no waiter.
+      // If the transfer has already ended, no drain event will follow.
       if (this.ended) resolve();
     });
   }

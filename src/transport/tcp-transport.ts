@@ -1,6 +1,6 @@
 /**
- * The transport over TCP: to each peer one connection for Raft messages that this node opened, from
- * each peer one that it opened, and one more for each snapshot on its way.
+ * The transport over TCP. Each pair of nodes has one connection per direction for Raft messages, and each
+ * snapshot in flight has a connection of its own.
  */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { dialPlain, type Dial } from '../../proto/dial.js';
@@ -38,26 +38,26 @@ export const defaultConnectionLimits: ConnectionLimits = {
   reconnectMsMax: 1000,
 };
 
-/** Snapshots coming in at once, all groups together: each holds some MiB and writes at full speed. */
+/** The maximum number of concurrent incoming snapshots. Each holds a few MiB and writes at full speed. */
 const snapshotsInMax = 4;
 
-/** Connections that have not said yet who they are; above it the oldest of them goes. */
+/** The maximum number of connections that have not completed the handshake. Beyond it, the oldest is closed. */
 const strangersMax = 256;
 
 export interface TcpTransportOptions {
   readonly own: OwnIdentity;
   readonly listen: PeerAddress;
-  /** Every other node. */
+  /** The addresses of all other nodes. */
   readonly peers: ReadonlyMap<NodeId, PeerAddress>;
-  /** Where they are by the start command: tried in turn with `peers`, for all nodes may have moved at once. */
+  /** Peer addresses from the command line. Dialling alternates with `peers`, in case all nodes have moved. */
   readonly startPeers?: ReadonlyMap<NodeId, PeerAddress>;
   readonly clock: Clock;
   readonly log: Log;
   readonly registry: DirectoryRegistry;
   readonly limits?: ConnectionLimits;
-  /** For metrics: the size of each frame that is sent. */
+  /** A metrics hook, called with the size of each frame sent. */
   readonly onFrame?: (bytes: number) => void;
-  /** Left out: without TLS. */
+  /** Opens connections to peers. The default is plain TCP. */
   readonly dial?: Dial | undefined;
   readonly tls?: TlsPorts | undefined;
   readonly budget?: ConnectionBudget;
@@ -67,7 +67,7 @@ export class TcpTransport implements Transport {
   private readonly options: TcpTransportOptions;
   private readonly limits: ConnectionLimits;
   private readonly server = createServer();
-  /** Listens: `server`, or one in front of it. */
+  /** The listening server: `server` itself, or the TLS listener in front of it. */
   private readonly front: Server;
   private readonly outgoing = new Map<NodeId, OutgoingConnection>();
   private readonly incoming = new Set<IncomingConnection>();
@@ -85,14 +85,14 @@ export class TcpTransport implements Transport {
     malformed: 0,
   };
   private flushScheduled = false;
-  /** Told to the other nodes with the answers to their probes. */
+  /** True if this node's disk is nearly full. Pongs report this to the other nodes. */
   isDiskFull = false;
-  /** Told with them, too: where Redis clients reach this node; empty: nowhere. */
+  /** This node's address for Redis clients, or empty if it has none. Pongs report it to the other nodes. */
   redisAddress = '';
-  /** The same: which shards this node leads, so that nodes without a replica can send clients here. */
+  /** Returns the shards that this node leads. Pongs report them, so that other nodes can redirect clients. */
   ledShards: () => readonly number[] = () => [];
   private addresses: ReadonlyMap<NodeId, PeerAddress>;
-  /** Cluster level, as far as this node knows. */
+  /** The cluster level, as far as this node knows it. */
   private level = baseClusterLevel;
   private receiver: TransportReceiver | undefined;
   private stopProbing: Cancel = () => undefined;
@@ -118,8 +118,8 @@ export class TcpTransport implements Transport {
   }
 
   /**
-   * From now on these are all the other nodes, and this is the cluster's level: connects to new ones, leaves
-   * those that are gone, and those whose program does not know the level.
+   * Updates the set of peers and the cluster level. Connects to new peers, and disconnects from removed ones
+   * and from those whose binary does not support the level.
    */
   follow(peers: ReadonlyMap<NodeId, PeerAddress>, level: number): void {
     this.addresses = peers;
@@ -142,12 +142,12 @@ export class TcpTransport implements Transport {
     }
   }
 
-  /** What the other node said last, also when it is not connected. */
+  /** Returns whether `node` last reported a nearly full disk, even if it is now disconnected. */
   isDiskFullAt(node: NodeId): boolean {
     return this.outgoing.get(node)?.isDiskFull === true;
   }
 
-  /** The port it listens on. */
+  /** The port that the transport listens on. */
   get port(): number {
     // A TCP server that listens has an AddressInfo, never a path.
     return (this.front.address() as AddressInfo).port;
@@ -160,7 +160,8 @@ export class TcpTransport implements Transport {
     }
     if (this.flushScheduled) return;
     this.flushScheduled = true;
-    // Not a turn later: the answers to clients would leave first, and the next command wait for them.
+    // Flush in a microtask. At the end of the tick, replies to clients would go first and delay the next
+    // command.
     queueMicrotask(() => {
       this.flushScheduled = false;
       for (const connection of this.outgoing.values()) connection.flush();
@@ -194,7 +195,7 @@ export class TcpTransport implements Transport {
     return { ...this.counts, queuedBytes };
   }
 
-  /** Queues and their limits, for metrics; of those that each peer has, the longest. */
+  /** Returns queue lengths and limits for metrics. For per-peer queues, it reports the longest. */
   queues(): readonly { queue: string; length: number; limit: number }[] {
     const queued = [...this.outgoing.values()].map((connection) => connection.queuedBytes);
     return [
@@ -268,7 +269,7 @@ export class TcpTransport implements Transport {
       redisAddress: () => this.redisAddress,
       ledShards: () => this.ledShards(),
       isKnown: (node) => [...this.addresses.keys()].some((peer) => peer === node),
-      // The peer cuts a silent connection itself: twice its patience, so that it comes first.
+      // Wait twice as long as the peer, so that the dialling side normally closes a dead connection first.
       silentProbesMax: {
         raft: Math.ceil((2 * silenceMsMax) / pingEveryMs),
         snapshot: Math.ceil(snapshotStallMsMax / pingEveryMs),
@@ -316,7 +317,8 @@ export class TcpTransport implements Transport {
       this.accept(withSharedReads(socket), options);
     });
     return new Promise((resolve, reject) => {
-      // Stays: a connection that cannot be accepted (no file descriptors) must not end the process.
+      // Keep this listener after startup, so that an accept error (no file descriptors) does not end the
+      // process.
       this.front.on('error', (error) => {
         this.options.log('error', { error: error.message }, 'the peer port reported an error');
         reject(listenError(this.options.listen, error));

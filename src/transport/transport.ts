@@ -1,8 +1,9 @@
 /**
- * Messages between nodes. Two implementations: TCP, and one in memory for tests and simulation.
+ * The interface for sending Raft messages and snapshots between nodes. It is implemented over TCP, and in
+ * memory for tests and simulation.
  *
- * Delivery is at most once and may reorder between connections; Raft resends. Everything sent to
- * one node in one turn of the event loop leaves in one frame with one write.
+ * Delivery is at most once, and messages may be reordered across connections; Raft retransmits. All messages
+ * for one node in one event-loop tick are sent as one frame.
  */
 import type {
   Generation,
@@ -17,15 +18,15 @@ import type { Address } from '../config/address.js';
 
 export interface GroupMessage {
   readonly group: GroupId;
-  /** The sender's (rule D07). */
+  /** The forced-recovery generation of the sending replica (D07). */
   readonly generation: Generation;
   readonly message: Message;
 }
 
-/** What goes before the bytes of a snapshot. */
+/** The metadata that precedes the data of a snapshot. */
 export interface SnapshotHeader {
   readonly group: GroupId;
-  /** The sender's (rule D07). */
+  /** The forced-recovery generation of the sending replica (D07). */
   readonly generation: Generation;
   readonly from: ReplicaId;
   readonly to: ReplicaId;
@@ -33,26 +34,26 @@ export interface SnapshotHeader {
   readonly snapshot: SnapshotMeta;
 }
 
-/** A snapshot coming in. Chunks are checksummed; a broken transfer throws out of the iteration. */
+/** A snapshot being received. Iterating over `chunks` throws if the transfer breaks. */
 export interface IncomingSnapshot {
   readonly header: SnapshotHeader;
   readonly node: NodeId;
-  /** Pull-driven: not reading the next chunk is the flow control. */
+  /** The snapshot data. The sender is slowed to the pace at which the chunks are read. */
   readonly chunks: AsyncIterable<Uint8Array>;
-  /** Tells the sender how it ended; exactly once. `reason` for logs. */
+  /** Reports the result to the sender, and must be called exactly once. `reason` is for logs. */
   finish(result: { readonly ok: boolean; readonly reason?: string }): void;
 }
 
-/** Thrown out of `IncomingSnapshot.chunks` when the transfer broke. */
+/** Thrown while iterating over `IncomingSnapshot.chunks` if the connection breaks. */
 export class SnapshotInterrupted extends Error {
   override readonly name = 'SnapshotInterrupted';
 }
 
 export interface TransportReceiver {
-  /** All messages of one frame, in the order in which they were sent. Must not throw. */
+  /** Receives all messages of one frame, in the order in which they were sent. It must not throw. */
   onMessages(from: NodeId, messages: readonly GroupMessage[]): void;
   onSnapshot(incoming: IncomingSnapshot): void;
-  /** The connection to a node came up or broke. */
+  /** Called when the connection to a node is established or lost. */
   onConnection(node: NodeId, connected: boolean): void;
 }
 
@@ -60,27 +61,27 @@ export interface PeerState {
   readonly node: NodeId;
   readonly connected: boolean;
   readonly roundTripUs: number;
-  /** What the peer's wall clock shows now in ms, estimated from the last probe; undefined while it is not connected. */
+  /** The peer's current wall-clock time, estimated from the last ping. It is undefined while disconnected. */
   readonly wallMs: number | undefined;
-  /** The highest cluster level that the peer's program knows; undefined while it is not connected. */
+  /** The highest cluster level that the peer's binary supports. It is undefined while disconnected. */
   readonly level: number | undefined;
-  /** Where Redis clients reach the peer; undefined: nowhere, or not known yet. */
+  /** The peer's address for Redis clients, or undefined if it has none or has not reported it yet. */
   readonly redisAddress: Address | undefined;
-  /** Shards that the peer leads, if it serves Redis clients. */
+  /** The shards that the peer leads. Only peers that serve Redis clients report them. */
   readonly ledShards: readonly number[];
 }
 
 export interface Transport {
-  /** Begins to listen and to connect. Rejects with a clear error when the port is taken. */
+  /** Starts listening and connecting to peers. Rejects if the port is in use. */
   start(receiver: TransportReceiver): Promise<void>;
   /**
-   * Queues a message for the frame that leaves when the running code is done. A full queue, or no
-   * connection, drops it (counted): Raft resends. Never addressed to this node itself.
+   * Queues a message for another node, to be sent after the current synchronous code. The message is dropped
+   * and counted if the queue is full or there is no connection; Raft retransmits.
    */
   send(to: NodeId, message: GroupMessage): void;
   /**
-   * Sends a snapshot; resolves with the receiver's verdict, or `ok: false` when the connection
-   * broke. Chunks are pulled only as fast as the receiver takes them.
+   * Sends a snapshot, reading chunks only as fast as the receiver accepts them. Resolves with the receiver's
+   * result, or with `ok: false` if the connection breaks.
    */
   sendSnapshot(
     to: NodeId,
@@ -88,7 +89,7 @@ export interface Transport {
     chunks: AsyncIterable<Uint8Array>,
   ): Promise<{ readonly ok: boolean; readonly reason: string }>;
   peers(): readonly PeerState[];
-  /** Figures for metrics: frames, messages, bytes in and out, drops by reason, queue length. */
+  /** Returns counters for metrics: frames, messages and bytes in and out, drops, and queued bytes. */
   statistics(): Readonly<Record<string, number>>;
   close(): Promise<void>;
 }
