@@ -12,23 +12,23 @@ import type { ReplicaId } from './types.js';
 /** Tallies the votes of one campaign. Each campaign gets a new object, so earlier votes never count. */
 export class Candidate {
   readonly kind: 'preCandidate' | 'candidate';
-  elapsed = 0;
+  electionElapsed = 0;
   /** The randomized election timeout in ticks. When it expires, a new campaign starts. */
-  readonly timeout: number;
+  readonly electionTimeout: number;
   /** The votes received so far. A candidate's own vote is added only once it is durable (D02). */
-  private readonly answers = new Map<ReplicaId, boolean>();
+  private readonly votes = new Map<ReplicaId, boolean>();
   private readonly replica: Replica;
 
   constructor(kind: 'preCandidate' | 'candidate', replica: Replica) {
     this.kind = kind;
     this.replica = replica;
     const { electionTicks } = replica.options;
-    this.timeout = electionTicks + replica.random.below(electionTicks);
+    this.electionTimeout = electionTicks + replica.random.nextInt(electionTicks);
   }
 
   /** Records a vote and returns the tally. Only the first reply of each voter counts. */
-  record(from: ReplicaId, granted: boolean): VoteResult {
-    if (!this.answers.has(from)) this.answers.set(from, granted);
+  recordVote(from: ReplicaId, granted: boolean): VoteResult {
+    if (!this.votes.has(from)) this.votes.set(from, granted);
     return this.result();
   }
 
@@ -38,6 +38,6 @@ export class Candidate {
    * candidate's log does not change.
    */
   result(): VoteResult {
-    return voteResult(this.replica.membership, (id) => this.answers.get(id));
+    return voteResult(this.replica.membership, (id) => this.votes.get(id));
   }
 }

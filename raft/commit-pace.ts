@@ -9,23 +9,23 @@
  */
 import type { RaftOptions } from './options.js';
 
-export class CommitPace {
+export class CommitThrottle {
   private readonly options: RaftOptions;
   /** The number of commits announced or applied in this tick. */
-  private used = 0;
+  private commitsThisTick = 0;
   /** True if the previous tick reached `busyAfter` commits. */
   private wasBusy = false;
   /** The remaining ticks during which throttling is suspended. */
-  private hurriedTicks = 0;
+  private suspendedTicks = 0;
 
   constructor(options: RaftOptions) {
     this.options = options;
   }
 
   /** True if the next commit should be announced or applied immediately. */
-  get isPrompt(): boolean {
+  get allowsImmediateCommit(): boolean {
     const { busyAfter = Infinity } = this.options;
-    return this.used < busyAfter || this.hurriedTicks > 0;
+    return this.commitsThisTick < busyAfter || this.suspendedTicks > 0;
   }
 
   /**
@@ -33,27 +33,27 @@ export class CommitPace {
    * acknowledgement. A tick without any apply clears this, so continuous log writes cannot starve the state
    * machine.
    */
-  get yieldsToLog(): boolean {
-    return this.wasBusy && this.hurriedTicks === 0;
+  get waitsForLogWrite(): boolean {
+    return this.wasBusy && this.suspendedTicks === 0;
   }
 
-  use(): void {
-    this.used++;
+  recordCommit(): void {
+    this.commitsThisTick++;
   }
 
   /**
    * Suspends throttling for an election timeout. Called for follower reads, which wait for commits to be
    * applied.
    */
-  hurry(): void {
-    this.hurriedTicks = this.options.electionTicks;
+  suspend(): void {
+    this.suspendedTicks = this.options.electionTicks;
   }
 
   tick(): void {
     const { busyAfter = Infinity } = this.options;
     // A busy group probably stays busy, so allow only one immediate commit in the next tick.
-    this.wasBusy = this.used >= busyAfter;
-    this.used = this.wasBusy ? busyAfter - 1 : 0;
-    if (this.hurriedTicks > 0) this.hurriedTicks--;
+    this.wasBusy = this.commitsThisTick >= busyAfter;
+    this.commitsThisTick = this.wasBusy ? busyAfter - 1 : 0;
+    if (this.suspendedTicks > 0) this.suspendedTicks--;
   }
 }

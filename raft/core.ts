@@ -16,9 +16,9 @@ import { Leader } from './leader.js';
 import { isMember, isVoter } from './membership.js';
 import type { Message, VoteReply, VoteRequest } from './message.js';
 import { isWellFormed } from './message-check.js';
-import type { ReadVerdict } from './options.js';
+import type { ReadIndexResult } from './options.js';
 import type { VoteResult } from './quorum.js';
-import { readsMax } from './read-index.js';
+import { pendingReadsMax } from './read-index.js';
 import type { Replica } from './replica.js';
 import {
   noReplica,
@@ -31,17 +31,17 @@ import {
 type CurrentRole = Follower | Candidate | Leader;
 
 /** The Raft state machine behind a `RawNode`. It processes inputs and queues its output in `replica`. */
-export class Core {
+export class RaftCore {
   readonly replica: Replica;
   role: CurrentRole;
   /** No vote is granted before this tick, because a lease may rely on a reply from before the restart (D03). */
-  private readonly silentUntil: number;
+  private readonly noVoteUntilTick: number;
   /** True while the local disk or state machine hangs. The replica then neither leads nor campaigns. */
   private stalled = false;
 
   constructor(replica: Replica) {
     this.replica = replica;
-    this.silentUntil = replica.options.silentTicks;
+    this.noVoteUntilTick = replica.options.silentTicks;
     this.role = new Follower(replica);
   }
 
@@ -51,7 +51,7 @@ export class Core {
   tick(stalled: boolean): void {
     const { role, replica } = this;
     replica.ticks++;
-    replica.pace.tick();
+    replica.commitThrottle.tick();
     this.stalled = stalled;
     if (role.kind === 'leader') {
       if (stalled || role.tick() === 'stepDown') this.becomeFollower(noReplica);
@@ -59,8 +59,8 @@ export class Core {
     }
     if (role.kind === 'follower') role.expireReads();
     if (role.kind === 'follower' && role.quiet) return;
-    role.elapsed++;
-    if (role.elapsed >= role.timeout) this.onElectionTimeout();
+    role.electionElapsed++;
+    if (role.electionElapsed >= role.electionTimeout) this.onElectionTimeout();
   }
 
   /** Starts a campaign because no leader was heard or the last campaign failed (paper §5.2). */
@@ -83,7 +83,7 @@ export class Core {
   campaign(kind: 'preCandidate' | 'candidate', transfer: boolean): void {
     const { replica } = this;
     if (this.role.kind === 'leader' || !replica.canCampaign) return;
-    this.loseReads();
+    this.rejectPendingReads();
     const { log } = replica;
     if (kind === 'candidate') {
       replica.enterTerm(replica.term + 1);
@@ -114,13 +114,15 @@ export class Core {
     }
     if (kind === 'candidate') {
       // Our own vote counts only once it is durable, when the driver passes it back to step() (D02).
-      replica.sendAfterPersist(voteReply(replica, { type, to: replica.id, term, granted: true }));
+      replica.sendAfterPersist(
+        createVoteReply(replica, { type, to: replica.id, term, granted: true }),
+      );
     } else {
-      this.onVotes(candidate, candidate.record(replica.id, true));
+      this.onVoteResult(candidate, candidate.recordVote(replica.id, true));
     }
   }
 
-  private onVotes(candidate: Candidate, result: VoteResult): void {
+  private onVoteResult(candidate: Candidate, result: VoteResult): void {
     if (result === 'pending') return;
     // After a lost election, become a follower with a new random timeout. The winner's first heartbeat will
     // identify it.
@@ -133,18 +135,19 @@ export class Core {
   becomeFollower(leader: ReplicaId): void {
     const { role, replica } = this;
     if (role.kind === 'follower' && replica.leader === leader) {
-      role.elapsed = 0;
+      role.electionElapsed = 0;
       role.quiet = false;
       return;
     }
-    this.loseReads();
+    this.rejectPendingReads();
     replica.leader = leader;
     this.role = new Follower(replica);
   }
 
   /** Rejects the pending reads of the current role, because the next role will not know about them. */
-  private loseReads(): void {
-    if (this.role.kind === 'follower' || this.role.kind === 'leader') this.role.loseReads();
+  private rejectPendingReads(): void {
+    if (this.role.kind === 'follower' || this.role.kind === 'leader')
+      this.role.rejectPendingReads();
   }
 
   // ---- messages
@@ -155,13 +158,13 @@ export class Core {
    */
   step(message: Message, generation: Generation): void {
     const { replica } = this;
-    if (message.to !== replica.id) replica.drop('otherReplica');
-    else if (!isWellFormed(message)) replica.drop('malformed');
-    else if (!this.passGenerationGate(message, generation)) return;
-    else if (this.isOfStrangerToQuiet(message)) replica.drop('stranger');
+    if (message.to !== replica.id) replica.countDropped('otherReplica');
+    else if (!isWellFormed(message)) replica.countDropped('malformed');
+    else if (!this.checkGeneration(message, generation)) return;
+    else if (this.isNonMemberVoteRequestWhileQuiet(message)) replica.countDropped('stranger');
     else {
-      this.wakeFor(message);
-      if (this.passTermGate(message)) this.dispatch(message);
+      this.wakeOnMessage(message);
+      if (this.checkTerm(message)) this.dispatch(message);
     }
   }
 
@@ -172,17 +175,17 @@ export class Core {
    * A sender of an older generation gets a reply whose only purpose is to carry our generation. A sender of a
    * newer generation gets no reply, so two replicas never answer each other endlessly.
    */
-  private passGenerationGate({ from: to }: Message, generation: Generation): boolean {
+  private checkGeneration({ from: to }: Message, generation: Generation): boolean {
     const { replica } = this;
     if (generation < replica.generation) {
-      replica.drop('lowerGeneration');
+      replica.countDropped('lowerGeneration');
       const { id: from, term } = replica;
       replica.send({ type: 'heartbeatReply', from, to, term, round: 0 });
       return false;
     }
     this.learnGeneration(generation);
     if (replica.outdatedBy === 0) return true;
-    replica.drop('outdated');
+    replica.countDropped('outdated');
     return false;
   }
 
@@ -200,7 +203,7 @@ export class Core {
    * depose the quiet leader. A quiet follower has the current membership, because any change would have woken
    * it.
    */
-  private isOfStrangerToQuiet({ type, from }: Message): boolean {
+  private isNonMemberVoteRequestWhileQuiet({ type, from }: Message): boolean {
     const { role, replica } = this;
     if (type !== 'vote' && type !== 'preVote') return false;
     return role.kind === 'follower' && role.quiet && !isMember(replica.membership, from);
@@ -211,7 +214,7 @@ export class Core {
    * check, so that a woken follower ignores candidates for another election timeout, which gives the leader
    * time to resume heartbeats.
    */
-  private wakeFor(message: Message): void {
+  private wakeOnMessage(message: Message): void {
     if (message.type !== 'heartbeat' && message.type !== 'heartbeatReply') this.wake();
   }
 
@@ -225,7 +228,7 @@ export class Core {
    * Adopts a higher term, or handles a message of a lower one. Returns true if the message should be
    * dispatched.
    */
-  private passTermGate(message: Message): boolean {
+  private checkTerm(message: Message): boolean {
     const { term } = this.replica;
     if (message.term > term) return this.onHigherTerm(message);
     if (message.term < term) {
@@ -239,7 +242,7 @@ export class Core {
     const { replica } = this;
     if (message.type === 'vote' || message.type === 'preVote') {
       if (this.ignoresCandidates(message)) {
-        replica.drop('leaderIsAlive');
+        replica.countDropped('leaderIsAlive');
         return false;
       }
       // A pre-vote carries a hypothetical term, which must not be adopted (thesis §9.6).
@@ -248,7 +251,7 @@ export class Core {
     // A granted pre-vote echoes the hypothetical term. A denied one carries the voter's real term, which we
     // adopt; otherwise a member with an old term would never get a pre-vote.
     if (message.type === 'preVoteReply' && message.granted) return true;
-    this.enterTerm(message.term, leaderOf(message));
+    this.enterTerm(message.term, inferLeader(message));
     return true;
   }
 
@@ -261,7 +264,7 @@ export class Core {
     if (message.transfer) return false;
     const { replica, role } = this;
     const { checkQuorum, preVote, electionTicks } = replica.options;
-    if (replica.ticks < this.silentUntil) return true;
+    if (replica.ticks < this.noVoteUntilTick) return true;
     if (!checkQuorum && !preVote) return false;
     return role.kind === 'leader' || replica.ticks - replica.leaderHeardAt < electionTicks;
   }
@@ -282,18 +285,18 @@ export class Core {
       case 'vote':
         // Deny the vote, which also tells the stale candidate the current term (paper, figure 2).
         replica.send(
-          voteReply(replica, { type: message.type, to: message.from, term, granted: false }),
+          createVoteReply(replica, { type: message.type, to: message.from, term, granted: false }),
         );
         break;
       default:
         // Replies from an older term are valid only for that term.
-        replica.drop('lowerTerm');
+        replica.countDropped('lowerTerm');
     }
   }
 
   /** Adopts a higher term and becomes a follower (paper §5.1; figure 2, rules for all servers). */
   private enterTerm(term: Term, leader: ReplicaId): void {
-    this.loseReads();
+    this.rejectPendingReads();
     this.replica.enterTerm(term);
     this.replica.leader = leader;
     // A candidate's higher term does not reset a follower's election timer; only granting a vote does (§5.2).
@@ -316,17 +319,17 @@ export class Core {
         this.onVoteReply(message);
         break;
       case 'append':
-        this.follow(message.from)?.onAppend(message);
+        this.acceptLeader(message.from)?.onAppend(message);
         break;
       case 'heartbeat':
-        this.follow(message.from)?.onHeartbeat(message);
+        this.acceptLeader(message.from)?.onHeartbeat(message);
         break;
       case 'snapshot':
-        this.follow(message.from)?.onSnapshot(message);
+        this.acceptLeader(message.from)?.onSnapshot(message);
         break;
       case 'appendReply':
         if (this.role.kind === 'leader') this.role.onAppendReply(message);
-        this.afterCommit();
+        this.stepDownIfRemoved();
         break;
       case 'heartbeatReply':
         if (this.role.kind === 'leader') this.role.onHeartbeatReply(message);
@@ -342,7 +345,7 @@ export class Core {
         break;
       case 'readIndexReply':
         if (this.role.kind === 'follower') this.role.onReadIndexReply(message);
-        else this.replica.drop('unknownReadContext');
+        else this.replica.countDropped('unknownReadContext');
         break;
       default:
         assertNever(message);
@@ -350,19 +353,19 @@ export class Core {
   }
 
   /** Accepts the sender as leader of this term. Returns undefined if the term already has another leader. */
-  private follow(leader: ReplicaId): Follower | undefined {
+  private acceptLeader(leader: ReplicaId): Follower | undefined {
     if (this.role.kind === 'leader') {
-      this.replica.drop('secondLeader');
+      this.replica.countDropped('secondLeader');
       return undefined;
     }
-    const known = this.replica.leader;
-    if (known !== noReplica && known !== leader) {
-      this.replica.drop('secondLeader');
+    const knownLeader = this.replica.leader;
+    if (knownLeader !== noReplica && knownLeader !== leader) {
+      this.replica.countDropped('secondLeader');
       return undefined;
     }
     if (this.role.kind !== 'follower') this.becomeFollower(leader);
     if (this.role.kind !== 'follower') return undefined;
-    this.role.hear(leader);
+    this.role.onLeaderContact(leader);
     return this.role;
   }
 
@@ -378,35 +381,41 @@ export class Core {
     const { replica, role } = this;
     const { type, from: to } = message;
     // Check this for our own term too, because a delayed reply may have raised the term without a vote.
-    const silent = this.ignoresCandidates(message);
-    const free =
+    const isIgnoring = this.ignoresCandidates(message);
+    const canVote =
       type === 'preVote'
         ? message.term > replica.term
         : // If this term already has a leader, a vote for another candidate would be wasted.
           replica.vote === to || (replica.vote === noReplica && replica.leader === noReplica);
     // A learner votes too: it may have missed the entry that promoted it, and the quorum may need its vote.
-    const granted = free && !silent && replica.log.isUpToDate(message.lastIndex, message.lastTerm);
+    const granted =
+      canVote && !isIgnoring && replica.log.isUpToDate(message.lastIndex, message.lastTerm);
     if (type === 'preVote') {
       replica.send(
-        voteReply(replica, { type, to, term: granted ? message.term : replica.term, granted }),
+        createVoteReply(replica, {
+          type,
+          to,
+          term: granted ? message.term : replica.term,
+          granted,
+        }),
       );
     } else if (granted) {
       replica.vote = to;
       // Only granting a vote resets the election timer (§5.2). Otherwise a candidate that cannot win could
       // keep the others from campaigning.
-      if (role.kind === 'follower') role.elapsed = 0;
-      replica.sendAfterPersist(voteReply(replica, { type, to, term: replica.term, granted }));
+      if (role.kind === 'follower') role.electionElapsed = 0;
+      replica.sendAfterPersist(createVoteReply(replica, { type, to, term: replica.term, granted }));
     } else {
-      replica.send(voteReply(replica, { type, to, term: replica.term, granted }));
+      replica.send(createVoteReply(replica, { type, to, term: replica.term, granted }));
     }
   }
 
   /** Counts a vote, including our own once it is durable. `Candidate.result` decides whose votes count. */
   private onVoteReply(message: VoteReply): void {
     const { role } = this;
-    const awaited = message.type === 'voteReply' ? 'candidate' : 'preCandidate';
-    if (role.kind === 'follower' || role.kind === 'leader' || role.kind !== awaited) {
-      this.replica.drop('lateVote');
+    const expectedRole = message.type === 'voteReply' ? 'candidate' : 'preCandidate';
+    if (role.kind === 'follower' || role.kind === 'leader' || role.kind !== expectedRole) {
+      this.replica.countDropped('lateVote');
       return;
     }
     // A granted pre-vote for a different term belongs to an earlier campaign.
@@ -415,10 +424,10 @@ export class Core {
       message.granted &&
       message.term !== this.replica.term + 1
     ) {
-      this.replica.drop('lateVote');
+      this.replica.countDropped('lateVote');
       return;
     }
-    this.onVotes(role, role.record(message.from, message.granted));
+    this.onVoteResult(role, role.recordVote(message.from, message.granted));
   }
 
   /**
@@ -449,7 +458,7 @@ export class Core {
   // ---- reads
 
   /** Starts a linearizable read. See `RawNode.readIndex`. */
-  readIndex(context: string, allowLease: boolean): ReadVerdict {
+  readIndex(context: string, allowLease: boolean): ReadIndexResult {
     const { replica, role } = this;
     if (role.kind === 'leader') return role.readIndex(context, allowLease);
     if (role.kind === 'follower') role.wake();
@@ -457,8 +466,9 @@ export class Core {
       return { kind: 'notLeader', leader: noReplica };
     // Without a usable state machine, this replica could not apply up to any read index.
     if (replica.needsSnapshot) return { kind: 'refused', reason: 'noQuorumYet' };
-    if (role.readsAsked >= readsMax) return { kind: 'refused', reason: 'overloaded' };
-    role.askReadIndex(context);
+    if (role.forwardedReadCount >= pendingReadsMax)
+      return { kind: 'refused', reason: 'overloaded' };
+    role.requestReadIndex(context);
     return { kind: 'pending' };
   }
 
@@ -467,7 +477,7 @@ export class Core {
   /**
    * Steps down if the leader's own removal is committed. Called whenever the commit index may have advanced.
    */
-  afterCommit(): void {
+  stepDownIfRemoved(): void {
     if (this.role.kind !== 'leader' || !this.role.isRemoved) return;
     // Before stepping down, tell the followers that the new membership is committed.
     this.role.flush();
@@ -478,7 +488,7 @@ export class Core {
   onPersisted(): void {
     if (this.role.kind !== 'leader') return;
     this.role.maybeCommit();
-    this.afterCommit();
+    this.stepDownIfRemoved();
   }
 
   /**
@@ -502,13 +512,13 @@ export class Core {
 }
 
 /** Returns the sender if only leaders send this type of message, and `noReplica` otherwise. */
-function leaderOf(message: Message): ReplicaId {
+function inferLeader(message: Message): ReplicaId {
   return message.type === 'append' || message.type === 'heartbeat' || message.type === 'snapshot'
     ? message.from
     : noReplica;
 }
 
-function voteReply(
+function createVoteReply(
   replica: Replica,
   {
     type,

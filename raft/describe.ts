@@ -24,7 +24,7 @@ const printableMin = 0x20;
 const printableMax = 0x7e;
 
 /** Formats a log position as `index@term`. */
-export function describePlace(index: LogIndex, term: Term): string {
+export function describeEntryId(index: LogIndex, term: Term): string {
   return `${index}@${term}`;
 }
 
@@ -41,7 +41,7 @@ export function describePayload(payload: Uint8Array): string {
 
 /** Formats an entry, for example `5@2 noop`, `6@2 "x=1"` or `7@2 voters(1 2 3)`. */
 export function describeEntry(entry: Entry): string {
-  return `${describePlace(entry.index, entry.term)} ${describeContent(entry)}`;
+  return `${describeEntryId(entry.index, entry.term)} ${describeContent(entry)}`;
 }
 
 function describeContent(entry: Entry): string {
@@ -79,13 +79,13 @@ export function describeReplica(id: ReplicaId): string {
  * followed by `learners(5)`, `learnersNext(3)` and `autoLeave` where they apply.
  */
 export function describeMembership(membership: Membership): string {
-  const named = (ids: readonly ReplicaId[]): string =>
+  const describeIds = (ids: readonly ReplicaId[]): string =>
     `(${ids.map((id) => describeMember(membership, id)).join(' ')})`;
-  const parts = [`voters${named(membership.incoming)}`];
-  if (membership.outgoing.length > 0) parts[0] += `+${named(membership.outgoing)}`;
-  if (membership.learners.length > 0) parts.push(`learners${named(membership.learners)}`);
+  const parts = [`voters${describeIds(membership.incoming)}`];
+  if (membership.outgoing.length > 0) parts[0] += `+${describeIds(membership.outgoing)}`;
+  if (membership.learners.length > 0) parts.push(`learners${describeIds(membership.learners)}`);
   if (membership.learnersNext.length > 0) {
-    parts.push(`learnersNext${named(membership.learnersNext)}`);
+    parts.push(`learnersNext${describeIds(membership.learnersNext)}`);
   }
   if (membership.autoLeave) parts.push('autoLeave');
   return parts.join(' ');
@@ -101,8 +101,8 @@ function describeMember(membership: Membership, id: ReplicaId): string {
 /** Formats snapshot metadata. `7@3 voters(1 2 3) since 4` ends at 7@3 and has the membership of entry 4. */
 export function describeSnapshot(snapshot: SnapshotMeta): string {
   const { index, membership } = snapshot.membership;
-  const place = describePlace(snapshot.index, snapshot.term);
-  return `${place} ${describeMembership(membership)} since ${index}`;
+  const entryId = describeEntryId(snapshot.index, snapshot.term);
+  return `${entryId} ${describeMembership(membership)} since ${index}`;
 }
 
 /** Formats a message, for example `1->2 append term=3 prev=6@2 commit=5 [7@3 "x=1"]`. */
@@ -117,20 +117,20 @@ function describeBody(message: Message): string {
   switch (message.type) {
     case 'vote':
     case 'preVote': {
-      const last = `last=${describePlace(message.lastIndex, message.lastTerm)}`;
+      const last = `last=${describeEntryId(message.lastIndex, message.lastTerm)}`;
       return message.transfer ? `${last} transfer` : last;
     }
     case 'voteReply':
     case 'preVoteReply':
       return message.granted ? 'granted' : 'refused';
     case 'append': {
-      const previous = `prev=${describePlace(message.prevIndex, message.prevTerm)}`;
+      const previous = `prev=${describeEntryId(message.prevIndex, message.prevTerm)}`;
       const entries = message.entries.map(describeEntry).join(', ');
       return `${previous} commit=${message.commit} [${entries}]`;
     }
     case 'appendReply': {
       if (!message.rejected) return `index=${message.index}`;
-      const hint = describePlace(message.hintIndex, message.hintTerm);
+      const hint = describeEntryId(message.hintIndex, message.hintTerm);
       return `rejected prev=${message.index} hint=${hint}`;
     }
     case 'heartbeat':
@@ -162,10 +162,10 @@ export function describeFetch(fetch: Fetch): string {
 }
 
 /** Formats a Ready as one line per item, in the order in which the driver handles them. */
-export function readyLines(ready: Ready): readonly string[] {
+export function describeReady(ready: Ready): readonly string[] {
   const lines: string[] = [];
   for (const message of ready.messages) lines.push(`send ${describeMessage(message)}`);
-  lines.push(...persistLines(ready));
+  lines.push(...describePersistBatch(ready));
   for (const message of ready.messagesAfterPersist) {
     lines.push(`then send ${describeMessage(message)}`);
   }
@@ -180,7 +180,7 @@ export function readyLines(ready: Ready): readonly string[] {
 }
 
 /** Formats only the persist batch of a Ready: hard state, log reset and entries. */
-export function persistLines(
+export function describePersistBatch(
   batch: Pick<Ready, 'hardState' | 'entries' | 'logReset'>,
 ): readonly string[] {
   const lines: string[] = [];

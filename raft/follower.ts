@@ -12,10 +12,10 @@ import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId } from './types.js';
 
 /** Limits for deferring an apply. A larger backlog is applied at once, or it would delay the next append. */
-const putOffMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
+const deferredApplyMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
 
 /** A local read whose read index has been requested from the leader. */
-interface AskedRead {
+interface ForwardedRead {
   readonly context: string;
   readonly sinceTick: number;
 }
@@ -24,29 +24,29 @@ interface AskedRead {
 export class Follower {
   readonly kind = 'follower';
   /** The ticks since the follower last heard from the leader or granted a vote. */
-  elapsed = 0;
+  electionElapsed = 0;
   /** True if the leader has announced that it stops its heartbeats while the group is idle (D05). */
   quiet = false;
   /**
    * The election timeout, random in [electionTicks, 2 * electionTicks) and redrawn after each campaign. Equal
    * timeouts would repeat split votes indefinitely (paper §5.2).
    */
-  readonly timeout: number;
-  private asked: AskedRead[] = [];
+  readonly electionTimeout: number;
+  private forwardedReads: ForwardedRead[] = [];
   private readonly replica: Replica;
 
   constructor(replica: Replica) {
     this.replica = replica;
     const { electionTicks } = replica.options;
-    this.timeout = electionTicks + replica.random.below(electionTicks);
+    this.electionTimeout = electionTicks + replica.random.nextInt(electionTicks);
   }
 
   /**
    * Resets the election timer on a message from the leader. Our reply may extend its lease, so the promise
    * not to vote starts here (see `Replica.leaderHeardAt`).
    */
-  hear(leader: ReplicaId): void {
-    this.elapsed = 0;
+  onLeaderContact(leader: ReplicaId): void {
+    this.electionElapsed = 0;
     this.quiet = false;
     this.replica.leader = leader;
     this.replica.leaderHeardAt = this.replica.ticks;
@@ -57,7 +57,7 @@ export class Follower {
    * heartbeats.
    */
   wake(): void {
-    if (this.quiet) this.hear(this.replica.leader);
+    if (this.quiet) this.onLeaderContact(this.replica.leader);
   }
 
   /**
@@ -70,7 +70,7 @@ export class Follower {
     // The restore may reset the log, which would invalidate any reply sent now.
     if (replica.restoring !== undefined) return;
     if (replica.needsSnapshot) {
-      this.askForSnapshot(message.from);
+      this.requestSnapshot(message.from);
       return;
     }
     // Committed entries match the leader's log (leader completeness), so reply with the commit index and
@@ -81,25 +81,25 @@ export class Follower {
     }
     // Paper, figure 2, step 2: reject the append if the previous entry is missing or has another term.
     if (!log.matches(message.prevIndex, message.prevTerm)) {
-      const hint = log.lastAtOrBelowTerm(message.prevIndex, message.prevTerm);
-      this.refuse(message, hint);
+      const hint = log.findConflictByTerm(message.prevIndex, message.prevTerm);
+      this.rejectAppend(message, hint);
       return;
     }
     // Only entries up to this index are known to match the leader's log; later local entries may not (R07).
-    const verified = message.prevIndex + message.entries.length;
-    this.takeNewEntries(message.entries);
+    const lastVerifiedIndex = message.prevIndex + message.entries.length;
+    this.appendNewEntries(message.entries);
     // Paper, figure 2, step 5: commit only up to the last new entry, not to the end of the local log.
     if (message.commit > log.commitIndex) {
-      log.commitTo(Math.max(log.commitIndex, Math.min(message.commit, verified)));
+      log.commitTo(Math.max(log.commitIndex, Math.min(message.commit, lastVerifiedIndex)));
     }
-    replica.acknowledge(message.from, verified);
+    replica.acknowledge(message.from, lastVerifiedIndex);
   }
 
   /**
    * Appends the entries that the log lacks, and truncates only at a conflict (paper, figure 2, steps 3 and
    * 4). A delayed, shorter append must not remove entries that were already acknowledged (R06).
    */
-  private takeNewEntries(entries: readonly Entry[]): void {
+  private appendNewEntries(entries: readonly Entry[]): void {
     const { replica } = this;
     const { log } = replica;
     for (let n = 0; n < entries.length; n++) {
@@ -118,7 +118,7 @@ export class Follower {
    * Rejects an append immediately, because a rejection does not depend on the disk. `hintIndex` is the last
    * index at which this log could match the leader's (see `Replication.onRejected`).
    */
-  private refuse(message: AppendRequest, hintIndex: LogIndex): void {
+  private rejectAppend(message: AppendRequest, hintIndex: LogIndex): void {
     const { replica } = this;
     replica.send({
       type: 'appendReply',
@@ -133,7 +133,7 @@ export class Follower {
   }
 
   /** Requests a snapshot by sending a rejection with index 0 (see `AppendReply`). */
-  private askForSnapshot(to: ReplicaId): void {
+  private requestSnapshot(to: ReplicaId): void {
     const { id: from, term } = this.replica;
     this.replica.send({
       type: 'appendReply',
@@ -156,13 +156,13 @@ export class Follower {
     const { log } = replica;
     if (replica.restoring === undefined && replica.needsSnapshot) {
       // Request the snapshot here too, because an idle leader sends no append that we could reject.
-      this.askForSnapshot(message.from);
+      this.requestSnapshot(message.from);
     } else if (replica.restoring === undefined) {
       // The leader caps `commit` at our match index, so no consistency check is needed. We acknowledged that
       // index in this term, so if it lies beyond our log, our disk has lost entries.
       if (message.commit > log.lastIndex) {
-        replica.drop('commitBeyondLog');
-        replica.forgottenIndex = message.commit;
+        replica.countDropped('commitBeyondLog');
+        replica.lostAcknowledgedIndex = message.commit;
       } else if (message.commit > log.commitIndex) log.commitTo(message.commit);
       // Become quiet only with a fully committed log. Otherwise the election timer must keep running.
       this.quiet = message.quiet && message.commit === log.lastIndex;
@@ -180,7 +180,7 @@ export class Follower {
     const { replica } = this;
     // Restore one snapshot at a time. The leader will send another later if needed (R10).
     if (replica.restoring !== undefined) {
-      replica.drop('snapshotWhileRestoring');
+      replica.countDropped('snapshotWhileRestoring');
       return;
     }
     if (snapshot.index <= replica.log.commitIndex && !replica.needsSnapshot) {
@@ -197,7 +197,7 @@ export class Follower {
     // The state machine must never go back, because readers have seen its state. Each heartbeat requests
     // another snapshot until the leader has a recent enough one.
     if (snapshot.index < replica.log.appliedIndex) {
-      replica.drop('snapshotTooOld');
+      replica.countDropped('snapshotTooOld');
       return;
     }
     replica.restoring = { ...snapshot, from };
@@ -208,10 +208,10 @@ export class Follower {
    * Requests a read index from the leader for a follower read (thesis §6.4). A lost request is not resent,
    * because the same context could then be answered twice (D08).
    */
-  askReadIndex(context: string): void {
+  requestReadIndex(context: string): void {
     const { id: from, leader: to, term } = this.replica;
-    this.replica.pace.hurry();
-    this.asked.push({ context, sinceTick: this.replica.ticks });
+    this.replica.commitThrottle.suspend();
+    this.forwardedReads.push({ context, sinceTick: this.replica.ticks });
     this.replica.send({ type: 'readIndex', from, to, term, context });
   }
 
@@ -219,12 +219,12 @@ export class Follower {
    * Completes a forwarded read. Replies of other terms never get here, and a leader change rejects all reads.
    */
   onReadIndexReply({ context, index, refused }: ReadIndexReply): void {
-    const at = this.asked.findIndex((read) => read.context === context);
+    const at = this.forwardedReads.findIndex((read) => read.context === context);
     if (at < 0) {
-      this.replica.drop('unknownReadContext');
+      this.replica.countDropped('unknownReadContext');
       return;
     }
-    this.asked.splice(at, 1);
+    this.forwardedReads.splice(at, 1);
     this.replica.readStates.push({ context, index: refused ? undefined : index });
   }
 
@@ -232,40 +232,40 @@ export class Follower {
   expireReads(): void {
     const { ticks, options, readStates } = this.replica;
     while (
-      this.asked.length > 0 &&
-      ticks - (this.asked[0]?.sinceTick ?? ticks) >= options.electionTicks
+      this.forwardedReads.length > 0 &&
+      ticks - (this.forwardedReads[0]?.sinceTick ?? ticks) >= options.electionTicks
     ) {
-      const read = this.asked.shift();
+      const read = this.forwardedReads.shift();
       if (read !== undefined) readStates.push({ context: read.context, index: undefined });
     }
   }
 
   /** Rejects all forwarded reads, because the leader has changed and will not reply. */
-  loseReads(): void {
-    for (const { context } of this.asked)
+  rejectPendingReads(): void {
+    for (const { context } of this.forwardedReads)
       this.replica.readStates.push({ context, index: undefined });
-    this.asked = [];
+    this.forwardedReads = [];
   }
 
   /**
    * True if a few small committed entries should wait to be applied with later ones (commit-throttle.ts). A
    * quiet group never defers, because no tick would end the wait.
    */
-  get putsOffApplying(): boolean {
-    const { log, pace } = this.replica;
-    const count = log.appliable - log.applyingIndex;
+  get defersApply(): boolean {
+    const { log, commitThrottle: pace } = this.replica;
+    const count = log.applicableIndex - log.applyingIndex;
     const isWriting = log.persistedIndex < log.lastIndex;
-    const isDue = pace.isPrompt && !(isWriting && pace.yieldsToLog);
-    if (isDue || this.quiet || count > putOffMax.entries) return false;
-    const bytesMax = isWriting ? putOffMax.bytesWhileWriting : putOffMax.bytes;
-    const entries = log.entries(log.applyingIndex + 1, log.appliable, bytesMax);
+    const isDue = pace.allowsImmediateCommit && !(isWriting && pace.waitsForLogWrite);
+    if (isDue || this.quiet || count > deferredApplyMax.entries) return false;
+    const bytesMax = isWriting ? deferredApplyMax.bytesWhileWriting : deferredApplyMax.bytes;
+    const entries = log.entries(log.applyingIndex + 1, log.applicableIndex, bytesMax);
     if (entries === 'belowWindow' || entries.length < count) return false;
     // `log.entries` returns the first entry even if it exceeds the limit, so check its size.
     return (entries[0]?.data.length ?? 0) <= bytesMax;
   }
 
   /** The number of forwarded reads that await a reply. `pendingReadsMax` limits it. */
-  get readsAsked(): number {
-    return this.asked.length;
+  get forwardedReadCount(): number {
+    return this.forwardedReads.length;
   }
 }

@@ -16,6 +16,6 @@ export {
   isJoint,
   isMember,
   isVoter,
-  membershipOf,
+  createMembership,
 } from './membership.js';
 export { newGroupState } from './new-group.js';

@@ -52,7 +52,7 @@ export class InvariantViolation extends Error {
   }
 }
 
-function violated(invariant: Invariant, detail: string): never {
+function failInvariant(invariant: Invariant, detail: string): never {
   throw new InvariantViolation(invariant, detail);
 }
 
@@ -73,20 +73,20 @@ export interface DurableState extends LogTerms {
  * Checks a member's status, and compares it with the status before the last event. `before` is undefined
  * directly after a start.
  */
-export function checkMember(now: RaftStatus, before: RaftStatus | undefined): void {
-  checkIndexOrder(now);
-  checkRole(now);
-  if (now.role === 'leader') checkProgress(now, before);
+export function checkMember(status: RaftStatus, before: RaftStatus | undefined): void {
+  checkIndexOrder(status);
+  checkRole(status);
+  if (status.role === 'leader') checkProgress(status, before);
   if (before === undefined) {
-    checkMembershipForm(now.membership.membership);
+    checkMembershipForm(status.membership.membership);
     return;
   }
-  checkMonotonic(now, before);
-  if (now.membership !== before.membership) {
-    if (now.membership.membership !== before.membership.membership) {
-      checkMembershipForm(now.membership.membership);
+  checkMonotonic(status, before);
+  if (status.membership !== before.membership) {
+    if (status.membership.membership !== before.membership.membership) {
+      checkMembershipForm(status.membership.membership);
     }
-    checkOnePending(now, before);
+    checkOnePendingMembership(status, before);
   }
 }
 
@@ -94,39 +94,45 @@ export function checkMember(now: RaftStatus, before: RaftStatus | undefined): vo
  * Checks that first - 1 <= applied <= commit <= last, and applied <= persisted <= last (D12). The commit
  * index may exceed the persisted index, because other members can be faster than the local disk.
  */
-function checkIndexOrder(now: RaftStatus): void {
-  const { firstIndex, appliedIndex, commitIndex, persistedIndex, lastIndex } = now;
+function checkIndexOrder(status: RaftStatus): void {
+  const { firstIndex, appliedIndex, commitIndex, persistedIndex, lastIndex } = status;
   // A damaged state machine lags behind the start of the log until a snapshot is installed (D13).
-  const floorHolds = now.restoring || firstIndex - 1 <= appliedIndex;
+  const isAppliedWithinLog = status.restoring || firstIndex - 1 <= appliedIndex;
   if (
-    !floorHolds ||
+    !isAppliedWithinLog ||
     appliedIndex > commitIndex ||
     commitIndex > lastIndex ||
     appliedIndex > persistedIndex ||
     persistedIndex > lastIndex
   ) {
-    violated(
+    failInvariant(
       'index order',
-      `member ${now.id}: first ${firstIndex}, applied ${appliedIndex}, commit ${commitIndex}, ` +
+      `member ${status.id}: first ${firstIndex}, applied ${appliedIndex}, commit ${commitIndex}, ` +
         `persisted ${persistedIndex}, last ${lastIndex}`,
     );
   }
 }
 
 /** Checks that the known leader, the vote and the progress list are consistent with the role. */
-function checkRole(now: RaftStatus): void {
-  if (now.role === 'leader' && now.leader !== now.id) {
-    violated('role', `member ${now.id} leads term ${now.term} but names ${now.leader}`);
+function checkRole(status: RaftStatus): void {
+  if (status.role === 'leader' && status.leader !== status.id) {
+    failInvariant(
+      'role',
+      `member ${status.id} leads term ${status.term} but names ${status.leader}`,
+    );
   }
   // A replica that leads or campaigns in a term has given its vote of that term to itself.
-  if ((now.role === 'leader' || now.role === 'candidate') && now.vote !== now.id) {
-    violated('role', `${now.role} ${now.id} voted for ${now.vote} in its own term ${now.term}`);
+  if ((status.role === 'leader' || status.role === 'candidate') && status.vote !== status.id) {
+    failInvariant(
+      'role',
+      `${status.role} ${status.id} voted for ${status.vote} in its own term ${status.term}`,
+    );
   }
-  if (now.role !== 'leader' && now.leader === now.id) {
-    violated('role', `${now.role} ${now.id} believes that it leads`);
+  if (status.role !== 'leader' && status.leader === status.id) {
+    failInvariant('role', `${status.role} ${status.id} believes that it leads`);
   }
-  if (now.role !== 'leader' && now.progress.length > 0) {
-    violated('role', `${now.role} ${now.id} keeps the progress of others`);
+  if (status.role !== 'leader' && status.progress.length > 0) {
+    failInvariant('role', `${status.role} ${status.id} keeps the progress of others`);
   }
 }
 
@@ -134,48 +140,51 @@ function checkRole(now: RaftStatus): void {
  * Checks that the term, vote and indexes never go back, and that a leader never truncates its own log (leader
  * append-only). `checkRestart` covers what a crash may lose.
  */
-function checkMonotonic(now: RaftStatus, before: RaftStatus): void {
-  const went = (what: string, from: number, to: number): never =>
-    violated('monotonic state', `member ${now.id}: ${what} went from ${from} to ${to}`);
-  if (now.term < before.term) went('term', before.term, now.term);
-  if (now.term === before.term && now.vote !== before.vote && before.vote !== noReplica) {
-    went(`vote of term ${now.term}`, before.vote, now.vote);
+function checkMonotonic(status: RaftStatus, before: RaftStatus): void {
+  const failDecrease = (what: string, from: number, to: number): never =>
+    failInvariant('monotonic state', `member ${status.id}: ${what} went from ${from} to ${to}`);
+  if (status.term < before.term) failDecrease('term', before.term, status.term);
+  if (status.term === before.term && status.vote !== before.vote && before.vote !== noReplica) {
+    failDecrease(`vote of term ${status.term}`, before.vote, status.vote);
   }
-  if (now.commitIndex < before.commitIndex) went('commit', before.commitIndex, now.commitIndex);
-  if (now.appliedIndex < before.appliedIndex)
-    went('applied', before.appliedIndex, now.appliedIndex);
-  if (now.firstIndex < before.firstIndex) went('first index', before.firstIndex, now.firstIndex);
-  const leadsOn = now.role === 'leader' && before.role === 'leader' && now.term === before.term;
-  if (leadsOn && now.lastIndex < before.lastIndex) {
-    violated(
+  if (status.commitIndex < before.commitIndex)
+    failDecrease('commit', before.commitIndex, status.commitIndex);
+  if (status.appliedIndex < before.appliedIndex)
+    failDecrease('applied', before.appliedIndex, status.appliedIndex);
+  if (status.firstIndex < before.firstIndex)
+    failDecrease('first index', before.firstIndex, status.firstIndex);
+  const isStillLeader =
+    status.role === 'leader' && before.role === 'leader' && status.term === before.term;
+  if (isStillLeader && status.lastIndex < before.lastIndex) {
+    failInvariant(
       'leader append-only',
-      `leader ${now.id} of term ${now.term} cut its log from ${before.lastIndex} to ${now.lastIndex}`,
+      `leader ${status.id} of term ${status.term} cut its log from ${before.lastIndex} to ${status.lastIndex}`,
     );
   }
 }
 
 /** Checks that a match index never decreases within a term, and that the next index stays above it. */
-function checkProgress(now: RaftStatus, before: RaftStatus | undefined): void {
-  const older = before?.role === 'leader' && before.term === now.term ? before.progress : [];
+function checkProgress(status: RaftStatus, before: RaftStatus | undefined): void {
+  const older = before?.role === 'leader' && before.term === status.term ? before.progress : [];
   let at = 0;
-  for (const of of now.progress) {
-    if (of.match > now.lastIndex || (of.next <= of.match && of.id !== now.id)) {
-      violated(
+  for (const peer of status.progress) {
+    if (peer.match > status.lastIndex || (peer.next <= peer.match && peer.id !== status.id)) {
+      failInvariant(
         'progress',
-        `leader ${now.id} (last ${now.lastIndex}) has match ${of.match}, next ${of.next} of ${of.id}`,
+        `leader ${status.id} (last ${status.lastIndex}) has match ${peer.match}, next ${peer.next} of ${peer.id}`,
       );
     }
     // The leader's own copy of an entry counts only once it is durable (thesis §10.2.1).
-    if (of.id === now.id && of.match > now.persistedIndex) {
-      violated(
+    if (peer.id === status.id && peer.match > status.persistedIndex) {
+      failInvariant(
         'progress',
-        `leader ${now.id} counts itself to ${of.match}, persisted ${now.persistedIndex}`,
+        `leader ${status.id} counts itself to ${peer.match}, persisted ${status.persistedIndex}`,
       );
     }
-    while ((older[at]?.id ?? Infinity) < of.id) at++;
-    const was = older[at];
-    if (was?.id === of.id && of.match < was.match) {
-      violated('progress', `match of ${of.id} went from ${was.match} to ${of.match}`);
+    while ((older[at]?.id ?? Infinity) < peer.id) at++;
+    const previous = older[at];
+    if (previous?.id === peer.id && peer.match < previous.match) {
+      failInvariant('progress', `match of ${peer.id} went from ${previous.match} to ${peer.match}`);
     }
   }
 }
@@ -184,13 +193,13 @@ function checkProgress(now: RaftStatus, before: RaftStatus | undefined): void {
  * Checks that a leader appends a membership only after the previous one is committed. Followers are exempt,
  * because they learn of commits later than they receive entries.
  */
-function checkOnePending(now: RaftStatus, before: RaftStatus): void {
-  const leads = now.role === 'leader' && before.role === 'leader' && now.term === before.term;
-  if (leads && before.membership.index > now.commitIndex) {
-    violated(
+function checkOnePendingMembership(status: RaftStatus, before: RaftStatus): void {
+  const leads = status.role === 'leader' && before.role === 'leader' && status.term === before.term;
+  if (leads && before.membership.index > status.commitIndex) {
+    failInvariant(
       'one pending membership',
-      `leader ${now.id} appended a configuration at ${now.membership.index} while the one at ` +
-        `${before.membership.index} was not committed (commit ${now.commitIndex})`,
+      `leader ${status.id} appended a configuration at ${status.membership.index} while the one at ` +
+        `${before.membership.index} was not committed (commit ${status.commitIndex})`,
     );
   }
 }
@@ -202,42 +211,45 @@ export function checkMembershipForm(membership: Membership): void {
   for (const [name, list] of Object.entries({ incoming, outgoing, learners, learnersNext, ids })) {
     for (let at = 1; at < list.length; at++) {
       if ((list[at] ?? 0) <= (list[at - 1] ?? 0)) {
-        violated('membership form', `${name} is not sorted or has duplicates: ${list.join(' ')}`);
+        failInvariant(
+          'membership form',
+          `${name} is not sorted or has duplicates: ${list.join(' ')}`,
+        );
       }
     }
   }
   const named = new Set([...incoming, ...outgoing, ...learners, ...learnersNext]);
   if (named.size !== ids.length || ids.some((id) => !named.has(id))) {
-    violated('membership form', `members ${ids.join(' ')} against ${[...named].join(' ')}`);
+    failInvariant('membership form', `members ${ids.join(' ')} against ${[...named].join(' ')}`);
   }
   for (const learner of learners) {
     if (incoming.includes(learner) || outgoing.includes(learner)) {
-      violated('membership form', `${learner} is voter and learner at once`);
+      failInvariant('membership form', `${learner} is voter and learner at once`);
     }
   }
   for (const next of learnersNext) {
     if (!outgoing.includes(next) || incoming.includes(next)) {
-      violated('membership form', `${next} is to become a learner without leaving the voters`);
+      failInvariant('membership form', `${next} is to become a learner without leaving the voters`);
     }
   }
   if (outgoing.length > 0 && incoming.length === 0) {
-    violated('membership form', 'a joint configuration without new voters');
+    failInvariant('membership form', 'a joint configuration without new voters');
   }
 }
 
 /** Checks that a restarted member has kept all state that was durable before the restart. */
 export function checkRestart(
-  now: RaftStatus,
+  status: RaftStatus,
   durable: { readonly hardState: HardState; readonly appliedIndex: LogIndex },
 ): void {
   const { term, vote, commit } = durable.hardState;
-  const voteKept = now.term > term || now.vote === vote;
-  const appliedKept = now.restoring || now.appliedIndex >= durable.appliedIndex;
-  if (now.term < term || !voteKept || now.commitIndex < commit || !appliedKept) {
-    violated(
+  const voteKept = status.term > term || status.vote === vote;
+  const appliedKept = status.restoring || status.appliedIndex >= durable.appliedIndex;
+  if (status.term < term || !voteKept || status.commitIndex < commit || !appliedKept) {
+    failInvariant(
       'monotonic state',
-      `member ${now.id} restarted with term ${now.term}, vote ${now.vote}, commit ` +
-        `${now.commitIndex}, applied ${now.appliedIndex}; durable were term ${term}, vote ` +
+      `member ${status.id} restarted with term ${status.term}, vote ${status.vote}, commit ` +
+        `${status.commitIndex}, applied ${status.appliedIndex}; durable were term ${term}, vote ` +
         `${vote}, commit ${commit}, applied ${durable.appliedIndex}`,
     );
   }
@@ -251,7 +263,7 @@ export function checkMessage(
   limits: Pick<RaftOptions, 'messageBytesMax' | 'entryBytesMax'>,
 ): void {
   if (message.from === message.to || message.to === noReplica) {
-    violated('message form', `${message.type} from ${message.from} to ${message.to}`);
+    failInvariant('message form', `${message.type} from ${message.from} to ${message.to}`);
   }
   if (message.type === 'append') checkAppend(message, limits);
 }
@@ -265,7 +277,10 @@ function checkAppend(
   let bytes = 0;
   for (const entry of message.entries) {
     if (entry.index !== index + 1 || entry.term < term || entry.term > message.term) {
-      violated('message form', `append of term ${message.term}: ${entry.index} after ${index}`);
+      failInvariant(
+        'message form',
+        `append of term ${message.term}: ${entry.index} after ${index}`,
+      );
     }
     index = entry.index;
     term = entry.term;
@@ -273,7 +288,7 @@ function checkAppend(
   }
   // A single entry may exceed the limit, because otherwise it could never be replicated.
   if (message.entries.length > 1 && bytes > limits.messageBytesMax) {
-    violated('bounded message', `append of ${bytes} bytes, limit ${limits.messageBytesMax}`);
+    failInvariant('bounded message', `append of ${bytes} bytes, limit ${limits.messageBytesMax}`);
   }
 }
 
@@ -282,7 +297,7 @@ function checkAppend(
  * before they are sent. Once a later term is durable, messages of older terms are exempt, because the sender
  * can no longer act in those terms.
  */
-export function checkPromise(message: Message, durable: DurableState): void {
+export function checkDurableBeforeSend(message: Message, durable: DurableState): void {
   const { term, vote } = durable.hardState;
   if (term > message.term) return;
   switch (message.type) {
@@ -291,7 +306,7 @@ export function checkPromise(message: Message, durable: DurableState): void {
       const voted = message.type === 'vote' ? message.from : message.to;
       if (message.type === 'voteReply' && !message.granted) return;
       if (term === message.term && vote === voted) return;
-      return violated(
+      return failInvariant(
         'durable promise',
         `${message.type} of ${message.from} to ${message.to} in term ${message.term}, durable: ` +
           `term ${term}, vote ${vote}`,
@@ -299,7 +314,7 @@ export function checkPromise(message: Message, durable: DurableState): void {
     }
     case 'appendReply':
       if (message.rejected || (term === message.term && message.index <= durable.lastIndex)) return;
-      return violated(
+      return failInvariant(
         'durable promise',
         `${message.from} acknowledged ${message.index} in term ${message.term}, durable: term ` +
           `${term}, last ${durable.lastIndex}`,
@@ -327,7 +342,7 @@ interface CommitStep {
 /**
  * Returns true if `holds` is true for a majority of each active voter set. It avoids the core's quorum code.
  */
-export function everyQuorum(membership: Membership, holds: (id: ReplicaId) => boolean): boolean {
+export function holdsForQuorum(membership: Membership, holds: (id: ReplicaId) => boolean): boolean {
   const majority = (ids: readonly ReplicaId[]): boolean => {
     let count = 0;
     for (const id of ids) if (holds(id)) count++;
@@ -352,8 +367,8 @@ export class GroupInvariants {
    * survivor's log has an entry, `commit` is its last committed entry, and `term` is the term of the
    * recovery. Previously applied entries in that log must be applied again unchanged.
    */
-  after(survivor: {
-    readonly holds: (place: EntryId) => boolean;
+  afterRecovery(survivor: {
+    readonly holds: (entryId: EntryId) => boolean;
     readonly commit: EntryId;
     readonly term: Term;
   }): GroupInvariants {
@@ -373,12 +388,12 @@ export class GroupInvariants {
   }
 
   /** Returns the leader of `term`, or undefined if that term had none. */
-  leaderOf(term: Term): ReplicaId | undefined {
+  findLeader(term: Term): ReplicaId | undefined {
     return this.leaders.get(term);
   }
 
   /** The entry that was applied at `index`, or undefined if no replica has applied it yet. */
-  appliedAt(index: LogIndex): Entry | undefined {
+  findAppliedEntry(index: LogIndex): Entry | undefined {
     return this.committed[index];
   }
 
@@ -392,7 +407,7 @@ export class GroupInvariants {
    * index and term must be identical and follow the same `previousTerm`, so by induction all earlier entries
    * match too.
    */
-  appended(entry: Entry, previousTerm: Term): void {
+  checkAppended(entry: Entry, previousTerm: Term): void {
     const known = this.entries[entry.index];
     if (known === undefined) {
       this.entries[entry.index] = [{ entry, previousTerm }];
@@ -400,8 +415,8 @@ export class GroupInvariants {
     }
     for (const other of known) {
       if (other.entry.term !== entry.term) continue;
-      if (other.previousTerm !== previousTerm || !sameEntry(other.entry, entry)) {
-        violated(
+      if (other.previousTerm !== previousTerm || !isSameEntry(other.entry, entry)) {
+        failInvariant(
           'log matching',
           `two entries ${entry.index} of term ${entry.term}, behind terms ${other.previousTerm} ` +
             `and ${previousTerm}`,
@@ -417,11 +432,11 @@ export class GroupInvariants {
    * entries committed in earlier terms, because a slow old leader may be observed after a later one has
    * committed.
    */
-  leads(status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>, log: LogTerms): void {
+  checkLeader(status: Pick<RaftStatus, 'id' | 'term' | 'firstIndex'>, log: LogTerms): void {
     const known = this.leaders.get(status.term);
     if (known === status.id) return;
     if (known !== undefined) {
-      violated('election safety', `${known} and ${status.id} both lead term ${status.term}`);
+      failInvariant('election safety', `${known} and ${status.id} both lead term ${status.term}`);
     }
     this.leaders.set(status.term, status.id);
     for (let at = this.commits.length - 1; at >= 0; at--) {
@@ -440,21 +455,21 @@ export class GroupInvariants {
    * which may both commit an entry and append a new membership. Other members may commit only what a leader
    * has committed.
    */
-  commitAdvanced(
+  checkCommitAdvance(
     status: RaftStatus,
     log: LogTerms,
     before: Membership,
-    durablyHas: (id: ReplicaId, place: { index: LogIndex; term: Term }) => boolean,
+    durablyHas: (id: ReplicaId, entryId: { index: LogIndex; term: Term }) => boolean,
   ): void {
     const index = status.commitIndex;
     const term = log.termAt(index);
     if (term === undefined) {
-      violated('index order', `member ${status.id} has no term for its commit index ${index}`);
+      failInvariant('index order', `member ${status.id} has no term for its commit index ${index}`);
     }
     if (status.role === 'leader' && index > this.commitIndex) {
       const holds = (id: ReplicaId): boolean => durablyHas(id, { index, term });
-      if (!everyQuorum(before, holds) && !everyQuorum(status.membership.membership, holds)) {
-        violated(
+      if (!holdsForQuorum(before, holds) && !holdsForQuorum(status.membership.membership, holds)) {
+        failInvariant(
           'durable quorum',
           `leader ${status.id} of term ${status.term} committed (${index}, term ${term}) ` +
             `without a durable majority`,
@@ -467,27 +482,27 @@ export class GroupInvariants {
   }
 
   /** Checks that a leader has committed the same entry that this member considers committed. */
-  private requireCommitted(status: RaftStatus, place: { index: LogIndex; term: Term }): void {
-    if (place.index > this.commitIndex) {
-      violated(
+  private requireCommitted(status: RaftStatus, entryId: { index: LogIndex; term: Term }): void {
+    if (entryId.index > this.commitIndex) {
+      failInvariant(
         'commit known to a leader',
-        `${status.role} ${status.id} has commit ${place.index}, leaders committed ${this.commitIndex}`,
+        `${status.role} ${status.id} has commit ${entryId.index}, leaders committed ${this.commitIndex}`,
       );
     }
-    const entry = this.committed[place.index];
-    if (entry !== undefined && entry.term !== place.term) {
-      violated(
+    const entry = this.committed[entryId.index];
+    if (entry !== undefined && entry.term !== entryId.term) {
+      failInvariant(
         'state machine safety',
-        `member ${status.id} takes (${place.index}, term ${place.term}) for committed, the ` +
+        `member ${status.id} takes (${entryId.index}, term ${entryId.term}) for committed, the ` +
           `group applied term ${entry.term}`,
       );
     }
   }
 
   /** Checks state machine safety (paper, figure 3): all members apply the same entry at each index. */
-  appliedBy(id: ReplicaId, entry: Entry): void {
+  checkApplied(id: ReplicaId, entry: Entry): void {
     if (entry.index > this.commitIndex) {
-      violated(
+      failInvariant(
         'commit known to a leader',
         `member ${id} applied ${entry.index}, leaders committed ${this.commitIndex}`,
       );
@@ -497,8 +512,8 @@ export class GroupInvariants {
       this.committed[entry.index] = entry;
       return;
     }
-    if (!sameEntry(known, entry)) {
-      violated(
+    if (!isSameEntry(known, entry)) {
+      failInvariant(
         'state machine safety',
         `member ${id} applied (${entry.index}, term ${entry.term}), another applied term ${known.term}`,
       );
@@ -516,7 +531,7 @@ function requireEntry(
   if (step.index < status.firstIndex - 1) return;
   const term = log.termAt(step.index);
   if (term !== step.term) {
-    violated(
+    failInvariant(
       'leader completeness',
       `leader ${status.id} of term ${status.term} has term ${term ?? 'none'} at ${step.index}, ` +
         `term ${step.term} was committed there in term ${step.committedIn}`,
@@ -525,7 +540,7 @@ function requireEntry(
 }
 
 /** Compares entries by content, because the uniqueness of (term, index) is the property under test. */
-function sameEntry(one: Entry, other: Entry): boolean {
+function isSameEntry(one: Entry, other: Entry): boolean {
   if (one === other) return true;
   if (one.term !== other.term || one.kind !== other.kind) return false;
   if (one.data.length !== other.data.length) return false;

@@ -15,13 +15,13 @@ import {
   isJoint,
   isMember,
   leaveJoint,
-  type Change,
+  type MemberChanges,
 } from './membership.js';
 import type { AppendReply, HeartbeatReply, ReadIndexRequest } from './message.js';
-import type { MembershipChange, ProposeVerdict, ReadVerdict } from './options.js';
+import type { MembershipChange, ProposeResult, ReadIndexResult } from './options.js';
 import type { Progress } from './progress.js';
 import { committedIndex, voteResult } from './quorum.js';
-import { Lease, ReadRounds, readsMax, type WaitingRead } from './read-index.js';
+import { Lease, ReadIndexQueue, pendingReadsMax, type PendingRead } from './read-index.js';
 import type { Replica } from './replica.js';
 import { Replication } from './replication.js';
 import {
@@ -32,11 +32,11 @@ import {
   type Membership,
   type ReplicaId,
 } from './types.js';
-import { QuickQuorum } from './quick-quorum.js';
+import { ReadQuorumSelector } from './quick-quorum.js';
 
 const noData = new Uint8Array(0);
 
-type Refusal = Extract<ProposeVerdict, { kind: 'refused' }>['reason'];
+type RejectionReason = Extract<ProposeResult, { kind: 'refused' }>['reason'];
 
 export class Leader {
   readonly kind = 'leader';
@@ -45,7 +45,7 @@ export class Leader {
   /** The target of a leadership transfer, or `noReplica`. Proposals are rejected during a transfer. */
   transferTo: ReplicaId = noReplica;
   /** The replica that was sent TimeoutNow in this transfer attempt. Each attempt sends it only once. */
-  private timeoutNowSent: ReplicaId = noReplica;
+  private timeoutNowSentTo: ReplicaId = noReplica;
   private transferTicks = 0;
   private heartbeatElapsed = 0;
   private quorumElapsed = 0;
@@ -55,13 +55,13 @@ export class Leader {
   quiet = false;
   /** The highest heartbeat round that a quorum has acknowledged. It never exceeds `replication.round`. */
   private confirmedRound = 0;
-  private readonly quick: QuickQuorum;
-  private readonly reads = new ReadRounds();
+  private readonly readQuorum: ReadQuorumSelector;
+  private readonly reads = new ReadIndexQueue();
   /**
    * Reads are served only once this index is committed. It starts at the no-op of this term, before which the
    * commit index may be stale (R04). `serveReadsFrom` can raise it.
    */
-  private readsFrom: LogIndex;
+  private readIndexMin: LogIndex;
   /** This leader's uncommitted entries. `uncommittedBytesMax` limits their total size. */
   private readonly uncommitted: { readonly index: LogIndex; readonly bytes: number }[] = [];
   private uncommittedBytes = 0;
@@ -75,10 +75,10 @@ export class Leader {
   constructor(replica: Replica) {
     this.replica = replica;
     this.lease = new Lease(replica.options.leaseTicks);
-    this.quick = new QuickQuorum(replica.options);
+    this.readQuorum = new ReadQuorumSelector(replica.options);
     replica.leader = replica.id;
     this.replication = new Replication(replica);
-    this.readsFrom = this.append(EntryKind.noop, noData);
+    this.readIndexMin = this.append(EntryKind.noop, noData);
     this.beginRound();
   }
 
@@ -102,14 +102,15 @@ export class Leader {
     }
     if (this.quorumElapsed >= options.electionTicks) {
       this.quorumElapsed = 0;
-      if (options.checkQuorum && !this.hearsQuorum()) return 'stepDown';
-      if (this.mayFallQuiet) {
-        this.fallQuiet();
+      if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';
+      if (this.canBecomeQuiet) {
+        this.becomeQuiet();
         return undefined;
       }
       for (const peer of this.replication.peers) peer.active = false;
     }
-    if (this.quick.tick() || this.heartbeatElapsed >= options.heartbeatTicks) this.beginRound();
+    if (this.readQuorum.tick() || this.heartbeatElapsed >= options.heartbeatTicks)
+      this.beginRound();
     return undefined;
   }
 
@@ -119,7 +120,7 @@ export class Leader {
    * True if the group may become quiet: nothing is in flight, and every member has the whole log and replied
    * recently. A lagging or unreachable member needs continued heartbeats (D05).
    */
-  private get mayFallQuiet(): boolean {
+  private get canBecomeQuiet(): boolean {
     const { options, log, membership } = this.replica;
     return (
       options.quietTicks > 0 &&
@@ -137,9 +138,9 @@ export class Leader {
    * Sends a final heartbeat with the quiet flag and gives up the lease (D03). A member that misses this
    * heartbeat will time out and request votes, which wakes the leader.
    */
-  private fallQuiet(): void {
+  private becomeQuiet(): void {
     this.quiet = true;
-    this.lease.lapse();
+    this.lease.expire();
     this.replication.beginRound({ quiet: true });
   }
 
@@ -157,7 +158,7 @@ export class Leader {
   }
 
   /** Returns true if a quorum was recently active. A joint configuration needs both majorities. */
-  private hearsQuorum(): boolean {
+  private isQuorumActive(): boolean {
     const { id, membership } = this.replica;
     const { replication } = this;
     return (
@@ -173,12 +174,12 @@ export class Leader {
    * index, and any reply to this round is sent after they arrived (thesis §6.4, steps 2 and 3). The lease is
    * counted from now and not from the replies (R32).
    */
-  private beginRound(only?: readonly Progress[]): void {
+  private beginRound(selectedPeers?: readonly Progress[]): void {
     const { log, now } = this.replica;
-    if (only === undefined) this.heartbeatElapsed = 0;
-    const round = this.replication.beginRound({ quiet: false }, only);
-    this.lease.roundSent(round, now);
-    if (this.reads.hasGathered && this.servesReads) this.reads.begin(round, log.commitIndex);
+    if (selectedPeers === undefined) this.heartbeatElapsed = 0;
+    const round = this.replication.beginRound({ quiet: false }, selectedPeers);
+    this.lease.onRoundSent(round, now);
+    if (this.reads.hasQueued && this.canServeReads) this.reads.beginRound(round, log.commitIndex);
     // A single voter is its own quorum, and no reply will arrive to confirm the round.
     this.confirmRounds();
   }
@@ -188,14 +189,14 @@ export class Leader {
   /**
    * Appends a command to the leader's log. Until it is committed, a later leader may still truncate it (D04).
    */
-  propose(payload: Uint8Array): ProposeVerdict {
+  propose(payload: Uint8Array): ProposeResult {
     const { options, term } = this.replica;
     const bytes = payload.length + 24;
-    if (payload.length > options.entryBytesMax) return refused('tooLarge');
-    if (this.transferTo !== noReplica) return refused('transferring');
+    if (payload.length > options.entryBytesMax) return rejectProposal('tooLarge');
+    if (this.transferTo !== noReplica) return rejectProposal('transferring');
     // Always accept one entry, so that an entry larger than the limit can still be committed.
     if (this.uncommittedBytes > 0 && this.uncommittedBytes + bytes > options.uncommittedBytesMax) {
-      return refused('overloaded');
+      return rejectProposal('overloaded');
     }
     return { kind: 'appended', term, index: this.append(EntryKind.command, payload) };
   }
@@ -215,25 +216,26 @@ export class Leader {
     this.uncommittedBytes += bytes;
     // A membership takes effect when it is appended (thesis §4.1), so it already decides the commit of its
     // own entry.
-    if (kind === EntryKind.membership) this.replication.followMembership({ newcomersActive: true });
+    if (kind === EntryKind.membership)
+      this.replication.syncPeersWithMembership({ newPeersActive: true });
     return entry.index;
   }
 
   // ---- membership
 
   /** Starts a membership change, or rejects it if another is in progress (see `canChangeMembership`). */
-  proposeMembership(change: MembershipChange): ProposeVerdict {
-    const reason = this.refusalOf(change);
-    if (reason !== undefined) return refused(reason);
-    return this.changeTo(change);
+  proposeMembership(change: MembershipChange): ProposeResult {
+    const reason = this.findRejectionReason(change);
+    if (reason !== undefined) return rejectProposal(reason);
+    return this.startMembershipChange(change);
   }
 
-  private refusalOf(change: MembershipChange): Refusal | undefined {
+  private findRejectionReason(change: MembershipChange): RejectionReason | undefined {
     const { index } = this.replica.membershipAt;
     // Compare-and-swap: reject a change that was computed from an outdated membership (D06).
     if (change.basedOn !== index) return 'staleMembership';
     if (this.transferTo !== noReplica) return 'transferring';
-    return this.mayChange ? undefined : 'membershipPending';
+    return this.canChangeMembership ? undefined : 'membershipPending';
   }
 
   /**
@@ -246,18 +248,18 @@ export class Leader {
    * and 3, two of its three. Had 2 first committed an entry of its term, 3 would have denied that vote. Joint
    * configurations always share the outgoing majority, but this rule keeps the proof simple.
    */
-  private get mayChange(): boolean {
+  private get canChangeMembership(): boolean {
     const { log, membership, membershipAt } = this.replica;
-    return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.servesReads;
+    return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.canServeReads;
   }
 
-  private changeTo(change: Change): ProposeVerdict {
+  private startMembershipChange(change: MemberChanges): ProposeResult {
     const next = enterChange(this.replica.membership, change);
-    if (next === undefined) return refused('invalidMembership');
+    if (next === undefined) return rejectProposal('invalidMembership');
     return this.appendMembership(next);
   }
 
-  private appendMembership(next: Membership): ProposeVerdict {
+  private appendMembership(next: Membership): ProposeResult {
     const index = this.append(EntryKind.membership, encodeMembership(next));
     return { kind: 'appended', term: this.replica.term, index };
   }
@@ -295,38 +297,38 @@ export class Leader {
   private maybePromote(peer: Progress): void {
     if (!peer.learner) return;
     const { log, membership, options } = this.replica;
-    if (peer.catchUpTo === 0) peer.catchUpTo = log.lastIndex;
-    if (peer.match < peer.catchUpTo) return;
-    peer.catchUpTo = log.lastIndex;
+    if (peer.catchUpIndex === 0) peer.catchUpIndex = log.lastIndex;
+    if (peer.match < peer.catchUpIndex) return;
+    peer.catchUpIndex = log.lastIndex;
     const member = membership.members.find(({ id }) => id === peer.id);
     if (log.lastIndex - peer.match > options.promoteLagMax || member === undefined) return;
-    if (!this.mayChange || this.transferTo !== noReplica) return;
-    this.changeTo({ addVoters: [member], addLearners: [], remove: [] });
+    if (!this.canChangeMembership || this.transferTo !== noReplica) return;
+    this.startMembershipChange({ addVoters: [member], addLearners: [], remove: [] });
   }
 
   // ---- sending and replies
 
   /** Sends pending heartbeats, appends and TimeoutNow. Called once per `ready()`, which batches them. */
   flush(): void {
-    if (this.reads.hasGathered && this.servesReads)
-      this.beginRound(this.quick.choose(this.replication.round + 1));
+    if (this.reads.hasQueued && this.canServeReads)
+      this.beginRound(this.readQuorum.selectPeers(this.replication.round + 1));
     this.replication.flush();
-    this.finishTransfer();
+    this.maybeSendTimeoutNow();
   }
 
   get needsFlush(): boolean {
     return (
-      (this.reads.hasGathered && this.servesReads) ||
-      this.transferIsDue ||
+      (this.reads.hasQueued && this.canServeReads) ||
+      this.isTransferReady ||
       this.replication.needsFlush
     );
   }
 
   onAppendReply(message: AppendReply): void {
-    const advanced = this.replication.onAppendReply(message);
-    if (advanced === undefined) return;
+    const advancedPeer = this.replication.onAppendReply(message);
+    if (advancedPeer === undefined) return;
     this.maybeCommit();
-    this.maybePromote(advanced);
+    this.maybePromote(advancedPeer);
   }
 
   onHeartbeatReply(message: HeartbeatReply): void {
@@ -335,7 +337,7 @@ export class Leader {
     this.confirmRounds();
     // Retry the promotion: the learner may have caught up while another membership change was pending.
     this.maybePromote(peer);
-    this.replication.wake(peer, message.round);
+    this.replication.retransmitIfNeeded(peer, message.round);
   }
 
   // ---- commit
@@ -371,23 +373,23 @@ export class Leader {
    * True once the no-op of this term is committed. Before that, the commit index may lag behind writes that
    * the previous leader acknowledged (thesis §6.4, step 1; R04).
    */
-  get servesReads(): boolean {
-    return this.replica.log.commitIndex >= this.readsFrom;
+  get canServeReads(): boolean {
+    return this.replica.log.commitIndex >= this.readIndexMin;
   }
 
   /** Delays reads until `index` is committed. See `RawNode.serveReadsFrom`. */
   serveReadsFrom(index: LogIndex): void {
-    this.readsFrom = Math.max(this.readsFrom, index);
+    this.readIndexMin = Math.max(this.readIndexMin, index);
   }
 
   /** Starts a read. It is served by the lease if possible, and otherwise by the next heartbeat round. */
-  readIndex(context: string, allowLease: boolean): ReadVerdict {
+  readIndex(context: string, allowLease: boolean): ReadIndexResult {
     const { replica } = this;
     this.wake();
-    if (!this.servesReads) return { kind: 'refused', reason: 'noQuorumYet' };
+    if (!this.canServeReads) return { kind: 'refused', reason: 'noQuorumYet' };
     if (allowLease && this.leaseValid)
       return { kind: 'lease', index: replica.log.commitIndex, term: replica.term };
-    if (this.reads.length >= readsMax) return { kind: 'refused', reason: 'overloaded' };
+    if (this.reads.length >= pendingReadsMax) return { kind: 'refused', reason: 'overloaded' };
     this.reads.add({ context, from: replica.id });
     return { kind: 'pending' };
   }
@@ -398,7 +400,7 @@ export class Leader {
    */
   get leaseValid(): boolean {
     return (
-      this.servesReads && this.transferTo === noReplica && this.lease.isValid(this.replica.now)
+      this.canServeReads && this.transferTo === noReplica && this.lease.isValid(this.replica.now)
     );
   }
 
@@ -406,9 +408,9 @@ export class Leader {
   onReadIndex({ from, context }: ReadIndexRequest): void {
     const { replica } = this;
     if (!isMember(replica.membership, from)) {
-      replica.drop('readOfStranger');
-    } else if (this.servesReads && this.reads.length < readsMax) {
-      replica.pace.hurry();
+      replica.countDropped('readOfStranger');
+    } else if (this.canServeReads && this.reads.length < pendingReadsMax) {
+      replica.commitThrottle.suspend();
       this.reads.add({ context, from });
     } else {
       this.answerRead({ context, from }, undefined);
@@ -432,14 +434,14 @@ export class Leader {
       () => `round ${confirmed} is confirmed before it was sent`,
     );
     this.confirmedRound = confirmed;
-    this.quick.confirm(confirmed, replication.peers);
-    this.lease.roundConfirmed(confirmed);
+    this.readQuorum.confirm(confirmed, replication.peers);
+    this.lease.onRoundConfirmed(confirmed);
     this.reads.confirm(confirmed, (read, index) => {
       this.answerRead(read, index);
     });
   }
 
-  private answerRead({ context, from: to }: WaitingRead, index: LogIndex | undefined): void {
+  private answerRead({ context, from: to }: PendingRead, index: LogIndex | undefined): void {
     const { id: from, term } = this.replica;
     if (to === from) this.replica.readStates.push({ context, index });
     else {
@@ -459,8 +461,8 @@ export class Leader {
    * Rejects the local pending reads when the leader steps down. Reads forwarded by followers get no reply;
    * those followers notice the leader change or time out.
    */
-  loseReads(): void {
-    for (const read of this.reads.takeAll()) {
+  rejectPendingReads(): void {
+    for (const read of this.reads.removeAll()) {
       if (read.from === this.replica.id) this.answerRead(read, undefined);
     }
   }
@@ -473,19 +475,19 @@ export class Leader {
    */
   transferLeadership(to: ReplicaId): boolean {
     const { membership, id } = this.replica;
-    const chosen = to === noReplica ? this.bestFollower() : this.replication.peer(to);
-    if (chosen === undefined || !membership.incoming.includes(chosen.id) || chosen.id === id)
+    const target = to === noReplica ? this.chooseTransferTarget() : this.replication.peer(to);
+    if (target === undefined || !membership.incoming.includes(target.id) || target.id === id)
       return false;
     this.wake();
-    if (this.transferTo === chosen.id) return true;
-    this.transferTo = chosen.id;
+    if (this.transferTo === target.id) return true;
+    this.transferTo = target.id;
     this.transferTicks = 0;
     // An earlier TimeoutNow to the same target may have been lost.
-    this.timeoutNowSent = noReplica;
+    this.timeoutNowSentTo = noReplica;
     return true;
   }
 
-  private bestFollower(): Progress | undefined {
+  private chooseTransferTarget(): Progress | undefined {
     const { incoming } = this.replica.membership;
     let best: Progress | undefined;
     for (const peer of this.replication.peers) {
@@ -501,9 +503,9 @@ export class Leader {
   }
 
   /** True if the transfer target has the whole log and has not been sent TimeoutNow yet. */
-  private get transferIsDue(): boolean {
+  private get isTransferReady(): boolean {
     const { transferTo } = this;
-    if (transferTo === noReplica || this.timeoutNowSent === transferTo) return false;
+    if (transferTo === noReplica || this.timeoutNowSentTo === transferTo) return false;
     return (this.replication.peer(transferTo)?.match ?? -1) >= this.replica.log.lastIndex;
   }
 
@@ -512,16 +514,16 @@ export class Leader {
    * requests even though they still hear from this leader, so the lease ends here, even if the target loses
    * (D03).
    */
-  private finishTransfer(): void {
-    if (!this.transferIsDue) return;
+  private maybeSendTimeoutNow(): void {
+    if (!this.isTransferReady) return;
     const { id: from, term } = this.replica;
     const to = this.transferTo;
-    this.timeoutNowSent = to;
-    this.lease.end();
+    this.timeoutNowSentTo = to;
+    this.lease.revoke();
     this.replica.send({ type: 'timeoutNow', from, to, term, reserved: 0 });
   }
 }
 
-function refused(reason: Refusal): ProposeVerdict {
+function rejectProposal(reason: RejectionReason): ProposeResult {
   return { kind: 'refused', reason };
 }

@@ -82,7 +82,7 @@ export class RaftLog {
     this.windowFirst = state.lastIndex + 1 - state.tail.length;
     for (const entry of state.tail) this.windowBytes += entryBytes(entry);
     this.windowBytesMax = windowBytesMax;
-    this.check();
+    this.assertConsistent();
   }
 
   /** The term of the last entry. For an empty log, it is the snapshot's term, or 0 without a snapshot. */
@@ -114,9 +114,9 @@ export class RaftLog {
    * 1`. A log that contains (index, term) cannot match ours above that index, because terms never decrease
    * along a log (paper §5.3, conflict hints). The cost is O(terms in the log).
    */
-  lastAtOrBelowTerm(index: LogIndex, term: Term): LogIndex {
+  findConflictByTerm(index: LogIndex, term: Term): LogIndex {
     let at = Math.min(index, this.lastIndex);
-    while (at >= this.firstIndex && this.terms.at(at) > term) at = this.terms.startOf(at) - 1;
+    while (at >= this.firstIndex && this.terms.at(at) > term) at = this.terms.findRunStart(at) - 1;
     return Math.max(at, this.firstIndex - 1);
   }
 
@@ -213,7 +213,7 @@ export class RaftLog {
   }
 
   /** Last index that may be handed out to be applied now. */
-  get appliable(): LogIndex {
+  get applicableIndex(): LogIndex {
     return Math.min(this.commitIndex, this.persistedIndex);
   }
 
@@ -307,10 +307,10 @@ export class RaftLog {
    * that catches up commits much faster than it applies, and its memory must stay bounded.
    */
   private evict(): void {
-    const keep = Math.min(this.persistedIndex, this.nextToPersist - 1, this.commitIndex);
+    const evictableIndex = Math.min(this.persistedIndex, this.nextToPersist - 1, this.commitIndex);
     let first = this.windowFirst;
     let bytes = this.windowBytes;
-    while (bytes > this.windowBytesMax && first <= keep) {
+    while (bytes > this.windowBytesMax && first <= evictableIndex) {
       const entry = this.window[first - this.windowFirst];
       if (entry === undefined) break;
       bytes -= entryBytes(entry);
@@ -333,7 +333,7 @@ export class RaftLog {
   }
 
   /** Asserts that the restored indexes are consistent. Log recovery should have caught any violation. */
-  private check(): void {
+  private assertConsistent(): void {
     const { firstIndex, lastIndex, commitIndex, appliedIndex } = this;
     assert(
       firstIndex >= 1 && lastIndex >= firstIndex - 1,

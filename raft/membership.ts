@@ -18,18 +18,21 @@ const version = 1;
 
 const byId = (a: ReplicaId, b: ReplicaId): number => a - b;
 
-function sorted(ids: Iterable<ReplicaId>): readonly ReplicaId[] {
+function sortUniqueIds(ids: Iterable<ReplicaId>): readonly ReplicaId[] {
   return [...new Set(ids)].sort(byId);
 }
 
 /**
  * Completes a membership with the node of each replica that it names. `knownMembers` may list more replicas.
  */
-function build(fields: Omit<Membership, 'members'>, places: Iterable<Member>): Membership {
+function buildMembership(
+  fields: Omit<Membership, 'members'>,
+  knownMembers: Iterable<Member>,
+): Membership {
   const { incoming, outgoing, learners, learnersNext } = fields;
-  const wanted = sorted([...incoming, ...outgoing, ...learners, ...learnersNext]);
-  const nodes = new Map([...places].map((member) => [member.id, member.node]));
-  const members = wanted.map((id) => {
+  const ids = sortUniqueIds([...incoming, ...outgoing, ...learners, ...learnersNext]);
+  const nodes = new Map([...knownMembers].map((member) => [member.id, member.node]));
+  const members = ids.map((id) => {
     const node = nodes.get(id);
     assert(node !== undefined, () => `membership: replica ${id} has no node`);
     return { id, node };
@@ -38,15 +41,15 @@ function build(fields: Omit<Membership, 'members'>, places: Iterable<Member>): M
 }
 
 /** Creates a non-joint membership. The members may be in any order, but must be distinct. */
-export function membershipOf(
+export function createMembership(
   voters: readonly Member[],
   learners: readonly Member[] = [],
 ): Membership {
-  return build(
+  return buildMembership(
     {
-      incoming: sorted(voters.map((member) => member.id)),
+      incoming: sortUniqueIds(voters.map((member) => member.id)),
       outgoing: [],
-      learners: sorted(learners.map((member) => member.id)),
+      learners: sortUniqueIds(learners.map((member) => member.id)),
       learnersNext: [],
       autoLeave: false,
     },
@@ -70,7 +73,7 @@ export function isMember(membership: Membership, id: ReplicaId): boolean {
 }
 
 /** A requested membership change. Members that it does not name keep their role. */
-export interface Change {
+export interface MemberChanges {
   readonly addVoters: readonly Member[];
   readonly addLearners: readonly Member[];
   readonly remove: readonly ReplicaId[];
@@ -81,28 +84,31 @@ export interface Change {
  * change. A learner in `addVoters` is promoted. Returns undefined if the membership is already joint, or if
  * the change names an unknown replica, leaves no voter or changes nothing.
  */
-export function enterChange(membership: Membership, change: Change): Membership | undefined {
+export function enterChange(membership: Membership, change: MemberChanges): Membership | undefined {
   if (isJoint(membership)) return undefined;
   const { addVoters, addLearners, remove } = change;
-  const known = (id: ReplicaId): boolean => isMember(membership, id);
+  const isKnown = (id: ReplicaId): boolean => isMember(membership, id);
   // A replica id is bound to one node; a replica on another node needs a new id (D01).
-  const moves = ({ id, node }: Member): boolean =>
+  const changesNode = ({ id, node }: Member): boolean =>
     membership.members.some((member) => member.id === id && member.node !== node);
-  if (addVoters.some(moves)) return undefined;
-  if (!remove.every(known) || addLearners.some(({ id }) => known(id))) return undefined;
+  if (addVoters.some(changesNode)) return undefined;
+  if (!remove.every(isKnown) || addLearners.some(({ id }) => isKnown(id))) return undefined;
   const removed = new Set(remove);
   const promoted = new Set(addVoters.map(({ id }) => id));
   if ([...promoted].some((id) => removed.has(id) || membership.incoming.includes(id)))
     return undefined;
   if (addLearners.some(({ id }) => promoted.has(id))) return undefined;
-  const incoming = sorted([...membership.incoming.filter((id) => !removed.has(id)), ...promoted]);
-  const learners = sorted([
+  const incoming = sortUniqueIds([
+    ...membership.incoming.filter((id) => !removed.has(id)),
+    ...promoted,
+  ]);
+  const learners = sortUniqueIds([
     ...membership.learners.filter((id) => !removed.has(id) && !promoted.has(id)),
     ...addLearners.map(({ id }) => id),
   ]);
   // A group without voters could never commit another change.
   if (incoming.length === 0) return undefined;
-  const places = [...membership.members, ...addVoters, ...addLearners];
+  const knownMembers = [...membership.members, ...addVoters, ...addLearners];
   const sameVoters =
     incoming.length === membership.incoming.length &&
     incoming.every((id) => membership.incoming.includes(id));
@@ -111,14 +117,17 @@ export function enterChange(membership: Membership, change: Change): Membership 
   }
   // Learners are in no quorum: adding or removing them changes no majority and needs no joint step.
   const outgoing = sameVoters ? [] : membership.incoming;
-  return build({ incoming, outgoing, learners, learnersNext: [], autoLeave: !sameVoters }, places);
+  return buildMembership(
+    { incoming, outgoing, learners, learnersNext: [], autoLeave: !sameVoters },
+    knownMembers,
+  );
 }
 
 /** Returns the configuration that follows a joint one, in which only the incoming voters vote. */
 export function leaveJoint(membership: Membership): Membership {
   assert(isJoint(membership), () => 'only a joint configuration can be left');
-  const learners = sorted([...membership.learners, ...membership.learnersNext]);
-  return build(
+  const learners = sortUniqueIds([...membership.learners, ...membership.learnersNext]);
+  return buildMembership(
     { incoming: membership.incoming, outgoing: [], learners, learnersNext: [], autoLeave: false },
     membership.members,
   );
@@ -138,22 +147,22 @@ export function encodeMembership(membership: Membership): Uint8Array {
   view.setUint8(0, version);
   view.setUint8(1, membership.autoLeave ? 1 : 0);
   let at = 2;
-  const put32 = (value: number): void => {
+  const writeUint32 = (value: number): void => {
     view.setUint32(at, value);
     at += 4;
   };
-  const putCount = (length: number): void => {
+  const writeCount = (length: number): void => {
     view.setUint16(at, length);
     at += 2;
   };
   for (const list of lists) {
-    putCount(list.length);
-    for (const id of list) put32(id);
+    writeCount(list.length);
+    for (const id of list) writeUint32(id);
   }
-  putCount(members.length);
+  writeCount(members.length);
   for (const { id, node } of members) {
-    put32(id);
-    put32(node);
+    writeUint32(id);
+    writeUint32(node);
   }
   return bytes;
 }
@@ -165,22 +174,22 @@ export function decodeMembership(bytes: Uint8Array): Membership {
   const flags = view.getUint8(1);
   if (flags > 1) throw new RangeError(`membership flags ${flags}`);
   let at = 2;
-  const take32 = (): number => ((at += 4), view.getUint32(at - 4));
-  const takeCount = (): number => ((at += 2), view.getUint16(at - 2));
-  const takeIds = (): readonly ReplicaId[] => {
-    const ids = Array.from({ length: takeCount() }, () => replicaId(take32()));
+  const readUint32 = (): number => ((at += 4), view.getUint32(at - 4));
+  const readCount = (): number => ((at += 2), view.getUint16(at - 2));
+  const readIds = (): readonly ReplicaId[] => {
+    const ids = Array.from({ length: readCount() }, () => replicaId(readUint32()));
     if (ids.some((id, n) => n > 0 && id <= (ids[n - 1] ?? 0))) {
       throw new RangeError('membership lists ascend without duplicates');
     }
     return ids;
   };
-  const [incoming, outgoing, learners, learnersNext] = [takeIds(), takeIds(), takeIds(), takeIds()];
-  const members = Array.from({ length: takeCount() }, () => ({
-    id: replicaId(take32()),
-    node: nodeId(take32()),
+  const [incoming, outgoing, learners, learnersNext] = [readIds(), readIds(), readIds(), readIds()];
+  const members = Array.from({ length: readCount() }, () => ({
+    id: replicaId(readUint32()),
+    node: nodeId(readUint32()),
   }));
   if (at !== bytes.length) throw new RangeError('membership has trailing bytes');
-  const named = sorted([...incoming, ...outgoing, ...learners, ...learnersNext]);
+  const named = sortUniqueIds([...incoming, ...outgoing, ...learners, ...learnersNext]);
   if (named.length !== members.length || named.some((id, n) => members[n]?.id !== id)) {
     throw new RangeError('membership names a replica without a node, or a node without a replica');
   }

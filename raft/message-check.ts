@@ -14,95 +14,114 @@ import { EntryKind, type Entry, type LogIndex, type Term } from './types.js';
 const contextLengthMax = 256;
 const idMax = 0xffff_ffff;
 
-const isCount = (value: number): boolean => Number.isSafeInteger(value) && value >= 0;
-const isId = (value: number): boolean => isCount(value) && value >= 1 && value <= idMax;
+const isNonNegativeInteger = (value: number): boolean => Number.isSafeInteger(value) && value >= 0;
+const isValidId = (value: number): boolean =>
+  isNonNegativeInteger(value) && value >= 1 && value <= idMax;
 const isBoolean = (value: unknown): boolean => typeof value === 'boolean';
 
 /** Checks an (index, term) pair. The term must be 0 if and only if the index is 0. */
-function isPlace(place: { readonly index: LogIndex; readonly term: Term }): boolean {
-  return isCount(place.index) && isCount(place.term) && (place.index === 0) === (place.term === 0);
+function isValidEntryId(entryId: { readonly index: LogIndex; readonly term: Term }): boolean {
+  return (
+    isNonNegativeInteger(entryId.index) &&
+    isNonNegativeInteger(entryId.term) &&
+    (entryId.index === 0) === (entryId.term === 0)
+  );
 }
 
 /** Returns true if a correct member could have sent this message. The cost is linear in its size. */
 export function isWellFormed(message: Message): boolean {
-  if (!isCount(message.term) || !isId(message.from)) return false;
+  if (!isNonNegativeInteger(message.term) || !isValidId(message.from)) return false;
   // The only message that a replica sends to itself is its own vote, once that is durable (D02).
   if (message.from === message.to && message.type !== 'voteReply') return false;
   switch (message.type) {
     case 'vote':
     case 'preVote':
-      return isVoteRequest(message);
+      return isValidVoteRequest(message);
     case 'voteReply':
     case 'preVoteReply':
       return isBoolean(message.granted);
     case 'append':
-      return isAppend(message);
+      return isValidAppend(message);
     case 'appendReply':
       return (
-        isCount(message.index) &&
-        isCount(message.hintIndex) &&
-        isCount(message.hintTerm) &&
+        isNonNegativeInteger(message.index) &&
+        isNonNegativeInteger(message.hintIndex) &&
+        isNonNegativeInteger(message.hintTerm) &&
         isBoolean(message.rejected)
       );
     case 'heartbeat':
-      return isCount(message.commit) && isCount(message.round) && isBoolean(message.quiet);
+      return (
+        isNonNegativeInteger(message.commit) &&
+        isNonNegativeInteger(message.round) &&
+        isBoolean(message.quiet)
+      );
     case 'heartbeatReply':
-      return isCount(message.round);
+      return isNonNegativeInteger(message.round);
     case 'snapshot':
-      return isSnapshot(message);
+      return isValidSnapshot(message);
     case 'timeoutNow':
       return true;
     case 'readIndex':
-      return isContext(message.context);
+      return isValidContext(message.context);
     case 'readIndexReply':
-      return isContext(message.context) && isCount(message.index) && isBoolean(message.refused);
+      return (
+        isValidContext(message.context) &&
+        isNonNegativeInteger(message.index) &&
+        isBoolean(message.refused)
+      );
     default:
       return false;
   }
 }
 
 /** Checks a vote request. The candidate's last entry cannot have a term above that of the campaign. */
-function isVoteRequest({ lastIndex, lastTerm, term, transfer }: VoteRequest): boolean {
-  return isPlace({ index: lastIndex, term: lastTerm }) && lastTerm <= term && isBoolean(transfer);
+function isValidVoteRequest({ lastIndex, lastTerm, term, transfer }: VoteRequest): boolean {
+  return (
+    isValidEntryId({ index: lastIndex, term: lastTerm }) && lastTerm <= term && isBoolean(transfer)
+  );
 }
 
-function isContext(context: unknown): boolean {
+function isValidContext(context: unknown): boolean {
   return typeof context === 'string' && context.length > 0 && context.length <= contextLengthMax;
 }
 
 /**
  * Checks that entries are contiguous from prevIndex + 1, with non-decreasing terms from 1 up to the sender's.
  */
-function isAppend({ prevIndex, prevTerm, commit, entries, term }: AppendRequest): boolean {
-  if (!isPlace({ index: prevIndex, term: prevTerm }) || prevTerm > term) return false;
-  if (!isCount(commit) || !Array.isArray(entries)) return false;
+function isValidAppend({ prevIndex, prevTerm, commit, entries, term }: AppendRequest): boolean {
+  if (!isValidEntryId({ index: prevIndex, term: prevTerm }) || prevTerm > term) return false;
+  if (!isNonNegativeInteger(commit) || !Array.isArray(entries)) return false;
   let index = prevIndex;
   let last = prevTerm;
   for (const entry of entries as readonly Entry[]) {
     index++;
-    if (entry.index !== index || !isCount(entry.term) || entry.term < Math.max(last, 1))
+    if (
+      entry.index !== index ||
+      !isNonNegativeInteger(entry.term) ||
+      entry.term < Math.max(last, 1)
+    )
       return false;
-    if (entry.term > term || !isContent(entry)) return false;
+    if (entry.term > term || !isValidEntryData(entry)) return false;
     last = entry.term;
   }
   return true;
 }
 
-function isContent({ kind, data }: Entry): boolean {
+function isValidEntryData({ kind, data }: Entry): boolean {
   if (!(data instanceof Uint8Array)) return false;
   switch (kind) {
     case EntryKind.noop:
     case EntryKind.command:
       return true;
     case EntryKind.membership:
-      return isMembership(data);
+      return isValidMembership(data);
     default:
       return false;
   }
 }
 
 /** Checks that the bytes decode to a membership with at least one voter. */
-function isMembership(bytes: Uint8Array): boolean {
+function isValidMembership(bytes: Uint8Array): boolean {
   try {
     return decodeMembership(bytes).incoming.length > 0;
   } catch {
@@ -112,9 +131,9 @@ function isMembership(bytes: Uint8Array): boolean {
 }
 
 /** Checks that the snapshot has index 1 or more, and the membership of that index or of an earlier one. */
-function isSnapshot({ snapshot, term }: SnapshotRequest): boolean {
+function isValidSnapshot({ snapshot, term }: SnapshotRequest): boolean {
   const { membership } = snapshot;
-  if (!isPlace(snapshot) || snapshot.index === 0 || snapshot.term > term) return false;
-  if (!isCount(membership.index) || membership.index > snapshot.index) return false;
-  return isMembership(encodeMembership(membership.membership));
+  if (!isValidEntryId(snapshot) || snapshot.index === 0 || snapshot.term > term) return false;
+  if (!isNonNegativeInteger(membership.index) || membership.index > snapshot.index) return false;
+  return isValidMembership(encodeMembership(membership.membership));
 }

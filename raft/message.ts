@@ -10,7 +10,7 @@
  */
 import type { Entry, LogIndex, ReplicaId, SnapshotMeta, Term } from './types.js';
 
-interface Head<T extends string> {
+interface MessageHeader<T extends string> {
   readonly type: T;
   readonly from: ReplicaId;
   readonly to: ReplicaId;
@@ -19,7 +19,7 @@ interface Head<T extends string> {
 }
 
 /** RequestVote (paper, figure 2), or its pre-vote form, which raises no term (thesis §9.6). */
-export interface VoteRequest extends Head<'vote' | 'preVote'> {
+export interface VoteRequest extends MessageHeader<'vote' | 'preVote'> {
   readonly lastIndex: LogIndex;
   readonly lastTerm: Term;
   /** True if the old leader requested this campaign. Voters then ignore that leader's lease. */
@@ -30,12 +30,12 @@ export interface VoteRequest extends Head<'vote' | 'preVote'> {
  * Reply to a vote or pre-vote request. A denied pre-vote carries the voter's term, a granted one the
  * requested term.
  */
-export interface VoteReply extends Head<'voteReply' | 'preVoteReply'> {
+export interface VoteReply extends MessageHeader<'voteReply' | 'preVoteReply'> {
   readonly granted: boolean;
 }
 
 /** AppendEntries (paper, figure 2). An empty append probes the follower or updates its commit index. */
-export interface AppendRequest extends Head<'append'> {
+export interface AppendRequest extends MessageHeader<'append'> {
   readonly prevIndex: LogIndex;
   readonly prevTerm: Term;
   readonly commit: LogIndex;
@@ -50,7 +50,7 @@ export interface AppendRequest extends Head<'append'> {
  * A rejection with `index` 0 requests a snapshot; no real conflict can occur at index 0. A follower sends it
  * when its state machine is damaged or partly restored, which log entries cannot repair (D13, D15).
  */
-export interface AppendReply extends Head<'appendReply'> {
+export interface AppendReply extends MessageHeader<'appendReply'> {
   readonly index: LogIndex;
   readonly rejected: boolean;
   readonly hintIndex: LogIndex;
@@ -58,7 +58,7 @@ export interface AppendReply extends Head<'appendReply'> {
 }
 
 /** Keeps followers from campaigning. Replies to `round` confirm leadership for the reads of that round. */
-export interface Heartbeat extends Head<'heartbeat'> {
+export interface Heartbeat extends MessageHeader<'heartbeat'> {
   /** min(receiver's match index, commit index), which the receiver can adopt without a consistency check. */
   readonly commit: LogIndex;
   readonly round: number;
@@ -71,7 +71,7 @@ export interface Heartbeat extends Head<'heartbeat'> {
  * this leader after that round began. Round 0 with a higher term tells a stale leader to step down; no
  * heartbeat has round 0.
  */
-export interface HeartbeatReply extends Head<'heartbeatReply'> {
+export interface HeartbeatReply extends MessageHeader<'heartbeatReply'> {
   readonly round: number;
 }
 
@@ -79,7 +79,7 @@ export interface HeartbeatReply extends Head<'heartbeatReply'> {
  * InstallSnapshot (paper, figure 13). This message carries only the metadata; the driver transfers the
  * snapshot data separately.
  */
-export interface SnapshotRequest extends Head<'snapshot'> {
+export interface SnapshotRequest extends MessageHeader<'snapshot'> {
   readonly snapshot: SnapshotMeta;
 }
 
@@ -87,7 +87,7 @@ export interface SnapshotRequest extends Head<'snapshot'> {
  * Tells an up-to-date follower to campaign immediately, for a leadership transfer (thesis §3.10). The
  * leader's lease ends when it sends this message, whatever the result of the campaign (D03).
  */
-export interface TimeoutNow extends Head<'timeoutNow'> {
+export interface TimeoutNow extends MessageHeader<'timeoutNow'> {
   readonly reserved: 0;
 }
 
@@ -95,7 +95,7 @@ export interface TimeoutNow extends Head<'timeoutNow'> {
  * A follower's request for a read index. The leader replies once it has confirmed its leadership (thesis
  * §6.4).
  */
-export interface ReadIndexRequest extends Head<'readIndex'> {
+export interface ReadIndexRequest extends MessageHeader<'readIndex'> {
   /** Identifies the read. A replica never reuses a context, not even for a retry or after a restart. */
   readonly context: string;
 }
@@ -104,7 +104,7 @@ export interface ReadIndexRequest extends Head<'readIndex'> {
  * Reply to a read index request. It has `refused` set and index 0 if the replica is not leader or cannot
  * serve reads yet.
  */
-export interface ReadIndexReply extends Head<'readIndexReply'> {
+export interface ReadIndexReply extends MessageHeader<'readIndexReply'> {
   readonly context: string;
   readonly index: LogIndex;
   readonly refused: boolean;

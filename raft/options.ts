@@ -102,7 +102,7 @@ export interface MembershipChange {
  * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are temporary.
  *   `staleMembership` needs a recomputed change (D06). `tooLarge` and `invalidMembership` are permanent.
  */
-export type ProposeVerdict =
+export type ProposeResult =
   | { readonly kind: 'appended'; readonly term: Term; readonly index: LogIndex }
   | { readonly kind: 'notLeader'; readonly leader: ReplicaId }
   | {
@@ -117,7 +117,7 @@ export type ProposeVerdict =
     };
 
 /** The immediate result of `readIndex`. No read state follows after `refused` or `notLeader`. */
-export type ReadVerdict =
+export type ReadIndexResult =
   /** The read index will arrive in `Ready.readStates` under the same context. */
   | { readonly kind: 'pending' }
   /** The lease is valid: read at this index, then check `leaseValid(term)` again before replying. */
@@ -129,7 +129,7 @@ export type ReadVerdict =
 export type Role = 'follower' | 'preCandidate' | 'candidate' | 'leader';
 
 /** A copy of the leader's replication progress for one member. */
-export interface ProgressView {
+export interface ProgressStatus {
   readonly id: ReplicaId;
   readonly match: LogIndex;
   readonly next: LogIndex;
@@ -161,7 +161,7 @@ export interface RaftStatus {
   /** True if this replica believes that the group is quiet (idle, without heartbeats). */
   readonly quiet: boolean;
   /** The replication progress of the other members. It is empty unless this replica is leader. */
-  readonly progress: readonly ProgressView[];
+  readonly progress: readonly ProgressStatus[];
   /** The number of dropped messages, by reason. */
   readonly dropped: Readonly<Record<string, number>>;
 }

@@ -29,7 +29,7 @@ export class Progress {
   next: LogIndex;
   state: 'probe' | 'replicate' | 'snapshot' = 'probe';
   /** True while a probe is in flight. An unanswered probe is repeated after the next heartbeat round. */
-  probing = false;
+  probeInFlight = false;
   /** The heartbeat round in which the last probe was sent. */
   probeRound = 0;
   /** True while entries for this follower are being read from disk. */
@@ -39,10 +39,10 @@ export class Progress {
   /** The highest heartbeat round that the follower has acknowledged in this term. */
   round = 0;
   /** The leader's last index when this learner's current catch-up round began (thesis §4.2.1). */
-  catchUpTo: LogIndex = 0;
+  catchUpIndex: LogIndex = 0;
   /** The unacknowledged appends in the `replicate` state, ordered by their last index. */
-  private readonly flying: { readonly last: LogIndex; readonly bytes: number }[] = [];
-  private flyingBytes = 0;
+  private readonly inflights: { readonly last: LogIndex; readonly bytes: number }[] = [];
+  private inflightBytes = 0;
 
   constructor(id: ReplicaId, next: LogIndex, learner: boolean) {
     this.id = id;
@@ -56,28 +56,28 @@ export class Progress {
    */
   isPaused(messagesMax: number, bytesMax: number): boolean {
     if (this.fetching || this.state === 'snapshot') return true;
-    if (this.state === 'probe') return this.probing;
-    return this.flying.length >= messagesMax || this.flyingBytes >= bytesMax;
+    if (this.state === 'probe') return this.probeInFlight;
+    return this.inflights.length >= messagesMax || this.inflightBytes >= bytesMax;
   }
 
   /** Records a sent append and advances `next` optimistically. A probe does not advance `next`. */
-  sent(last: LogIndex, bytes: number): void {
+  recordSent(last: LogIndex, bytes: number): void {
     if (this.state === 'probe') {
-      this.probing = true;
+      this.probeInFlight = true;
       return;
     }
     this.next = last + 1;
-    this.flying.push({ last, bytes });
-    this.flyingBytes += bytes;
+    this.inflights.push({ last, bytes });
+    this.inflightBytes += bytes;
   }
 
   /**
    * Records an acknowledgement up to `index`, and returns true if it advanced `match`. Late or duplicate
    * replies never lower `match`, because a replica does not lose durable entries under the same id (D01).
    */
-  acknowledged(index: LogIndex): boolean {
-    while (this.flying.length > 0 && (this.flying[0]?.last ?? 0) <= index) {
-      this.flyingBytes -= this.flying.shift()?.bytes ?? 0;
+  recordAcknowledged(index: LogIndex): boolean {
+    while (this.inflights.length > 0 && (this.inflights[0]?.last ?? 0) <= index) {
+      this.inflightBytes -= this.inflights.shift()?.bytes ?? 0;
     }
     this.next = Math.max(this.next, index + 1);
     if (index <= this.match) return false;
@@ -87,28 +87,28 @@ export class Progress {
 
   /** Switches to probing at `next`, but never at or below `match`. Appends in flight are treated as lost. */
   becomeProbe(next: LogIndex): void {
-    this.clear();
+    this.resetInflights();
     this.state = 'probe';
     this.next = Math.max(next, this.match + 1);
-    this.probing = false;
+    this.probeInFlight = false;
   }
 
   /** Switches to pipelined replication after the matching index has been found. */
   becomeReplicate(): void {
-    this.clear();
+    this.resetInflights();
     this.state = 'replicate';
     this.next = this.match + 1;
   }
 
   /** Pauses appends until the follower has received a snapshot. Heartbeats continue. */
   becomeSnapshot(): void {
-    this.clear();
+    this.resetInflights();
     this.state = 'snapshot';
   }
 
-  private clear(): void {
-    this.flying.length = 0;
-    this.flyingBytes = 0;
+  private resetInflights(): void {
+    this.inflights.length = 0;
+    this.inflightBytes = 0;
     this.fetching = false;
   }
 }

@@ -9,15 +9,15 @@
 import type { RaftOptions } from './options.js';
 import type { Progress } from './progress.js';
 
-const unansweredMax = 2;
+const unconfirmedRoundsMax = 2;
 
-export class QuickQuorum {
+export class ReadQuorumSelector {
   private readonly options: RaftOptions;
-  private peers: readonly Progress[] = [];
+  private fastestPeers: readonly Progress[] = [];
   /** The number of heartbeat rounds started for reads in this tick. */
-  private rounds = 0;
+  private roundsThisTick = 0;
   /** The last round that was sent to only a subset of the followers. */
-  private narrowRound = 0;
+  private lastPartialRound = 0;
   private confirmedRound = 0;
 
   constructor(options: RaftOptions) {
@@ -25,25 +25,28 @@ export class QuickQuorum {
   }
 
   /** Returns the followers to contact in this round, or undefined to contact all. */
-  choose(round: number): readonly Progress[] | undefined {
+  selectPeers(round: number): readonly Progress[] | undefined {
     const { busyAfter = Infinity } = this.options;
-    if (++this.rounds <= busyAfter || round - 1 - this.confirmedRound > unansweredMax)
+    if (
+      ++this.roundsThisTick <= busyAfter ||
+      round - 1 - this.confirmedRound > unconfirmedRoundsMax
+    )
       return undefined;
-    this.narrowRound = round;
-    return this.peers;
+    this.lastPartialRound = round;
+    return this.fastestPeers;
   }
 
   /** Records that a quorum has confirmed `round`, and remembers which followers replied. */
-  confirm(round: number, all: readonly Progress[]): void {
+  confirm(round: number, allPeers: readonly Progress[]): void {
     this.confirmedRound = round;
-    this.peers = all.filter((peer) => peer.round >= round);
+    this.fastestPeers = allPeers.filter((peer) => peer.round >= round);
   }
 
   /** Starts a new tick. Returns true if a partial round is unconfirmed, so all followers must be contacted. */
   tick(): boolean {
-    const isOverdue = this.narrowRound > this.confirmedRound;
-    this.rounds = 0;
-    this.narrowRound = 0;
+    const isOverdue = this.lastPartialRound > this.confirmedRound;
+    this.roundsThisTick = 0;
+    this.lastPartialRound = 0;
     return isOverdue;
   }
 }

@@ -12,10 +12,13 @@ import type { Membership, ReplicaId } from './types.js';
 export type VoteResult = 'won' | 'lost' | 'pending';
 
 /** A reusable sort buffer. Sorting a fresh copy for each acknowledgement was 7 times slower. */
-const scratch: number[] = [];
+const sortBuffer: number[] = [];
 
 /** The highest number that more than half of the voters have reached or passed. */
-function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) => number): number {
+function computeMajorityValue(
+  voters: readonly ReplicaId[],
+  reached: (id: ReplicaId) => number,
+): number {
   const count = voters.length;
   // An empty voter set (the outgoing set of a non-joint configuration) imposes no limit.
   if (count === 0) return Infinity;
@@ -24,14 +27,14 @@ function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) 
     // Insertion sort, descending: groups have a handful of members.
     const value = id === undefined ? 0 : reached(id);
     let at = n;
-    while (at > 0 && (scratch[at - 1] ?? 0) < value) {
-      scratch[at] = scratch[at - 1] ?? 0;
+    while (at > 0 && (sortBuffer[at - 1] ?? 0) < value) {
+      sortBuffer[at] = sortBuffer[at - 1] ?? 0;
       at--;
     }
-    scratch[at] = value;
+    sortBuffer[at] = value;
   }
   // In descending order, the value at position floor(count / 2) is the lowest one within a majority.
-  return scratch[count >> 1] ?? 0;
+  return sortBuffer[count >> 1] ?? 0;
 }
 
 /**
@@ -40,14 +43,14 @@ function majorityReached(voters: readonly ReplicaId[], reached: (id: ReplicaId) 
  * are not counted.
  */
 export function committedIndex(membership: Membership, reached: (id: ReplicaId) => number): number {
-  const incoming = majorityReached(membership.incoming, reached);
-  const outgoing = majorityReached(membership.outgoing, reached);
+  const incoming = computeMajorityValue(membership.incoming, reached);
+  const outgoing = computeMajorityValue(membership.outgoing, reached);
   const both = Math.min(incoming, outgoing);
   return both === Infinity ? 0 : both;
 }
 
 /** Tallies one voter set. The result is final as soon as the missing votes cannot change it. */
-function majorityVote(
+function tallyMajority(
   voters: readonly ReplicaId[],
   vote: (id: ReplicaId) => boolean | undefined,
 ): VoteResult {
@@ -55,9 +58,9 @@ function majorityVote(
   let granted = 0;
   let missing = 0;
   for (const id of voters) {
-    const answer = vote(id);
-    if (answer === undefined) missing++;
-    else if (answer) granted++;
+    const ballot = vote(id);
+    if (ballot === undefined) missing++;
+    else if (ballot) granted++;
   }
   const majority = (voters.length >> 1) + 1;
   if (granted >= majority) return 'won';
@@ -72,8 +75,8 @@ export function voteResult(
   membership: Membership,
   vote: (id: ReplicaId) => boolean | undefined,
 ): VoteResult {
-  const incoming = majorityVote(membership.incoming, vote);
-  const outgoing = majorityVote(membership.outgoing, vote);
+  const incoming = tallyMajority(membership.incoming, vote);
+  const outgoing = tallyMajority(membership.outgoing, vote);
   if (incoming === 'lost' || outgoing === 'lost') return 'lost';
   return incoming === 'won' && outgoing === 'won' ? 'won' : 'pending';
 }

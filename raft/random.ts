@@ -11,7 +11,7 @@ export class Random {
   }
 
   /** Returns a random integer from 0 to `bound - 1`. */
-  below(bound: number): number {
+  nextInt(bound: number): number {
     this.state = (this.state + 0x6d2b79f5) >>> 0;
     let mixed = this.state;
     mixed = Math.imul(mixed ^ (mixed >>> 15), mixed | 1);

@@ -9,14 +9,14 @@
  * leader steps down if either stalls.
  */
 import { assert } from './assert.js';
-import { Core } from './core.js';
+import { RaftCore } from './core.js';
 import type { Message } from './message.js';
 import type {
   MembershipChange,
-  ProposeVerdict,
+  ProposeResult,
   RaftOptions,
   RaftStatus,
-  ReadVerdict,
+  ReadIndexResult,
   RestoredState,
 } from './options.js';
 export type * from './options.js';
@@ -47,7 +47,7 @@ const applyBytesMax = 64 * 1024;
  */
 export class RawNode {
   private readonly replica: Replica;
-  private readonly core: Core;
+  private readonly core: RaftCore;
   /** True while a persist batch is in flight. Meanwhile the next batch accumulates (group commit). */
   private persisting = false;
   /** The tick at which the persist batch in flight was handed to the driver. */
@@ -66,7 +66,7 @@ export class RawNode {
   constructor(options: RaftOptions, state: RestoredState) {
     checkOptions(options);
     this.replica = new Replica(options, state);
-    this.core = new Core(this.replica);
+    this.core = new RaftCore(this.replica);
   }
 
   /** True if this replica believes that it is leader. A deposed leader may too; only `readIndex` proves it. */
@@ -85,8 +85,8 @@ export class RawNode {
   }
 
   /** An acknowledged index that this replica's disk has lost, or 0. If set, the driver must stop. */
-  get forgottenIndex(): LogIndex {
-    return this.replica.forgottenIndex;
+  get lostAcknowledgedIndex(): LogIndex {
+    return this.replica.lostAcknowledgedIndex;
   }
 
   /** The current term. It never decreases, and may not be durable yet. */
@@ -145,7 +145,7 @@ export class RawNode {
    * Starts a pre-vote as if the election timeout had expired. A newly bootstrapped group uses this to elect
    * its first leader without waiting.
    */
-  rehearseCampaign(): void {
+  campaignWithPreVote(): void {
     this.core.campaign('preCandidate', false);
   }
 
@@ -155,7 +155,7 @@ export class RawNode {
    * may still be truncated; it is committed only when it appears in `Ready.committed` with the same term
    * (D04). The caller must not modify `payload` afterwards.
    */
-  propose(payload: Uint8Array): ProposeVerdict {
+  propose(payload: Uint8Array): ProposeResult {
     const { role } = this.core;
     return role.kind === 'leader'
       ? role.propose(payload)
@@ -167,7 +167,7 @@ export class RawNode {
    * and is complete when a non-joint membership is committed. Completion needs a quorum of both the old and
    * the new voters.
    */
-  proposeMembership(change: MembershipChange): ProposeVerdict {
+  proposeMembership(change: MembershipChange): ProposeResult {
     const { role } = this.core;
     return role.kind === 'leader'
       ? role.proposeMembership(change)
@@ -182,7 +182,7 @@ export class RawNode {
    * `context` has 1 to 256 characters and must never be reused on this replica (D08), or a late reply could
    * release a read at a stale index. With `allowLease` false, leadership is always confirmed by heartbeats.
    */
-  readIndex(context: string, allowLease = true): ReadVerdict {
+  readIndex(context: string, allowLease = true): ReadIndexResult {
     return this.core.readIndex(context, allowLease);
   }
 
@@ -199,7 +199,7 @@ export class RawNode {
    * (R30), so a stall starts no election and does not make the disk look hung. Call this before every use of
    * the lease. Throws RaftInvariantError unless `ticks` is a non-negative integer.
    */
-  elapse(ticks: number): void {
+  reportMissedTicks(ticks: number): void {
     assert(
       Number.isInteger(ticks) && ticks >= 0,
       () => `elapsed ticks must be a count, got ${ticks}`,
@@ -225,7 +225,7 @@ export class RawNode {
 
   /** Returns the membership in effect at an applied index, for the metadata of a snapshot. */
   membershipAt(index: LogIndex): MembershipAt {
-    return this.replica.membershipBefore(index);
+    return this.replica.findMembershipAt(index);
   }
 
   /** The current membership, which may be uncommitted. */
@@ -281,13 +281,13 @@ export class RawNode {
     if (replica.messages.length > 0 || replica.readStates.length > 0 || replica.fetches.length > 0)
       return true;
     if (replica.snapshotsWanted.length > 0 || replica.restore !== undefined) return true;
-    if (!this.persisting && this.hasToPersist()) return true;
-    if (this.hasToApply()) return true;
+    if (!this.persisting && this.hasPendingPersist()) return true;
+    if (this.hasEntriesToApply()) return true;
     return role.kind === 'leader' && role.needsFlush;
   }
 
   /** Returns true if a persist batch is due. A new commit index alone is only a hint and not worth a sync. */
-  private hasToPersist(): boolean {
+  private hasPendingPersist(): boolean {
     const { replica } = this;
     return (
       replica.hardStateChanged ||
@@ -301,14 +301,14 @@ export class RawNode {
    * Returns true if committed entries can be handed out. That needs a usable state machine, no apply batch in
    * flight, and entries that are durable locally (D12).
    */
-  private hasToApply(): boolean {
+  private hasEntriesToApply(): boolean {
     const { log, needsSnapshot, restoring } = this.replica;
     if (needsSnapshot || restoring !== undefined || log.applyingIndex > log.appliedIndex)
       return false;
     if (this.fetchedToApply.length > 0) return true;
-    if (this.fetchingToApply || log.applyingIndex >= log.appliable) return false;
+    if (this.fetchingToApply || log.applyingIndex >= log.applicableIndex) return false;
     const { role } = this.core;
-    return role.kind !== 'follower' || !role.putsOffApplying;
+    return role.kind !== 'follower' || !role.defersApply;
   }
 
   /**
@@ -352,12 +352,12 @@ export class RawNode {
     if (this.persisting) return nothingToPersist;
     const { logReset } = replica;
     const entries = replica.log.takeUnpersisted();
-    const withBatch = entries.length > 0 || logReset !== undefined;
-    const hardState = replica.takeHardState(withBatch);
+    const hasLogChanges = entries.length > 0 || logReset !== undefined;
+    const hardState = replica.takeHardState(hasLogChanges);
     const messagesAfterPersist = replica.messagesAfterPersist;
     replica.messagesAfterPersist = [];
     replica.logReset = undefined;
-    if (!withBatch && hardState === undefined) {
+    if (!hasLogChanges && hardState === undefined) {
       // The state that these messages depend on is already durable, so send them now.
       for (const message of messagesAfterPersist) replica.messages.push(message);
       return nothingToPersist;
@@ -373,12 +373,13 @@ export class RawNode {
    */
   private takeCommitted(): readonly Entry[] {
     const { log } = this.replica;
-    if (!this.hasToApply()) return [];
-    const committed = this.fetchedToApply.length > 0 ? this.takeFetched() : this.windowToApply();
+    if (!this.hasEntriesToApply()) return [];
+    const committed =
+      this.fetchedToApply.length > 0 ? this.takeFetched() : this.readEntriesToApply();
     const last = committed[committed.length - 1];
     if (last === undefined) return [];
     log.applyingIndex = last.index;
-    if (!this.isLeader) this.replica.pace.use();
+    if (!this.isLeader) this.replica.commitThrottle.recordCommit();
     this.applyingSince = this.replica.ticks;
     return committed;
   }
@@ -389,22 +390,22 @@ export class RawNode {
     const fetched = this.fetchedToApply;
     this.fetchedToApply = [];
     return fetched.filter(
-      (entry) => entry.index > log.applyingIndex && entry.index <= log.appliable,
+      (entry) => entry.index > log.applyingIndex && entry.index <= log.applicableIndex,
     );
   }
 
   /** Returns entries to apply from memory. If they were evicted, requests a fetch and returns none. */
-  private windowToApply(): readonly Entry[] {
+  private readEntriesToApply(): readonly Entry[] {
     const { log, fetches } = this.replica;
     const from = log.applyingIndex + 1;
-    const entries = log.entries(from, log.appliable, applyBytesMax);
+    const entries = log.entries(from, log.applicableIndex, applyBytesMax);
     if (entries !== 'belowWindow') return entries;
     this.fetchingToApply = true;
     fetches.push({
       purpose: 'apply',
       to: noReplica,
       from,
-      last: log.appliable,
+      last: log.applicableIndex,
       bytesMax: applyBytesMax,
     });
     return [];
@@ -438,7 +439,7 @@ export class RawNode {
   }
 
   /** Reports that the state machine is slow but making progress, which resets the stall timer. */
-  stillApplying(): void {
+  reportApplyProgress(): void {
     this.applyingSince = this.replica.ticks;
   }
 
@@ -467,7 +468,7 @@ export class RawNode {
    * Creates the snapshot message for `to` in the current term, or returns undefined if not leader. Call this
    * only when the snapshot is ready, because the term may have changed since `snapshotsWanted`.
    */
-  snapshotMessage(to: ReplicaId, snapshot: SnapshotMeta): Message | undefined {
+  createSnapshotMessage(to: ReplicaId, snapshot: SnapshotMeta): Message | undefined {
     const { id: from, term } = this.replica;
     return this.isLeader ? { type: 'snapshot', from, to, term, snapshot } : undefined;
   }
@@ -504,7 +505,7 @@ export class RawNode {
   }
 
   /** Reports that the node of `replica` is unreachable, so that the leader falls back to probing it. */
-  unreachable(replica: ReplicaId): void {
+  reportUnreachable(replica: ReplicaId): void {
     const { role } = this.core;
     if (role.kind === 'leader') role.replication.unreachable(replica);
   }
@@ -536,7 +537,7 @@ export class RawNode {
       transferTo: role.kind === 'leader' ? role.transferTo : noReplica,
       restoring: replica.needsSnapshot || replica.restoring !== undefined,
       quiet: this.isQuiet,
-      progress: role.kind === 'leader' ? role.replication.view() : [],
+      progress: role.kind === 'leader' ? role.replication.copyProgress() : [],
       dropped: { ...replica.dropped },
     };
   }

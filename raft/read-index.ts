@@ -12,58 +12,58 @@
 import type { LogIndex, ReplicaId } from './types.js';
 
 /** The maximum number of pending reads per replica. 65,536 contexts of about 30 bytes stay below 4 MiB. */
-export const readsMax = 65_536;
+export const pendingReadsMax = 65_536;
 
 /** A read that is waiting for its read index to be assigned or confirmed. */
-export interface WaitingRead {
+export interface PendingRead {
   readonly context: string;
   /** The replica that requested the read: the leader itself or a follower. */
   readonly from: ReplicaId;
 }
 
 /** A heartbeat round together with the reads that it will confirm. */
-interface Round {
+interface ReadRound {
   readonly number: number;
   readonly index: LogIndex;
-  readonly reads: readonly WaitingRead[];
+  readonly reads: readonly PendingRead[];
 }
 
 /**
  * Tracks the pending reads of one leader. Reads are queued, assigned to a round, then confirmed or rejected.
  */
-export class ReadRounds {
+export class ReadIndexQueue {
   /** Reads that are not yet assigned to a round, including those that wait for the term's first commit. */
-  private gathered: WaitingRead[] = [];
+  private queued: PendingRead[] = [];
   /** Unconfirmed rounds in ascending order. Each has at least one read, so `pendingReadsMax` bounds them. */
-  private readonly rounds: Round[] = [];
+  private readonly rounds: ReadRound[] = [];
 
   /** True if no read is pending. */
   get isEmpty(): boolean {
-    return this.gathered.length === 0 && this.rounds.length === 0;
+    return this.queued.length === 0 && this.rounds.length === 0;
   }
 
   /** True if some reads are waiting for a new heartbeat round. */
-  get hasGathered(): boolean {
-    return this.gathered.length > 0;
+  get hasQueued(): boolean {
+    return this.queued.length > 0;
   }
 
   /** The number of pending reads, which `pendingReadsMax` limits. */
   get length(): number {
-    return this.rounds.reduce((sum, round) => sum + round.reads.length, this.gathered.length);
+    return this.rounds.reduce((sum, round) => sum + round.reads.length, this.queued.length);
   }
 
-  add(read: WaitingRead): void {
-    this.gathered.push(read);
+  add(read: PendingRead): void {
+    this.queued.push(read);
   }
 
   /** Assigns the queued reads to round `number`. `index` is the commit index before its heartbeats are sent. */
-  begin(number: number, index: LogIndex): void {
-    this.rounds.push({ number, index, reads: this.gathered });
-    this.gathered = [];
+  beginRound(number: number, index: LogIndex): void {
+    this.rounds.push({ number, index, reads: this.queued });
+    this.queued = [];
   }
 
   /** Releases the reads of all rounds up to and including `number`, in order of arrival. */
-  confirm(number: number, release: (read: WaitingRead, index: LogIndex) => void): void {
+  confirm(number: number, release: (read: PendingRead, index: LogIndex) => void): void {
     while (this.rounds.length > 0 && (this.rounds[0]?.number ?? Infinity) <= number) {
       const round = this.rounds.shift();
       for (const read of round?.reads ?? []) release(read, round?.index ?? 0);
@@ -71,10 +71,10 @@ export class ReadRounds {
   }
 
   /** Removes and returns all pending reads. Called when the leader steps down. */
-  takeAll(): readonly WaitingRead[] {
-    const all = [...this.rounds.flatMap((round) => round.reads), ...this.gathered];
+  removeAll(): readonly PendingRead[] {
+    const all = [...this.rounds.flatMap((round) => round.reads), ...this.queued];
     this.rounds.length = 0;
-    this.gathered = [];
+    this.queued = [];
     return all;
   }
 }
@@ -94,11 +94,11 @@ export class ReadRounds {
 export class Lease {
   private readonly leaseTicks: number;
   /** The send ticks of unconfirmed rounds, ascending. Check-quorum limits how many can accumulate. */
-  private readonly sent: { readonly round: number; readonly tick: number }[] = [];
+  private readonly unconfirmedRounds: { readonly round: number; readonly tick: number }[] = [];
   /** The tick at which the lease expires. A late reply to an older round never lowers it. */
-  private untilTick = 0;
+  private expiresAtTick = 0;
   /** True once TimeoutNow was sent in this term, because its receiver may be elected during the lease (D03). */
-  private ended = false;
+  private isRevoked = false;
 
   /** A `leaseTicks` of 0 disables the lease. */
   constructor(leaseTicks: number) {
@@ -109,31 +109,35 @@ export class Lease {
    * Records when a round was sent. `tick` may be too early, which only shortens the lease, but never too
    * late.
    */
-  roundSent(round: number, tick: number): void {
-    if (this.leaseTicks > 0) this.sent.push({ round, tick });
+  onRoundSent(round: number, tick: number): void {
+    if (this.leaseTicks > 0) this.unconfirmedRounds.push({ round, tick });
   }
 
   /** Extends the lease after a quorum of each active configuration has acknowledged `round` (D03). */
-  roundConfirmed(round: number): void {
+  onRoundConfirmed(round: number): void {
     let last: number | undefined;
-    while (this.sent.length > 0 && (this.sent[0]?.round ?? Infinity) <= round)
-      last = this.sent.shift()?.tick;
-    if (last !== undefined) this.untilTick = Math.max(this.untilTick, last + this.leaseTicks);
+    while (
+      this.unconfirmedRounds.length > 0 &&
+      (this.unconfirmedRounds[0]?.round ?? Infinity) <= round
+    )
+      last = this.unconfirmedRounds.shift()?.tick;
+    if (last !== undefined)
+      this.expiresAtTick = Math.max(this.expiresAtTick, last + this.leaseTicks);
   }
 
   /** Expires the lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
-  lapse(): void {
-    this.sent.length = 0;
-    this.untilTick = 0;
+  expire(): void {
+    this.unconfirmedRounds.length = 0;
+    this.expiresAtTick = 0;
   }
 
   /** Disables the lease for the rest of the term, because a sent TimeoutNow may arrive at any time. */
-  end(): void {
-    this.ended = true;
+  revoke(): void {
+    this.isRevoked = true;
   }
 
   /** Returns true if the lease holds at `tick`, which must not lag behind real time (see `Replica.now`). */
   isValid(tick: number): boolean {
-    return !this.ended && this.leaseTicks > 0 && tick < this.untilTick;
+    return !this.isRevoked && this.leaseTicks > 0 && tick < this.expiresAtTick;
   }
 }

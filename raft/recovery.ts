@@ -7,7 +7,7 @@
  * start, the survivor elects itself and commits its whole log.
  */
 import { assert } from './assert.js';
-import { encodeMembership, membershipOf } from './membership.js';
+import { encodeMembership, createMembership } from './membership.js';
 import type { RestoredState } from './options.js';
 import { EntryKind, type Entry, type Generation, type HardState, type Member } from './types.js';
 
@@ -40,7 +40,7 @@ export function forceRecovery(
     index: state.lastIndex + 1,
     term,
     kind: EntryKind.membership,
-    data: encodeMembership(membershipOf([member])),
+    data: encodeMembership(createMembership([member])),
   };
   return {
     generation,

@@ -30,9 +30,9 @@ import {
   type SnapshotMeta,
   type Term,
 } from './types.js';
-import { CommitPace } from './commit-pace.js';
+import { CommitThrottle } from './commit-pace.js';
 
-type Restore = SnapshotMeta & { readonly from: ReplicaId };
+type PendingRestore = SnapshotMeta & { readonly from: ReplicaId };
 
 /** Holds the state and pending output of one member. The role classes make the decisions. */
 export class Replica {
@@ -46,7 +46,7 @@ export class Replica {
    */
   outdatedBy: Generation = 0;
   readonly random: Random;
-  readonly pace: CommitPace;
+  readonly commitThrottle: CommitThrottle;
   /** The current term. `enterTerm` advances it and clears `vote`. */
   term: Term;
   vote: ReplicaId;
@@ -58,7 +58,7 @@ export class Replica {
    * the voting pause after a restart, and the disk stall timeout.
    */
   ticks = 0;
-  /** The ticks that were skipped during stalls, as reported by the driver through `elapse`. */
+  /** The ticks that were skipped during stalls, as reported by the driver through `reportMissedTicks`. */
   missedTicks = 0;
   /**
    * The value of `ticks` when this replica last heard from a leader of any term. It survives term and role
@@ -69,7 +69,7 @@ export class Replica {
   /** The memberships in the log, ascending. The last one is in effect even if uncommitted (thesis §4.1). */
   private memberships: MembershipAt[];
   /** The snapshot being installed. Meanwhile the replica applies nothing and ignores appends and commits. */
-  restoring: Restore | undefined;
+  restoring: PendingRestore | undefined;
   /** The state machine is not usable until a snapshot is installed (rules D13, D15). */
   needsSnapshot: boolean;
 
@@ -77,7 +77,7 @@ export class Replica {
    * The highest index that this replica acknowledged to its leader but no longer has, or 0. If set, the disk
    * has lost durable data, possibly including votes, so the replica must stop (R24).
    */
-  forgottenIndex: LogIndex = 0;
+  lostAcknowledgedIndex: LogIndex = 0;
 
   // Pending output, which `RawNode.ready()` drains.
   messages: Message[] = [];
@@ -85,7 +85,7 @@ export class Replica {
   readStates: ReadState[] = [];
   fetches: Fetch[] = [];
   snapshotsWanted: ReplicaId[] = [];
-  restore: Restore | undefined;
+  restore: PendingRestore | undefined;
   logReset: SnapshotMeta | undefined;
   /** The number of dropped messages per reason. The reasons are the few constants passed to `drop`. */
   readonly dropped: Record<string, number> = {};
@@ -96,7 +96,7 @@ export class Replica {
   constructor(options: RaftOptions, state: RestoredState) {
     this.id = options.id;
     this.options = options;
-    this.pace = new CommitPace(options);
+    this.commitThrottle = new CommitThrottle(options);
     this.generation = state.generation;
     this.random = new Random(options.seed);
     this.hardState = state.hardState;
@@ -148,7 +148,7 @@ export class Replica {
   }
 
   /** Returns the membership in effect at `index`, which must be at least `firstIndex - 1`. */
-  membershipBefore(index: LogIndex): MembershipAt {
+  findMembershipAt(index: LogIndex): MembershipAt {
     for (let n = this.memberships.length - 1; n >= 0; n--) {
       const at = this.memberships[n];
       if (at !== undefined && at.index <= index) return at;
@@ -163,7 +163,7 @@ export class Replica {
    */
   get canCampaign(): boolean {
     if (this.outdatedBy > 0) return false;
-    return this.isVoterStill && !this.needsSnapshot && this.restoring === undefined;
+    return this.mayBeVoter && !this.needsSnapshot && this.restoring === undefined;
   }
 
   /**
@@ -171,12 +171,12 @@ export class Replica {
    * known to be committed. The remaining voters may not have the change yet, and may need this replica to
    * replicate it (thesis §4.2.2). Its own vote counts only if the current membership includes it.
    */
-  private get isVoterStill(): boolean {
+  private get mayBeVoter(): boolean {
     const { memberships, id, log } = this;
     return memberships.some(({ membership }, n) => {
       const successor = memberships[n + 1];
-      const isOver = successor !== undefined && successor.index <= log.commitIndex;
-      return !isOver && isVoter(membership, id);
+      const isSuperseded = successor !== undefined && successor.index <= log.commitIndex;
+      return !isSuperseded && isVoter(membership, id);
     });
   }
 
@@ -195,7 +195,7 @@ export class Replica {
   append(entries: readonly Entry[]): void {
     const first = entries[0];
     if (first === undefined) return;
-    this.forgetMembershipsFrom(first.index);
+    this.truncateMemberships(first.index);
     this.log.append(entries);
     for (const entry of entries) {
       if (entry.kind !== EntryKind.membership) continue;
@@ -204,7 +204,7 @@ export class Replica {
   }
 
   /** Rolls back the memberships whose entries are truncated, from `index` on. */
-  private forgetMembershipsFrom(index: LogIndex): void {
+  private truncateMemberships(index: LogIndex): void {
     while (this.memberships.length > 1 && this.membershipAt.index >= index) this.memberships.pop();
   }
 
@@ -233,7 +233,7 @@ export class Replica {
   }
 
   /** Counts a message that is ignored for the given reason. */
-  drop(reason: string): void {
+  countDropped(reason: string): void {
     this.dropped[reason] = (this.dropped[reason] ?? 0) + 1;
   }
 
@@ -266,14 +266,14 @@ export class Replica {
    * Returns the hard state if it must be written. A new commit index alone is written only along with
    * entries.
    */
-  takeHardState(withBatch: boolean): HardState | undefined {
+  takeHardState(hasLogChanges: boolean): HardState | undefined {
     const { term, vote } = this;
     // Never store a commit index beyond the durable entries. A torn write could keep this hard state but lose
     // the entries of the same batch, and the replica would restart with a commit index beyond its log.
     const commit = Math.min(this.log.commitIndex, this.log.persistedIndex);
     const old = this.hardState;
     const changed = term !== old.term || vote !== old.vote;
-    if (!changed && !(withBatch && commit !== old.commit)) return undefined;
+    if (!changed && !(hasLogChanges && commit !== old.commit)) return undefined;
     this.hardState = { term, vote, commit };
     return this.hardState;
   }

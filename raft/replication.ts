@@ -8,7 +8,7 @@
  */
 import { entryBytes } from './log.js';
 import type { AppendReply, HeartbeatReply } from './message.js';
-import type { ProgressView } from './options.js';
+import type { ProgressStatus } from './options.js';
 import { Progress } from './progress.js';
 import type { Replica } from './replica.js';
 import type { Entry, LogIndex, ReplicaId, Term } from './types.js';
@@ -22,14 +22,14 @@ export class Replication {
    */
   round = 0;
   /** The commit index that was last announced to the followers. */
-  private toldCommit: LogIndex;
+  private announcedCommitIndex: LogIndex;
   private readonly replica: Replica;
 
   constructor(replica: Replica) {
     this.replica = replica;
-    this.toldCommit = replica.log.commitIndex;
+    this.announcedCommitIndex = replica.log.commitIndex;
     // No follower has replied in this term yet, so none counts as active for check-quorum.
-    this.followMembership({ newcomersActive: false });
+    this.syncPeersWithMembership({ newPeersActive: false });
   }
 
   /** Returns the progress of `id`, or undefined for this replica and for non-members (D01). */
@@ -43,7 +43,7 @@ export class Replication {
    * `newPeersActive`, added members count as active until the next quorum check, because they have had no
    * chance to reply yet.
    */
-  followMembership({ newcomersActive }: { readonly newcomersActive: boolean }): void {
+  syncPeersWithMembership({ newPeersActive }: { readonly newPeersActive: boolean }): void {
     const { id, membership, log } = this.replica;
     const old = new Map(this.peers.map((peer) => [peer.id, peer]));
     this.peers = membership.members
@@ -54,7 +54,7 @@ export class Replication {
           // Start `next` at the end of the log (paper, figure 2). Most logs match, and otherwise the first
           // rejection gives a hint.
           peer = new Progress(member.id, log.lastIndex + 1, false);
-          peer.active = newcomersActive;
+          peer.active = newPeersActive;
         }
         peer.learner = membership.learners.includes(member.id);
         return peer;
@@ -84,15 +84,15 @@ export class Replication {
   }
 
   /** True if the commit index has advanced and should be announced now. */
-  private get hasNews(): boolean {
-    const { log, pace } = this.replica;
-    return this.toldCommit < log.commitIndex && pace.isPrompt;
+  private get hasCommitToAnnounce(): boolean {
+    const { log, commitThrottle: pace } = this.replica;
+    return this.announcedCommitIndex < log.commitIndex && pace.allowsImmediateCommit;
   }
 
   /** True if `flush` would send a message now. The cost is O(members). */
   get needsFlush(): boolean {
     const { log } = this.replica;
-    if (this.hasNews) return true;
+    if (this.hasCommitToAnnounce) return true;
     for (const peer of this.peers) {
       if (peer.next <= log.lastIndex && !this.isPaused(peer)) return true;
     }
@@ -105,21 +105,22 @@ export class Replication {
    * parallel with it (thesis §10.2.1).
    */
   flush(): void {
-    const { log, pace } = this.replica;
-    const { hasNews } = this;
+    const { log, commitThrottle: pace } = this.replica;
+    const { hasCommitToAnnounce } = this;
     for (const peer of this.peers) {
-      let told = false;
+      let hasSentEntries = false;
       while (peer.next <= log.lastIndex && !this.isPaused(peer)) {
         if (!this.sendAppend(peer, log.lastIndex)) break;
-        told = true;
+        hasSentEntries = true;
       }
       // Send an empty append to announce the commit index. Otherwise a follower read would have to wait for
       // the next heartbeat.
-      if (!told && hasNews && peer.state === 'replicate') this.sendAppend(peer, peer.next - 1);
+      if (!hasSentEntries && hasCommitToAnnounce && peer.state === 'replicate')
+        this.sendAppend(peer, peer.next - 1);
     }
-    if (!hasNews) return;
-    pace.use();
-    this.toldCommit = log.commitIndex;
+    if (!hasCommitToAnnounce) return;
+    pace.recordCommit();
+    this.announcedCommitIndex = log.commitIndex;
   }
 
   private isPaused(peer: Progress): boolean {
@@ -139,12 +140,12 @@ export class Replication {
     const prevTerm = log.termAt(prevIndex);
     if (prevTerm === undefined) {
       // The previous entry was compacted, so the follower needs a snapshot (paper §7).
-      this.wantSnapshot(peer);
+      this.requestSnapshot(peer);
       return false;
     }
     const entries = peer.next > last ? [] : log.entries(peer.next, last, options.messageBytesMax);
     if (entries === 'belowWindow') {
-      this.fetchFor(peer, last);
+      this.fetchEntries(peer, last);
       return false;
     }
     this.sendEntries(peer, { prevIndex, prevTerm, entries });
@@ -168,7 +169,7 @@ export class Replication {
     if (entries.length === 0 && peer.state !== 'probe') return;
     let bytes = 0;
     for (const entry of entries) bytes += entryBytes(entry);
-    peer.sent(prevIndex + entries.length, bytes);
+    peer.recordSent(prevIndex + entries.length, bytes);
     peer.probeRound = this.round;
   }
 
@@ -176,7 +177,7 @@ export class Replication {
    * Requests entries that are no longer in memory from disk, for a slow follower. Each follower has at most
    * one fetch in flight, and its replication pauses meanwhile.
    */
-  private fetchFor(peer: Progress, last: LogIndex): void {
+  private fetchEntries(peer: Progress, last: LogIndex): void {
     const { log, options, fetches } = this.replica;
     peer.fetching = true;
     fetches.push({
@@ -201,7 +202,7 @@ export class Replication {
     if (!entries.every((entry, n) => entry.index === from + n && log.matches(from + n, entry.term)))
       return;
     const prevTerm = log.termAt(from - 1);
-    if (entries.length === 0 || prevTerm === undefined) this.wantSnapshot(peer);
+    if (entries.length === 0 || prevTerm === undefined) this.requestSnapshot(peer);
     else this.sendEntries(peer, { prevIndex: from - 1, prevTerm, entries });
   }
 
@@ -211,12 +212,12 @@ export class Replication {
   onAppendReply(message: AppendReply): Progress | undefined {
     const peer = this.peer(message.from);
     if (peer === undefined) {
-      this.replica.drop('replyOfStranger');
+      this.replica.countDropped('replyOfStranger');
       return undefined;
     }
     peer.active = true;
     if (!message.rejected) return this.onAccepted(peer, message.index) ? peer : undefined;
-    this.onRefused(peer, message);
+    this.onRejected(peer, message);
     return undefined;
   }
 
@@ -224,15 +225,16 @@ export class Replication {
     const { log } = this.replica;
     if (index > log.lastIndex) {
       // No member can match entries that this leader does not have.
-      this.replica.drop('acknowledgedBeyondLog');
+      this.replica.countDropped('acknowledgedBeyondLog');
       return false;
     }
-    const news = peer.acknowledged(index);
+    const matchAdvanced = peer.recordAcknowledged(index);
     // Ignore a late reply to an older append while probing: it says nothing about the probed index.
-    if (peer.state === 'probe' && (news || index === peer.next - 1)) peer.becomeReplicate();
+    if (peer.state === 'probe' && (matchAdvanced || index === peer.next - 1))
+      peer.becomeReplicate();
     // The log can continue from the follower's position, so the snapshot is no longer needed.
     if (peer.state === 'snapshot' && index + 1 >= log.firstIndex) peer.becomeReplicate();
-    return news;
+    return matchAdvanced;
   }
 
   /**
@@ -240,39 +242,39 @@ export class Replication {
    * last index whose term is not above that of the rejected entry, and the logs can match only where ours has
    * that term or a lower one. So backtracking takes one round trip per conflicting term.
    */
-  private onRefused(peer: Progress, message: AppendReply): void {
+  private onRejected(peer: Progress, message: AppendReply): void {
     const { log } = this.replica;
     if (message.index === 0) {
       // Index 0 means that the follower's state machine is unusable (see `AppendReply`).
-      this.wantSnapshot(peer);
+      this.requestSnapshot(peer);
       return;
     }
     // Ignore stale rejections: the index has since been acknowledged, or is not the one being probed.
     if (message.index <= peer.match || peer.state === 'snapshot') return;
     if (peer.state === 'probe' && message.index !== peer.next - 1) return;
-    const floor = log.firstIndex - 1;
-    if (message.hintIndex < floor || message.index <= floor) {
+    const snapshotIndex = log.firstIndex - 1;
+    if (message.hintIndex < snapshotIndex || message.index <= snapshotIndex) {
       // The logs diverge below our first index, so the needed entries are compacted.
-      this.wantSnapshot(peer);
+      this.requestSnapshot(peer);
       return;
     }
-    const agreed = log.lastAtOrBelowTerm(
+    const possibleMatch = log.findConflictByTerm(
       Math.min(message.hintIndex, message.index - 1),
       message.hintTerm,
     );
-    peer.becomeProbe(Math.max(agreed + 1, 1));
+    peer.becomeProbe(Math.max(possibleMatch + 1, 1));
   }
 
   /** Records a heartbeat reply. Returns the peer, or undefined if the reply is invalid. */
   onHeartbeatReply(message: HeartbeatReply): Progress | undefined {
     const peer = this.peer(message.from);
     if (peer === undefined) {
-      this.replica.drop('replyOfStranger');
+      this.replica.countDropped('replyOfStranger');
       return undefined;
     }
     peer.active = true;
     if (message.round > this.round) {
-      this.replica.drop('roundFromTheFuture');
+      this.replica.countDropped('roundFromTheFuture');
       return undefined;
     }
     peer.round = Math.max(peer.round, message.round);
@@ -283,13 +285,13 @@ export class Replication {
    * Retransmits to a follower that replied to a heartbeat but still has unacknowledged appends. There are no
    * per-message timers, so a lost message costs one heartbeat interval.
    */
-  wake(peer: Progress, answeredRound: number): void {
+  retransmitIfNeeded(peer: Progress, answeredRound: number): void {
     const { log } = this.replica;
     if (peer.state === 'probe') {
       // A probe is overdue only if a later round was acknowledged. Otherwise the first heartbeat after an
       // election, which overtakes the first append, would cause a duplicate.
       if (answeredRound <= peer.probeRound) return;
-      peer.probing = false;
+      peer.probeInFlight = false;
       if (peer.next > log.lastIndex && peer.match < log.lastIndex)
         this.sendAppend(peer, log.lastIndex);
     } else if (peer.state === 'replicate' && peer.match < peer.next - 1 && !peer.fetching) {
@@ -306,13 +308,13 @@ export class Replication {
     const peer = this.peer(id);
     if (peer?.state !== 'replicate') return;
     peer.becomeProbe(peer.match + 1);
-    peer.probing = true;
+    peer.probeInFlight = true;
   }
 
   // ---- snapshots
 
   /** Asks the driver once for a snapshot. Appends pause until `onSnapshotSent` or an acknowledgement. */
-  private wantSnapshot(peer: Progress): void {
+  private requestSnapshot(peer: Progress): void {
     if (peer.state === 'snapshot') return;
     peer.becomeSnapshot();
     this.replica.snapshotsWanted.push(peer.id);
@@ -326,11 +328,11 @@ export class Replication {
     const peer = this.peer(to);
     if (peer?.state !== 'snapshot') return;
     peer.becomeProbe(ok ? index + 1 : peer.match + 1);
-    peer.probing = true;
+    peer.probeInFlight = true;
   }
 
   /** Returns a copy of the progress of all peers, for `RawNode.status()`. */
-  view(): readonly ProgressView[] {
+  copyProgress(): readonly ProgressStatus[] {
     return this.peers.map(({ id, match, next, state, learner, active }) => ({
       id,
       match,

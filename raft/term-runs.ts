@@ -38,7 +38,7 @@ export class TermRuns {
   }
 
   /** First index of the run that holds `index`. */
-  startOf(index: LogIndex): LogIndex {
+  findRunStart(index: LogIndex): LogIndex {
     for (let n = this.runs.length - 1; n >= 0; n--) {
       const run = this.runs[n];
       if (run !== undefined && run.from <= index) return run.from;
@@ -61,9 +61,13 @@ export class TermRuns {
   /** Forgets everything below `index`, which becomes the start of the first run. */
   compact(index: LogIndex): void {
     const term = this.at(index);
-    let drop = 0;
-    while (drop + 1 < this.runs.length && (this.runs[drop + 1]?.from ?? Infinity) <= index) drop++;
-    this.runs.splice(0, drop + 1, { from: index, term });
+    let dropCount = 0;
+    while (
+      dropCount + 1 < this.runs.length &&
+      (this.runs[dropCount + 1]?.from ?? Infinity) <= index
+    )
+      dropCount++;
+    this.runs.splice(0, dropCount + 1, { from: index, term });
   }
 
   /** Resets the runs to an empty log that follows a snapshot at (index, term). */

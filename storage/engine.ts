@@ -49,7 +49,7 @@ export interface EngineIterator {
   close(): Promise<void>;
 }
 
-export interface ViewPage extends KeyRange {
+export interface SnapshotPageOptions extends KeyRange {
   readonly reverse?: boolean;
   readonly lengthMax: number;
 }
@@ -58,10 +58,10 @@ export interface ViewPage extends KeyRange {
  * A point-in-time snapshot of a key range, which later writes do not affect. Calls are synchronous and cost
  * about 10 us plus 1 us per pair. The caller must close it.
  */
-export interface EngineView {
+export interface EngineSnapshot {
   get(key: Uint8Array): Uint8Array | undefined;
   /** Returns the first pairs of a range, or the last ones with `reverse`. Large values shorten the page. */
-  page(options: ViewPage): readonly Pair[];
+  page(options: SnapshotPageOptions): readonly Pair[];
   close(): void;
 }
 
@@ -72,13 +72,13 @@ export interface Engine {
    * Like `getMany`, but stops after about `bytesMax` bytes of values. `null` marks a key that was not read
    * and may or may not exist. At least one key is read.
    */
-  getSome(
+  getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]>;
   iterate(options: IterateOptions): EngineIterator;
   /** Opens a snapshot of `range`. Pass `fillsCache: false` for a one-time scan, to spare the block cache. */
-  view(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineView;
+  openSnapshot(range: KeyRange, options?: { readonly fillsCache?: boolean }): EngineSnapshot;
   batch(): EngineBatch;
   /** Writes a batch atomically. With `sync`, this and all earlier writes are durable on return. */
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void>;
@@ -91,7 +91,7 @@ export interface Engine {
    * Frees the disk space of deleted data without waiting for further writes to trigger a compaction. It takes
    * seconds, and awaits `pause` between steps of a few milliseconds.
    */
-  reclaim(pause: () => Promise<void>): Promise<void>;
+  reclaimSpace(pause: () => Promise<void>): Promise<void>;
   /**
    * Returns how far flushes and compactions lag behind the writes: 0 if they keep up, and 1 or more if
    * `write` would block the calling thread. Never throws.

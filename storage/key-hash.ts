@@ -5,7 +5,7 @@ import { randomInt } from 'node:crypto';
 const seed = randomInt(2 ** 31);
 
 /** Returns a 30-bit hash of `key`, which V8 stores as a small integer without allocation. */
-export function keyHash(key: Uint8Array): number {
+export function hashKey(key: Uint8Array): number {
   let hash = seed;
   for (let at = 0; at < key.length; at++) {
     hash = Math.imul(hash ^ (key[at] ?? 0), 0x9e3779b1);

@@ -11,8 +11,8 @@
  */
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import type { KeyRange } from './engine.js';
-import { scratchBytes } from './scratch.js';
-import { fromHalves } from './halves.js';
+import { allocateScratch } from './scratch.js';
+import { joinUint64 } from './halves.js';
 
 /**
  * The type of record that an engine key holds. `change` and `tombstone` exist only while the slot migrates.
@@ -34,10 +34,10 @@ export const KeyKind = {
 export type KeyKind = (typeof KeyKind)[keyof typeof KeyKind];
 
 /** Slot numbers 0 to 16383 are hash slots, and up to 65533 pins. The last two are reserved for metadata. */
-const machineArea = 0xfffe;
-const replicaArea = 0xffff;
+const stateMachineSlot = 0xfffe;
+const replicaMarkerSlot = 0xffff;
 const prefixBytes = 8;
-const headBytes = prefixBytes + 2 + 8 + 1;
+const keyHeaderBytes = prefixBytes + 2 + 8 + 1;
 const escape = 0x00;
 const escapedZero = 0xff;
 const terminator = 0x01;
@@ -52,31 +52,31 @@ export function replicaPrefix(group: GroupId, replica: ReplicaId): Uint8Array {
 
 /** Returns the range of all keys of a replica, which is deleted when the replica is removed. */
 export function replicaRange(prefix: Uint8Array): KeyRange {
-  return { start: prefix, end: afterPrefix(prefix) };
+  return { start: prefix, end: prefixUpperBound(prefix) };
 }
 
 /**
  * Returns the range of the state machine's keys, which Raft snapshots carry. It excludes the replica's
  * markers.
  */
-export function machineRange(prefix: Uint8Array): KeyRange {
-  return { start: prefix, end: areaKey(prefix, replicaArea, '') };
+export function stateMachineRange(prefix: Uint8Array): KeyRange {
+  return { start: prefix, end: reservedSlotKey(prefix, replicaMarkerSlot, '') };
 }
 
 /** Returns the key of a state machine record that belongs to no slot. `name` must be ASCII. */
-export function machineKey(prefix: Uint8Array, name: string): Uint8Array {
-  return areaKey(prefix, machineArea, name);
+export function stateMachineKey(prefix: Uint8Array, name: string): Uint8Array {
+  return reservedSlotKey(prefix, stateMachineSlot, name);
 }
 
 /** Returns the key of a replica marker, which is not part of Raft snapshots. `name` must be ASCII. */
-export function replicaKey(prefix: Uint8Array, name: string): Uint8Array {
-  return areaKey(prefix, replicaArea, name);
+export function replicaMarkerKey(prefix: Uint8Array, name: string): Uint8Array {
+  return reservedSlotKey(prefix, replicaMarkerSlot, name);
 }
 
-function areaKey(prefix: Uint8Array, area: number, name: string): Uint8Array {
+function reservedSlotKey(prefix: Uint8Array, reservedSlot: number, name: string): Uint8Array {
   const key = Buffer.allocUnsafe(prefixBytes + 2 + name.length);
   key.set(prefix);
-  key.writeUInt16BE(area, prefixBytes);
+  key.writeUInt16BE(reservedSlot, prefixBytes);
   key.write(name, prefixBytes + 2, 'latin1');
   return key;
 }
@@ -90,15 +90,15 @@ export interface SlotInstance {
 /** Encodes the engine key of a record in a slot. `subkey` is appended unescaped after the user key. */
 export function slotKey(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   kind: KeyKind,
   userKey: Uint8Array,
   subkey?: Uint8Array,
 ): Uint8Array {
   const escaped = escapedLength(userKey);
-  const key = scratchBytes(headBytes + escaped + 2 + (subkey?.length ?? 0));
-  writeHead(key, prefix, place, kind);
-  let at = writeEscaped(key, headBytes, userKey);
+  const key = allocateScratch(keyHeaderBytes + escaped + 2 + (subkey?.length ?? 0));
+  writeKeyHeader(key, prefix, slotInstance, kind);
+  let at = writeEscaped(key, keyHeaderBytes, userKey);
   key[at++] = escape;
   key[at++] = terminator;
   if (subkey !== undefined) key.set(subkey, at);
@@ -110,40 +110,40 @@ export function slotRange(prefix: Uint8Array, slot: number): KeyRange {
   const start = Buffer.allocUnsafe(prefixBytes + 2);
   start.set(prefix);
   start.writeUInt16BE(slot, prefixBytes);
-  return { start, end: afterPrefix(start) };
+  return { start, end: prefixUpperBound(start) };
 }
 
 /** Returns the range of all keys of one instance of a slot. */
-export function instanceRange(prefix: Uint8Array, place: SlotInstance): KeyRange {
-  const head = Buffer.allocUnsafe(headBytes);
-  writeHead(head, prefix, place, KeyKind.value);
-  const start = head.subarray(0, headBytes - 1);
-  return { start, end: afterPrefix(start) };
+export function instanceRange(prefix: Uint8Array, slotInstance: SlotInstance): KeyRange {
+  const header = Buffer.allocUnsafe(keyHeaderBytes);
+  writeKeyHeader(header, prefix, slotInstance, KeyKind.value);
+  const start = header.subarray(0, keyHeaderBytes - 1);
+  return { start, end: prefixUpperBound(start) };
 }
 
 /** Returns the range of a slot's keys of one kind whose user key starts with `userPrefix` (default: all). */
 export function kindRange(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   kind: KeyKind,
   userPrefix: Uint8Array = new Uint8Array(),
 ): KeyRange {
-  const start = Buffer.allocUnsafe(headBytes + escapedLength(userPrefix));
-  writeHead(start, prefix, place, kind);
-  writeEscaped(start, headBytes, userPrefix);
-  return { start, end: afterPrefix(start) };
+  const start = Buffer.allocUnsafe(keyHeaderBytes + escapedLength(userPrefix));
+  writeKeyHeader(start, prefix, slotInstance, kind);
+  writeEscaped(start, keyHeaderBytes, userPrefix);
+  return { start, end: prefixUpperBound(start) };
 }
 
 /** Returns the range of a slot instance's keys from kind `first` to kind `last`, inclusive. */
 export function kindsRange(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   first: KeyKind,
   last: KeyKind,
 ): KeyRange {
   return {
-    start: kindRange(prefix, place, first).start,
-    end: kindRange(prefix, place, last).end,
+    start: kindRange(prefix, slotInstance, first).start,
+    end: kindRange(prefix, slotInstance, last).end,
   };
 }
 
@@ -156,23 +156,23 @@ export interface SlotKeyParts extends SlotInstance {
 /** Decodes a key made by `slotKey`. The parts may alias `bytes`. Throws RangeError for a malformed key. */
 export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
   const key = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
-  if (key.length < headBytes + 2)
+  if (key.length < keyHeaderBytes + 2)
     throw new RangeError(`engine key of ${key.length} bytes is too short`);
   const slot = key.readUInt16BE(prefixBytes);
-  const instance = fromHalves(key.readUInt32BE(prefixBytes + 2), key.readUInt32BE(prefixBytes + 6));
-  const end = key.indexOf(escape, headBytes);
+  const instance = joinUint64(key.readUInt32BE(prefixBytes + 2), key.readUInt32BE(prefixBytes + 6));
+  const end = key.indexOf(escape, keyHeaderBytes);
   // Fast path: most user keys contain no zero byte and need no unescaping.
   if (end >= 0 && key[end + 1] === terminator)
     return {
       slot,
       instance,
-      kind: key[headBytes - 1] ?? 0,
-      userKey: key.subarray(headBytes, end),
+      kind: key[keyHeaderBytes - 1] ?? 0,
+      userKey: key.subarray(keyHeaderBytes, end),
       subkey: key.subarray(end + 2),
     };
-  const userKey = Buffer.allocUnsafe(key.length - headBytes);
+  const userKey = Buffer.allocUnsafe(key.length - keyHeaderBytes);
   let length = 0;
-  for (let at = headBytes; at < key.length; at++) {
+  for (let at = keyHeaderBytes; at < key.length; at++) {
     const byte = key[at] ?? 0;
     if (byte !== escape) {
       userKey[length++] = byte;
@@ -180,7 +180,7 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
     }
     const next = key[++at];
     if (next === terminator) {
-      const kind = key[headBytes - 1] ?? 0;
+      const kind = key[keyHeaderBytes - 1] ?? 0;
       return {
         slot,
         instance,
@@ -199,12 +199,15 @@ export function decodeSlotKey(bytes: Uint8Array): SlotKeyParts {
  * Returns the part of the user key that follows the start key of a `kindRange`, without decoding the whole
  * key. Returns undefined if that part contains a zero byte. The key must not have a subkey.
  */
-export function plainRest(key: Uint8Array, { byteLength }: Uint8Array): Uint8Array | undefined {
+export function extractKeySuffix(
+  key: Uint8Array,
+  { byteLength }: Uint8Array,
+): Uint8Array | undefined {
   const end = key.length - 2;
   return key.indexOf(escape, byteLength) === end ? key.subarray(byteLength, end) : undefined;
 }
 
-function writeHead(
+function writeKeyHeader(
   key: Buffer,
   prefix: Uint8Array,
   { slot, instance }: SlotInstance,
@@ -214,7 +217,7 @@ function writeHead(
   key.writeUInt16BE(slot, prefixBytes);
   key.writeUInt32BE(Math.floor(instance / 2 ** 32), prefixBytes + 2);
   key.writeUInt32BE(instance >>> 0, prefixBytes + 6);
-  key[headBytes - 1] = kind;
+  key[keyHeaderBytes - 1] = kind;
 }
 
 function escapedLength(userKey: Uint8Array): number {
@@ -234,7 +237,7 @@ function writeEscaped(key: Buffer, from: number, userKey: Uint8Array): number {
 }
 
 /** Returns the smallest key that sorts after all keys starting with `prefix`. */
-export function afterPrefix(prefix: Uint8Array): Uint8Array {
+export function prefixUpperBound(prefix: Uint8Array): Uint8Array {
   const end = Buffer.from(prefix);
   for (let at = end.length - 1; at >= 0; at--) {
     const byte = end[at] ?? 0;

@@ -4,7 +4,7 @@ import { readFileSync, statSync } from 'node:fs';
  * Returns the id of the process that holds the lock on a file, for error messages. Returns undefined outside
  * Linux, for a process in another container, and on multi-device file systems.
  */
-export function lockHolder(path: string): number | undefined {
+export function findLockHolder(path: string): number | undefined {
   try {
     const { dev, ino } = statSync(path);
     // Unpack the major and minor device numbers, as encoded by makedev(3).

@@ -8,16 +8,16 @@ import {
   type Engine,
   type EngineBatch,
   type EngineIterator,
-  type EngineView,
+  type EngineSnapshot,
   type IterateOptions,
   type KeyRange,
   type Pair,
-  type ViewPage,
+  type SnapshotPageOptions,
 } from './engine.js';
 import { OperationList, type EngineOperation } from './operation-list.js';
 
 /** Converts a key to a string with the same sort order; latin1 maps each byte to one code unit. */
-const textOf = (key: Uint8Array): string =>
+const keyToString = (key: Uint8Array): string =>
   Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
 
 const addedSlack = 1024;
@@ -42,17 +42,20 @@ class SortedMap {
     if (!this.values.has(text)) this.added.push(text);
     this.values.set(text, pair);
     // Sort now, so that keys which are repeatedly added and deleted do not accumulate.
-    if (this.added.length > 2 * this.values.size + addedSlack) this.order();
+    if (this.added.length > 2 * this.values.size + addedSlack) this.sortKeys();
   }
 
   delete(text: string): void {
     this.values.delete(text);
   }
 
-  range({ start, end, reverse = false }: KeyRange & Partial<ViewPage>, max = Infinity): Pair[] {
-    if (this.added.length > 0 || this.keys.length > 2 * this.values.size) this.order();
+  range(
+    { start, end, reverse = false }: KeyRange & Partial<SnapshotPageOptions>,
+    max = Infinity,
+  ): Pair[] {
+    if (this.added.length > 0 || this.keys.length > 2 * this.values.size) this.sortKeys();
     const pairs: Pair[] = [];
-    const [first, last] = [this.find(textOf(start)), this.find(textOf(end))];
+    const [first, last] = [this.find(keyToString(start)), this.find(keyToString(end))];
     for (let n = 0; n < last - first && pairs.length < max; n++) {
       const pair = this.values.get(this.keys[reverse ? last - 1 - n : first + n] ?? '');
       if (pair !== undefined) pairs.push(pair);
@@ -61,19 +64,20 @@ class SortedMap {
   }
 
   /** Merges the added keys into the sorted list and drops deleted keys. */
-  private order(): void {
+  private sortKeys(): void {
     const { keys, values } = this;
-    const added = this.added.sort(compareTexts);
+    const added = this.added.sort(compareStrings);
     const merged: string[] = [];
-    const take = (text: string): void => {
+    const addIfLive = (text: string): void => {
       if (merged[merged.length - 1] !== text && values.has(text)) merged.push(text);
     };
     let next = 0;
     for (const key of keys) {
-      for (; next < added.length && (added[next] ?? key) < key; next++) take(added[next] ?? key);
-      take(key);
+      for (; next < added.length && (added[next] ?? key) < key; next++)
+        addIfLive(added[next] ?? key);
+      addIfLive(key);
     }
-    for (; next < added.length; next++) take(added[next] ?? '');
+    for (; next < added.length; next++) addIfLive(added[next] ?? '');
     this.keys = merged;
     this.added = [];
   }
@@ -92,7 +96,7 @@ class SortedMap {
 }
 
 /** Compares strings by code unit, which is byte order for latin1. */
-const compareTexts = (a: string, b: string): number => (a < b ? -1 : Number(a > b));
+const compareStrings = (a: string, b: string): number => (a < b ? -1 : Number(a > b));
 
 type Change = { readonly operations: readonly EngineOperation[] } | { readonly clear: KeyRange };
 
@@ -101,8 +105,8 @@ export class MemoryEngine implements Engine {
   /** The state that survives a power failure. `unsynced` holds the changes made since the last sync. */
   private durable = new SortedMap();
   private unsynced: Change[] = [];
-  private readonly views = new Set<MemoryView>();
-  private broken: EngineFailure | undefined;
+  private readonly snapshots = new Set<MemorySnapshot>();
+  private failure: EngineFailure | undefined;
   private closed = false;
   private failNext: Error | undefined;
 
@@ -123,18 +127,18 @@ export class MemoryEngine implements Engine {
   crash(kept = 0): MemoryEngine {
     this.closed = true;
     const after = new MemoryEngine();
-    for (const change of this.unsynced.slice(0, kept)) applyTo(this.durable, change);
+    for (const change of this.unsynced.slice(0, kept)) applyChange(this.durable, change);
     after.durable = this.durable;
     after.live = new SortedMap(this.durable.values);
     return after;
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
-    this.check();
-    return Promise.resolve(keys.map((key) => this.live.values.get(textOf(key))?.value));
+    this.assertUsable();
+    return Promise.resolve(keys.map((key) => this.live.values.get(keyToString(key))?.value));
   }
 
-  async getSome(
+  async getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
@@ -147,23 +151,23 @@ export class MemoryEngine implements Engine {
   }
 
   iterate(options: IterateOptions): EngineIterator {
-    this.check();
+    this.assertUsable();
     return new MemoryIterator(this.live.range(options), options, () => {
-      this.check();
+      this.assertUsable();
     });
   }
 
-  view(range: KeyRange): EngineView {
-    this.check();
-    const view = new MemoryView(this.live, range, {
+  openSnapshot(range: KeyRange): EngineSnapshot {
+    this.assertUsable();
+    const view = new MemorySnapshot(this.live, range, {
       check: () => {
-        this.check();
+        this.assertUsable();
       },
-      forget: () => {
-        this.views.delete(view);
+      unregister: () => {
+        this.snapshots.delete(view);
       },
     });
-    this.views.add(view);
+    this.snapshots.add(view);
     return view;
   }
 
@@ -172,9 +176,9 @@ export class MemoryEngine implements Engine {
   }
 
   async write(batch: EngineBatch, { sync }: { readonly sync: boolean }): Promise<void> {
-    this.check();
+    this.assertUsable();
     if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
-    this.failIfAsked();
+    this.throwInjectedFailure();
     // Copy the bytes, because scratch buffers would keep their whole blocks alive.
     const operations = batch.operations.map(({ key, value }) => ({
       key: Buffer.from(key),
@@ -186,14 +190,14 @@ export class MemoryEngine implements Engine {
   }
 
   async clear(range: KeyRange): Promise<void> {
-    this.check();
-    this.failIfAsked();
+    this.assertUsable();
+    this.throwInjectedFailure();
     this.change({ clear: range });
     return Promise.resolve();
   }
 
   /** Does nothing, because this engine frees deleted data immediately. */
-  reclaim(): Promise<void> {
+  reclaimSpace(): Promise<void> {
     return Promise.resolve();
   }
 
@@ -211,74 +215,76 @@ export class MemoryEngine implements Engine {
   }
 
   private change(change: Change): void {
-    for (const view of this.views) view.keep();
-    this.views.clear();
-    applyTo(this.live, change);
+    for (const view of this.snapshots) view.pin();
+    this.snapshots.clear();
+    applyChange(this.live, change);
     this.unsynced.push(change);
   }
 
   private sync(): void {
-    for (const change of this.unsynced) applyTo(this.durable, change);
+    for (const change of this.unsynced) applyChange(this.durable, change);
     this.unsynced = [];
   }
 
-  private failIfAsked(): void {
+  private throwInjectedFailure(): void {
     if (this.failNext === undefined) return;
-    this.broken = new EngineFailure(`state engine: write failed: ${this.failNext.message}`, {
+    this.failure = new EngineFailure(`state engine: write failed: ${this.failNext.message}`, {
       cause: this.failNext,
     });
-    throw this.broken;
+    throw this.failure;
   }
 
-  private check(): void {
+  private assertUsable(): void {
     if (this.closed) throw new EngineClosed('state engine is closed');
-    if (this.broken !== undefined) throw this.broken;
+    if (this.failure !== undefined) throw this.failure;
   }
 }
 
-function applyTo(map: SortedMap, change: Change): void {
+function applyChange(map: SortedMap, change: Change): void {
   if ('clear' in change) {
-    for (const { key } of map.range(change.clear)) map.delete(textOf(key));
+    for (const { key } of map.range(change.clear)) map.delete(keyToString(key));
     return;
   }
   for (const { key, value } of change.operations) {
-    if (value === undefined) map.delete(textOf(key));
-    else map.set(textOf(key), { key, value });
+    if (value === undefined) map.delete(keyToString(key));
+    else map.set(keyToString(key), { key, value });
   }
 }
 
 const noValue = new Uint8Array();
 
 /** A copy-on-write engine snapshot: it copies its range only if the engine is written before it is closed. */
-class MemoryView implements EngineView {
+class MemorySnapshot implements EngineSnapshot {
   private map: SortedMap;
   private isClosed = false;
   private readonly range: KeyRange;
-  private readonly engine: { readonly check: () => void; readonly forget: () => void };
+  private readonly engine: { readonly check: () => void; readonly unregister: () => void };
 
-  constructor(map: SortedMap, range: KeyRange, engine: MemoryView['engine']) {
+  constructor(map: SortedMap, range: KeyRange, engine: MemorySnapshot['engine']) {
     this.map = map;
     this.range = range;
     this.engine = engine;
   }
 
-  keep(): void {
-    this.map = new SortedMap(this.map.range(this.range).map((pair) => [textOf(pair.key), pair]));
+  pin(): void {
+    this.map = new SortedMap(
+      this.map.range(this.range).map((pair) => [keyToString(pair.key), pair]),
+    );
   }
 
   get(key: Uint8Array): Uint8Array | undefined {
     this.checkOpen();
-    return this.map.values.get(textOf(key))?.value;
+    return this.map.values.get(keyToString(key))?.value;
   }
 
-  page({ lengthMax, ...range }: ViewPage): readonly Pair[] {
+  page({ lengthMax, ...range }: SnapshotPageOptions): readonly Pair[] {
     this.checkOpen();
     return this.map.range(range, lengthMax);
   }
 
   close(): void {
     this.isClosed = true;
-    this.engine.forget();
+    this.engine.unregister();
   }
 
   private checkOpen(): void {

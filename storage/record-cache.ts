@@ -7,12 +7,12 @@
  *
  * key length u16, value capacity u16, value length u16 (65535: absent), key, value
  */
-import { hasKeyAt, keyHash } from './key-hash.js';
-import { scratchBytes } from './scratch.js';
+import { hasKeyAt, hashKey } from './key-hash.js';
+import { allocateScratch } from './scratch.js';
 
 /** The maximum size of a cached key plus value. Larger records would evict many small ones. */
 export const cachedBytesMax = 4096;
-const [roomAt, lengthAt, headBytes] = [2, 4, 6];
+const [capacityOffset, lengthOffset, headerBytes] = [2, 4, 6];
 const noValue = 0xffff;
 /** A hash bucket has eight entries of two numbers each: the key's hash and the record's position. */
 const bucketLength = 16;
@@ -23,18 +23,18 @@ export class RecordCache {
   misses = 0;
   private readonly memory: ArrayBuffer;
   private readonly ring: Uint8Array;
-  private readonly numbers: DataView;
+  private readonly dataView: DataView;
   private readonly entries: Float64Array;
   /** The position of the oldest valid record. Positions count all bytes ever appended; 0 means no record. */
-  private oldest = 1;
-  private next = 1;
+  private oldestPosition = 1;
+  private nextPosition = 1;
 
   /** Allocates at most `bytesMax` (8 KiB or more) for records, plus an eighth of that for the hash table. */
   constructor(bytesMax: number) {
     const bytes = 2 ** Math.floor(Math.log2(bytesMax));
     this.memory = new ArrayBuffer(bytes);
     this.ring = new Uint8Array(this.memory);
-    this.numbers = new DataView(this.memory);
+    this.dataView = new DataView(this.memory);
     this.entries = new Float64Array((bytes / ringBytesPerBucket) * bucketLength);
   }
 
@@ -42,51 +42,52 @@ export class RecordCache {
    * Returns a copy of the cached value, undefined if the key is known to be absent, or null on a cache miss.
    */
   get(key: Uint8Array): Uint8Array | undefined | null {
-    const entry = this.find(key, keyHash(key));
+    const entry = this.find(key, hashKey(key));
     if (entry === undefined) {
       this.misses++;
       return null;
     }
     this.hits++;
-    const at = this.offsetOf(this.positionOf(entry));
-    const length = this.numbers.getUint16(at + lengthAt);
+    const at = this.toRingOffset(this.readPosition(entry));
+    const length = this.dataView.getUint16(at + lengthOffset);
     if (length === noValue) return undefined;
-    const value = scratchBytes(length);
-    value.set(new Uint8Array(this.memory, at + headBytes + key.length, length));
+    const value = allocateScratch(length);
+    value.set(new Uint8Array(this.memory, at + headerBytes + key.length, length));
     return value;
   }
 
   /** Caches the result of an engine read. */
   add(key: Uint8Array, value: Uint8Array | undefined): void {
-    const hash = keyHash(key);
+    const hash = hashKey(key);
     if (this.find(key, hash) !== undefined) return;
-    const first = this.bucketOf(hash);
+    const first = this.findBucket(hash);
     let entry = first;
     for (let other = first + 2; other < first + bucketLength; other += 2)
-      if (this.positionOf(other) < this.positionOf(entry)) entry = other;
+      if (this.readPosition(other) < this.readPosition(entry)) entry = other;
     this.entries[entry] = hash;
     this.entries[entry + 1] = this.append(key, value);
   }
 
   /** Updates a cached key after a write. Uncached keys are not added, so write-only index keys stay out. */
   update(key: Uint8Array, value: Uint8Array | undefined): void {
-    const entry = this.find(key, keyHash(key));
+    const entry = this.find(key, hashKey(key));
     if (entry === undefined) return;
-    const at = this.offsetOf(this.positionOf(entry));
-    if ((value?.length ?? 0) <= this.numbers.getUint16(at + roomAt)) this.setValue(at, key, value);
+    const at = this.toRingOffset(this.readPosition(entry));
+    if ((value?.length ?? 0) <= this.dataView.getUint16(at + capacityOffset))
+      this.setValue(at, key, value);
     else this.entries[entry + 1] = this.append(key, value);
   }
 
   clear(): void {
-    this.oldest = this.next;
+    this.oldestPosition = this.nextPosition;
   }
 
   private find(key: Uint8Array, hash: number): number | undefined {
-    const first = this.bucketOf(hash);
+    const first = this.findBucket(hash);
     for (let entry = first; entry < first + bucketLength; entry += 2) {
-      if (this.entries[entry] !== hash || this.positionOf(entry) < this.oldest) continue;
-      const at = this.offsetOf(this.positionOf(entry));
-      if (this.numbers.getUint16(at) === key.length && hasKeyAt(this.ring, at + headBytes, key))
+      if (this.entries[entry] !== hash || this.readPosition(entry) < this.oldestPosition) continue;
+      const at = this.toRingOffset(this.readPosition(entry));
+      if (this.dataView.getUint16(at) === key.length && hasKeyAt(this.ring, at + headerBytes, key))
         return entry;
     }
     return undefined;
@@ -94,31 +95,31 @@ export class RecordCache {
 
   /** Appends a record to the ring buffer and returns its position, or 0 if it is too large to cache. */
   private append(key: Uint8Array, value: Uint8Array | undefined): number {
-    const room = value?.length ?? 0;
-    if (key.length + room > cachedBytesMax) return 0;
-    const bytes = headBytes + key.length + room;
-    const left = this.ring.length - this.offsetOf(this.next);
-    const position = bytes <= left ? this.next : this.next + left;
-    this.next = position + bytes;
-    this.oldest = Math.max(this.oldest, this.next - this.ring.length);
-    const at = this.offsetOf(position);
-    this.numbers.setUint16(at, key.length);
-    this.numbers.setUint16(at + roomAt, room);
-    this.ring.set(key, at + headBytes);
+    const capacity = value?.length ?? 0;
+    if (key.length + capacity > cachedBytesMax) return 0;
+    const bytes = headerBytes + key.length + capacity;
+    const left = this.ring.length - this.toRingOffset(this.nextPosition);
+    const position = bytes <= left ? this.nextPosition : this.nextPosition + left;
+    this.nextPosition = position + bytes;
+    this.oldestPosition = Math.max(this.oldestPosition, this.nextPosition - this.ring.length);
+    const at = this.toRingOffset(position);
+    this.dataView.setUint16(at, key.length);
+    this.dataView.setUint16(at + capacityOffset, capacity);
+    this.ring.set(key, at + headerBytes);
     this.setValue(at, key, value);
     return position;
   }
 
   private setValue(at: number, key: Uint8Array, value: Uint8Array | undefined): void {
-    this.numbers.setUint16(at + lengthAt, value?.length ?? noValue);
-    if (value !== undefined) this.ring.set(value, at + headBytes + key.length);
+    this.dataView.setUint16(at + lengthOffset, value?.length ?? noValue);
+    if (value !== undefined) this.ring.set(value, at + headerBytes + key.length);
   }
 
-  private bucketOf(hash: number): number {
+  private findBucket(hash: number): number {
     return (hash * bucketLength) & (this.entries.length - 1);
   }
 
-  private positionOf(entry: number): number {
+  private readPosition(entry: number): number {
     return this.entries[entry + 1] ?? 0;
   }
 
@@ -126,7 +127,7 @@ export class RecordCache {
    * Maps a position to a ring offset. This works beyond 2^32, because `&` keeps the low bits of a safe
    * integer.
    */
-  private offsetOf(position: number): number {
+  private toRingOffset(position: number): number {
     return position & (this.ring.length - 1);
   }
 }

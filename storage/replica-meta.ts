@@ -10,8 +10,8 @@ import {
   type Term,
 } from '../raft/index.js';
 import type { Engine, EngineBatch } from './engine.js';
-import { replicaKey } from './keys.js';
-import { fromHalves } from './halves.js';
+import { replicaMarkerKey } from './keys.js';
+import { joinUint64 } from './halves.js';
 
 const version = 1;
 const appliedName = 'applied';
@@ -20,18 +20,18 @@ const installedName = 'installed';
 const appliedBytes = 1 + 8 + 8;
 
 /** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
-export interface AppliedMark {
+export interface AppliedMarker {
   readonly index: LogIndex;
   readonly term: Term;
 }
 
-function putUint64(bytes: Buffer, value: number, at: number): void {
+function writeUint64(bytes: Buffer, value: number, at: number): void {
   bytes.writeUInt32BE(Math.floor(value / 2 ** 32), at);
   bytes.writeUInt32BE(value >>> 0, at + 4);
 }
 
-function takeUint64(bytes: Buffer, at: number): number {
-  const value = fromHalves(bytes.readUInt32BE(at), bytes.readUInt32BE(at + 4));
+function readUint64(bytes: Buffer, at: number): number {
+  const value = joinUint64(bytes.readUInt32BE(at), bytes.readUInt32BE(at + 4));
   if (!Number.isSafeInteger(value))
     throw new RangeError(`replica mark holds ${value}, no safe integer`);
   return value;
@@ -43,70 +43,73 @@ function checkVersion(bytes: Buffer, name: string): void {
 }
 
 /** Adds the applied marker to a batch. Its layout is version u8, index u64, term u64. */
-export function putAppliedMark(
+export function putAppliedMarker(
   batch: EngineBatch,
   prefix: Uint8Array,
-  { index, term }: AppliedMark,
+  { index, term }: AppliedMarker,
 ): void {
   const bytes = Buffer.allocUnsafe(appliedBytes);
   bytes[0] = version;
-  putUint64(bytes, index, 1);
-  putUint64(bytes, term, 9);
-  batch.put(replicaKey(prefix, appliedName), bytes);
+  writeUint64(bytes, index, 1);
+  writeUint64(bytes, term, 9);
+  batch.put(replicaMarkerKey(prefix, appliedName), bytes);
 }
 
 /** Reads the applied marker. Returns index 0 and term 0 if the replica has never applied an entry. */
-export async function readAppliedMark(engine: Engine, prefix: Uint8Array): Promise<AppliedMark> {
-  const [value] = await engine.getMany([replicaKey(prefix, appliedName)]);
+export async function readAppliedMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+): Promise<AppliedMarker> {
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, appliedName)]);
   if (value === undefined) return { index: 0, term: 0 };
   const bytes = Buffer.from(value);
   checkVersion(bytes, appliedName);
-  return { index: takeUint64(bytes, 1), term: takeUint64(bytes, 9) };
+  return { index: readUint64(bytes, 1), term: readUint64(bytes, 9) };
 }
 
 /** Encodes snapshot metadata as version u8, index u64, term u64, membership index u64, membership bytes. */
-function encodeSnapshotMark(snapshot: SnapshotMeta): Uint8Array {
+function encodeSnapshotMarker(snapshot: SnapshotMeta): Uint8Array {
   const membership = encodeMembership(snapshot.membership.membership);
   const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.length);
   bytes[0] = version;
-  putUint64(bytes, snapshot.index, 1);
-  putUint64(bytes, snapshot.term, 9);
-  putUint64(bytes, snapshot.membership.index, 17);
+  writeUint64(bytes, snapshot.index, 1);
+  writeUint64(bytes, snapshot.term, 9);
+  writeUint64(bytes, snapshot.membership.index, 17);
   bytes.set(membership, 25);
   return bytes;
 }
 
-async function readSnapshotMark(
+async function readSnapshotMarker(
   engine: Engine,
   prefix: Uint8Array,
   name: string,
 ): Promise<SnapshotMeta | undefined> {
-  const [value] = await engine.getMany([replicaKey(prefix, name)]);
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, name)]);
   if (value === undefined) return undefined;
   const bytes = Buffer.from(value);
   checkVersion(bytes, name);
   return {
-    index: takeUint64(bytes, 1),
-    term: takeUint64(bytes, 9),
-    membership: { index: takeUint64(bytes, 17), membership: decodeMembership(bytes.subarray(25)) },
+    index: readUint64(bytes, 1),
+    term: readUint64(bytes, 9),
+    membership: { index: readUint64(bytes, 17), membership: decodeMembership(bytes.subarray(25)) },
   };
 }
 
 /** Marks the start of a snapshot installation. The state must not be used while this marker exists (D15). */
-export function putRestoringMark(
+export function putRestoringMarker(
   batch: EngineBatch,
   prefix: Uint8Array,
   snapshot: SnapshotMeta,
 ): void {
-  batch.put(replicaKey(prefix, restoringName), encodeSnapshotMark(snapshot));
+  batch.put(replicaMarkerKey(prefix, restoringName), encodeSnapshotMarker(snapshot));
 }
 
 /** Returns the snapshot whose installation was started but not finished, if there is one. */
-export function readRestoringMark(
+export function readRestoringMarker(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<SnapshotMeta | undefined> {
-  return readSnapshotMark(engine, prefix, restoringName);
+  return readSnapshotMarker(engine, prefix, restoringName);
 }
 
 /**
@@ -114,16 +117,20 @@ export function readRestoringMark(
  * stores the snapshot metadata, from which a restart can finish resetting the Raft log (D15). The batch must
  * be synced.
  */
-export function putInstalled(batch: EngineBatch, prefix: Uint8Array, snapshot: SnapshotMeta): void {
-  putAppliedMark(batch, prefix, snapshot);
-  batch.delete(replicaKey(prefix, restoringName));
-  batch.put(replicaKey(prefix, installedName), encodeSnapshotMark(snapshot));
+export function putInstalledMarker(
+  batch: EngineBatch,
+  prefix: Uint8Array,
+  snapshot: SnapshotMeta,
+): void {
+  putAppliedMarker(batch, prefix, snapshot);
+  batch.delete(replicaMarkerKey(prefix, restoringName));
+  batch.put(replicaMarkerKey(prefix, installedName), encodeSnapshotMarker(snapshot));
 }
 
 /** Returns the metadata of the last installed snapshot, if there is one. */
-export function readInstalledMark(
+export function readInstalledMarker(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<SnapshotMeta | undefined> {
-  return readSnapshotMark(engine, prefix, installedName);
+  return readSnapshotMarker(engine, prefix, installedName);
 }

@@ -15,13 +15,13 @@ import {
   type Engine,
   type EngineBatch,
   type EngineIterator,
-  type EngineView,
+  type EngineSnapshot,
   type IterateOptions,
   type KeyRange,
   type Pair,
-  type ViewPage,
+  type SnapshotPageOptions,
 } from './engine.js';
-import { lockHolder } from './lock-holder.js';
+import { findLockHolder } from './lock-holder.js';
 import { OperationList } from './operation-list.js';
 import { RecordCache } from './record-cache.js';
 
@@ -32,11 +32,11 @@ const pageLengthMax = 1000;
 /** The binding's `min_write_buffer_number_to_merge`. */
 const memtablesPerTable = 2;
 /** The approximate size limit of one page read from an engine snapshot. */
-const viewPageBytes = 1024 * 1024;
+const snapshotPageBytes = 1024 * 1024;
 /** A key that no replica uses, because all replica keys start with a longer prefix. */
-const nobodysKey = Buffer.of(0xff);
+const unusedKey = Buffer.of(0xff);
 /** The number of dummy deletes per batch in `reclaim`. One batch takes about 5 ms. */
-const fillerLength = 2000;
+const dummyDeletesPerBatch = 2000;
 /** The default number of levels in RocksDB. */
 const levels = 7;
 /**
@@ -53,7 +53,7 @@ const stallLimits = [
 const reusedBytesMax = 1024 * 1024;
 
 /** The result of a key lookup: the value, undefined if the key is absent, or null if it was not read. */
-type Found = Uint8Array | undefined | null;
+type LookupResult = Uint8Array | undefined | null;
 
 export interface RocksEngineOptions {
   /** The directory of the database. It is created if missing. */
@@ -70,20 +70,20 @@ export class EngineLocked extends Error {
 }
 
 export class RocksEngine implements Engine {
-  private readonly level: RocksLevel;
+  private readonly db: RocksLevel;
   private readonly directory: string;
   private readonly iterators = new Set<RocksEngineIterator>();
-  private readonly views = new Set<RocksView>();
+  private readonly snapshots = new Set<RocksSnapshot>();
   private readonly cache: RecordCache | undefined;
   /** The native batch, which is reused because creating one costs more than a small write. */
-  private raw: RocksBatch | undefined;
-  private broken: EngineFailure | undefined;
+  private nativeBatch: RocksBatch | undefined;
+  private failure: EngineFailure | undefined;
   /** True if data was deleted since the last call of `reclaim`. */
   private hasDeleted = false;
   private closed = false;
 
-  private constructor(level: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
-    this.level = level;
+  private constructor(db: RocksLevel, { directory, recordCacheBytes }: RocksEngineOptions) {
+    this.db = db;
     this.cache = recordCacheBytes === undefined ? undefined : new RecordCache(recordCacheBytes);
     this.directory = directory;
   }
@@ -94,7 +94,7 @@ export class RocksEngine implements Engine {
    */
   static async open(options: RocksEngineOptions): Promise<RocksEngine> {
     const { directory, memoryBytesMax } = options;
-    const level = new rocksdb.RocksLevel(directory, {
+    const db = new rocksdb.RocksLevel(directory, {
       createIfMissing: true,
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',
@@ -112,25 +112,28 @@ export class RocksEngine implements Engine {
       parallelism: 2,
     });
     try {
-      await level.open();
+      await db.open();
     } catch (error) {
-      throw openError(directory, error);
+      throw createOpenError(directory, error);
     }
-    return new RocksEngine(level, options);
+    return new RocksEngine(db, options);
   }
 
   getMany(keys: readonly Uint8Array[]): Promise<readonly (Uint8Array | undefined)[]> {
-    return this.run('read', () =>
-      this.complete(
+    return this.runAsPromise('read', () =>
+      this.readMissing(
         keys,
-        keys.map((key) => this.cached(key)),
+        keys.map((key) => this.readCache(key)),
       ),
     );
   }
 
-  getSome(keys: readonly Uint8Array[], bytesMax: number): Promise<readonly Found[]> {
-    return this.run('read', () => {
-      const values: Found[] = [];
+  getManyWithinBytes(
+    keys: readonly Uint8Array[],
+    bytesMax: number,
+  ): Promise<readonly LookupResult[]> {
+    return this.runAsPromise('read', () => {
+      const values: LookupResult[] = [];
       let missed: Uint8Array[] = [];
       let bytesLeft = bytesMax;
       // RocksDB reads up to 32 values before it checks the byte limit, and a 1 MiB value costs 6 ms. Start
@@ -140,13 +143,15 @@ export class RocksEngine implements Engine {
         while (missed.length < count && bytesLeft > 0) {
           const key = keys[values.length];
           if (key === undefined) break;
-          const value = this.cached(key);
+          const value = this.readCache(key);
           values.push(value);
           if (value === null) missed.push(key);
           bytesLeft -= value?.length ?? 0;
         }
         if (missed.length === 0) break;
-        for (const value of this.look(missed, { highWaterMarkBytes: Math.max(1, bytesLeft) })) {
+        for (const value of this.readFromDatabase(missed, {
+          highWaterMarkBytes: Math.max(1, bytesLeft),
+        })) {
           at = values.indexOf(null, at);
           values[at++] = value;
           bytesLeft -= value?.length ?? 0;
@@ -158,7 +163,7 @@ export class RocksEngine implements Engine {
     });
   }
 
-  private cached(key: Uint8Array): Found {
+  private readCache(key: Uint8Array): LookupResult {
     return this.cache === undefined ? null : this.cache.get(key);
   }
 
@@ -166,22 +171,23 @@ export class RocksEngine implements Engine {
    * Reads the keys whose value is still null, in several calls if the values exceed the binding's 2 GiB
    * limit.
    */
-  private complete(
+  private readMissing(
     keys: readonly Uint8Array[],
-    values: readonly Found[],
+    values: readonly LookupResult[],
   ): readonly (Uint8Array | undefined)[] {
     const left = keys.filter((_, n) => values[n] === null);
-    const rest = left.length === 0 ? [] : this.complete(left, this.look(left, noOptions));
+    const rest =
+      left.length === 0 ? [] : this.readMissing(left, this.readFromDatabase(left, noOptions));
     let next = 0;
     return values.map((value) => (value === null ? rest[next++] : value));
   }
 
   /** Reads keys from RocksDB and caches them. `null` means not read; treating it as absent would lose data. */
-  private look(
+  private readFromDatabase(
     keys: readonly Uint8Array[],
     options: { readonly highWaterMarkBytes?: number },
-  ): readonly Found[] {
-    const values = this.level._getManySync(keys, options);
+  ): readonly LookupResult[] {
+    const values = this.db._getManySync(keys, options);
     if (values.length !== keys.length || (keys.length > 0 && values.every((v) => v === null)))
       throw new Error(`a look at ${keys.length} keys gave no answer`);
     keys.forEach((key, n) => {
@@ -192,9 +198,9 @@ export class RocksEngine implements Engine {
   }
 
   iterate(options: IterateOptions): EngineIterator {
-    this.check();
+    this.assertUsable();
     const { start, end, reverse = false, pageBytesMax, keysOnly = false } = options;
-    const raw = this.level.iterator({
+    const nativeBatch = this.db.iterator({
       gte: start,
       lt: end,
       reverse,
@@ -205,21 +211,21 @@ export class RocksEngine implements Engine {
       // A full scan must not evict the hot blocks from the cache.
       fillCache: false,
     });
-    const iterator = new RocksEngineIterator(raw, options, this);
+    const iterator = new RocksEngineIterator(nativeBatch, options, this);
     this.iterators.add(iterator);
     return iterator;
   }
 
-  view(range: KeyRange, { fillsCache = true } = {}): EngineView {
-    this.check();
-    const view = new RocksView(this, range, fillsCache);
-    this.views.add(view);
+  openSnapshot(range: KeyRange, { fillsCache = true } = {}): EngineSnapshot {
+    this.assertUsable();
+    const view = new RocksSnapshot(this, range, fillsCache);
+    this.snapshots.add(view);
     return view;
   }
 
   /** Opens a native iterator for synchronous use. Close it with `closeNativeIterator`. */
-  open({ start, end }: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
-    return this.level.iterator({
+  openNativeIterator({ start, end }: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
+    return this.db.iterator({
       gte: start,
       // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound
       // inclusive.
@@ -227,14 +233,14 @@ export class RocksEngine implements Engine {
       reverse,
       keyEncoding: 'buffer',
       valueEncoding: 'buffer',
-      highWaterMarkBytes: viewPageBytes,
+      highWaterMarkBytes: snapshotPageBytes,
       fillCache,
     });
   }
 
-  getNow(key: Uint8Array): Uint8Array | undefined {
-    const value = this.cached(key);
-    return value === null ? (this.look([key], noOptions)[0] ?? undefined) : value;
+  getSync(key: Uint8Array): Uint8Array | undefined {
+    const value = this.readCache(key);
+    return value === null ? (this.readFromDatabase([key], noOptions)[0] ?? undefined) : value;
   }
 
   batch(): EngineBatch {
@@ -242,33 +248,33 @@ export class RocksEngine implements Engine {
   }
 
   write(batch: EngineBatch, options: { readonly sync: boolean }): Promise<void> {
-    return this.run('write', () => {
+    return this.runAsPromise('write', () => {
       if (!(batch instanceof OperationList)) throw new TypeError('the batch is of another engine');
-      this.keepViews();
-      const raw = (this.raw ??= this.level.batch());
+      this.pinSnapshots();
+      const nativeBatch = (this.nativeBatch ??= this.db.batch());
       // Otherwise the database would retain each batch until it is closed asynchronously.
-      this.level.detachResource(raw);
+      this.db.detachResource(nativeBatch);
       // Updating the cache before the write is safe, because the engine serves nothing after a failed write.
       for (const { key, value } of batch.operations) {
         this.cache?.update(key, value);
         if (value === undefined) {
-          raw._del(key, noOptions);
-          this.hasDeleted ||= key !== nobodysKey;
-        } else raw._put(key, value, noOptions);
+          nativeBatch._del(key, noOptions);
+          this.hasDeleted ||= key !== unusedKey;
+        } else nativeBatch._put(key, value, noOptions);
       }
-      raw._writeSync(options);
-      raw._clear();
-      if (batch.bytes > reusedBytesMax) this.raw = undefined;
+      nativeBatch._writeSync(options);
+      nativeBatch._clear();
+      if (batch.bytes > reusedBytesMax) this.nativeBatch = undefined;
     });
   }
 
   async clear({ start, end }: KeyRange): Promise<void> {
-    this.check();
-    this.keepViews();
+    this.assertUsable();
+    this.pinSnapshots();
     try {
       // The binding deletes synchronously within this call, so no read can refill the cache in between.
       this.cache?.clear();
-      await this.level.clear({ gte: start, lt: end, keyEncoding: 'buffer' });
+      await this.db.clear({ gte: start, lt: end, keyEncoding: 'buffer' });
     } catch (error) {
       throw this.fail('clear', error);
     }
@@ -281,26 +287,26 @@ export class RocksEngine implements Engine {
    * of an unused key. Each costs 3 bytes of WAL and about 30 of memory, or one CPU second in total by
    * default.
    */
-  async reclaim(pause: () => Promise<void>): Promise<void> {
+  async reclaimSpace(pause: () => Promise<void>): Promise<void> {
     if (!this.hasDeleted) return;
     this.hasDeleted = false;
     for (let before = 0; ; await pause()) {
-      this.check();
-      const full = Number(this.level.getProperty('rocksdb.num-immutable-mem-table'));
+      this.assertUsable();
+      const full = Number(this.db.getProperty('rocksdb.num-immutable-mem-table'));
       // A flush is already running, and may not include the newest deletes.
       if (full >= memtablesPerTable) continue;
       if (full < before) return;
       before = full;
-      const filler = this.batch();
-      for (let n = 0; n < fillerLength; n++) filler.delete(nobodysKey);
-      await this.write(filler, { sync: false });
+      const dummyBatch = this.batch();
+      for (let n = 0; n < dummyDeletesPerBatch; n++) dummyBatch.delete(unusedKey);
+      await this.write(dummyBatch, { sync: false });
     }
   }
 
   backlog(): number {
     if (this.closed) return 0;
     return Math.max(
-      ...stallLimits.map(([name, limit]) => Number(this.level.getProperty(name)) / limit),
+      ...stallLimits.map(([name, limit]) => Number(this.db.getProperty(name)) / limit),
     );
   }
 
@@ -321,11 +327,11 @@ export class RocksEngine implements Engine {
       'actual-delayed-write-rate',
       'background-errors',
       'is-write-stopped',
-      ...Array.from({ length: levels }, (_, level) => `num-files-at-level${level}`),
+      ...Array.from({ length: levels }, (_, db) => `num-files-at-level${db}`),
     ];
     return {
       ...Object.fromEntries(
-        names.map((name) => [name, Number(this.level.getProperty(`rocksdb.${name}`))]),
+        names.map((name) => [name, Number(this.db.getProperty(`rocksdb.${name}`))]),
       ),
       'record-cache-hits': this.cache?.hits ?? 0,
       'record-cache-misses': this.cache?.misses ?? 0,
@@ -336,83 +342,83 @@ export class RocksEngine implements Engine {
     if (this.closed) return;
     this.closed = true;
     // Close all iterators first, because the binding's close can wait for them indefinitely.
-    for (const view of this.views) view.close();
+    for (const view of this.snapshots) view.close();
     await Promise.all([...this.iterators].map((iterator) => iterator.close()));
-    await this.level.close();
+    await this.db.close();
   }
 
-  forget(iterator: RocksEngineIterator): void {
+  unregisterIterator(iterator: RocksEngineIterator): void {
     this.iterators.delete(iterator);
   }
 
-  forgetView(view: RocksView): void {
-    this.views.delete(view);
+  unregisterSnapshot(view: RocksSnapshot): void {
+    this.snapshots.delete(view);
   }
 
   /** Pins the current state for all open engine snapshots. Called before every write. */
-  private keepViews(): void {
-    for (const view of this.views) view.keep();
+  private pinSnapshots(): void {
+    for (const view of this.snapshots) view.pin();
   }
 
   /** Closes an iterator that `openNativeIterator` returned. */
-  detach(iterator: RocksIterator): void {
+  closeNativeIterator(iterator: RocksIterator): void {
     iterator._closeSync();
-    this.level.detachResource(iterator);
+    this.db.detachResource(iterator);
   }
 
   /** Runs a synchronous binding call and returns its result as a promise. An exception breaks the engine. */
-  run<T>(what: string, call: () => T): Promise<T> {
+  runAsPromise<T>(operation: string, call: () => T): Promise<T> {
     try {
-      return Promise.resolve(this.runNow(what, call));
+      return Promise.resolve(this.runSync(operation, call));
     } catch (error) {
       return Promise.reject(error instanceof Error ? error : new Error(String(error)));
     }
   }
 
   /** Runs a synchronous binding call. If it fails, breaks the engine and throws EngineFailure. */
-  runNow<T>(what: string, call: () => T): T {
-    this.check();
+  runSync<T>(operation: string, call: () => T): T {
+    this.assertUsable();
     try {
       return call();
     } catch (error) {
-      throw this.fail(what, error);
+      throw this.fail(operation, error);
     }
   }
 
-  private fail(what: string, cause: unknown): EngineFailure {
-    const text = textOf(cause);
+  private fail(operation: string, cause: unknown): EngineFailure {
+    const text = describeError(cause);
     const remedy = isOutOfFiles(text)
-      ? moreFiles
+      ? fileLimitRemedy
       : 'if the files are damaged, remove the data directory and add the node as a new one: the other replicas have the data';
-    this.broken ??= new EngineFailure(
-      `state engine in ${this.directory}: ${what} failed: ${text}. The node stops; ${remedy}`,
+    this.failure ??= new EngineFailure(
+      `state engine in ${this.directory}: ${operation} failed: ${text}. The node stops; ${remedy}`,
       { cause },
     );
-    return this.broken;
+    return this.failure;
   }
 
-  private check(): void {
+  private assertUsable(): void {
     if (this.closed) throw new EngineClosed(`state engine in ${this.directory} is closed`);
-    if (this.broken !== undefined) throw this.broken;
+    if (this.failure !== undefined) throw this.failure;
   }
 }
 
 const isOutOfFiles = (text: string): boolean => text.includes('Too many open files');
 
 /** The remedy for "too many open files". RocksDB keeps every SST file open, and sizes them by its memory. */
-export const moreFiles =
+export const fileLimitRemedy =
   'allow this process more open files (systemd: LimitNOFILE, shell: ulimit -n), or give it a larger ' +
   '--engine-memory-mib, with which tables are larger and fewer';
 
-function textOf(error: unknown): string {
+function describeError(error: unknown): string {
   if (!(error instanceof Error)) return String(error);
   return error.cause instanceof Error ? `${error.message}: ${error.cause.message}` : error.message;
 }
 
-function openError(directory: string, error: unknown): Error {
-  const text = textOf(error);
+function createOpenError(directory: string, error: unknown): Error {
+  const text = describeError(error);
   if (/\block (file|hold)\b/i.test(text)) {
-    const pid = lockHolder(join(directory, 'LOCK'));
+    const pid = findLockHolder(join(directory, 'LOCK'));
     const holder = pid === undefined ? 'another process' : `another process (pid ${pid})`;
     return new EngineLocked(
       `data directory: ${directory} is in use by ${holder}: stop the node that runs there, or ` +
@@ -423,13 +429,13 @@ function openError(directory: string, error: unknown): Error {
   let remedy = '';
   if (/no space left|quota exceeded/i.test(text))
     remedy = '. The disk (or quota) is full: free space there, then start the node again';
-  else if (isOutOfFiles(text)) remedy = `: ${moreFiles}`;
+  else if (isOutOfFiles(text)) remedy = `: ${fileLimitRemedy}`;
   return new EngineFailure(`state engine in ${directory} cannot be opened: ${text}${remedy}`, {
     cause: error,
   });
 }
 
-function pairsOf(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
+function rowsToPairs(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
   const pairs: Pair[] = [];
   for (let n = 0; n + 1 < rows.length; n += 2) {
     const key = rows[n];
@@ -442,9 +448,9 @@ function pairsOf(rows: readonly (Uint8Array | undefined)[]): readonly Pair[] {
  * An engine snapshot that reads the live database until the next write, and only then pins native iterators.
  * This is faster, because opening an iterator over many deleted keys scans all their tombstones.
  */
-class RocksView implements EngineView {
+class RocksSnapshot implements EngineSnapshot {
   private isClosed = false;
-  private kept: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
+  private pinnedIterators: readonly [forward: RocksIterator, reverse: RocksIterator] | undefined;
   private readonly engine: RocksEngine;
   private readonly range: KeyRange;
   private readonly fillsCache: boolean;
@@ -456,33 +462,40 @@ class RocksView implements EngineView {
   }
 
   /** Pins the current state with two native iterators, because the database is about to change. */
-  keep(): void {
+  pin(): void {
     const { engine, range, fillsCache } = this;
-    this.kept ??= [engine.open(range, false, fillsCache), engine.open(range, true, fillsCache)];
+    this.pinnedIterators ??= [
+      engine.openNativeIterator(range, false, fillsCache),
+      engine.openNativeIterator(range, true, fillsCache),
+    ];
   }
 
   get(key: Uint8Array): Uint8Array | undefined {
-    const { kept, range } = this;
+    const { pinnedIterators, range } = this;
     if (Buffer.compare(key, range.start) < 0 || Buffer.compare(key, range.end) >= 0)
       return undefined;
-    return this.look(() => {
-      if (kept === undefined) return this.engine.getNow(key);
-      const [first] = pageOf(kept[0], key, 1);
+    return this.runRead(() => {
+      if (pinnedIterators === undefined) return this.engine.getSync(key);
+      const [first] = seekAndReadPage(pinnedIterators[0], key, 1);
       return first !== undefined && Buffer.compare(first.key, key) === 0 ? first.value : undefined;
     });
   }
 
-  page({ start, end, reverse = false, lengthMax }: ViewPage): readonly Pair[] {
-    const found = this.look(() => {
+  page({ start, end, reverse = false, lengthMax }: SnapshotPageOptions): readonly Pair[] {
+    const found = this.runRead(() => {
       // A reverse read may include the exclusive end key, so read one extra pair.
       const length = lengthMax + (reverse ? 1 : 0);
-      if (this.kept !== undefined)
-        return pageOf(this.kept[reverse ? 1 : 0], reverse ? end : start, length);
-      const iterator = this.engine.open({ start, end }, reverse, this.fillsCache);
+      if (this.pinnedIterators !== undefined)
+        return seekAndReadPage(
+          this.pinnedIterators[reverse ? 1 : 0],
+          reverse ? end : start,
+          length,
+        );
+      const iterator = this.engine.openNativeIterator({ start, end }, reverse, this.fillsCache);
       try {
-        return pairsOf(iterator._nextvSync(length, noOptions).rows);
+        return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
       } finally {
-        this.engine.detach(iterator);
+        this.engine.closeNativeIterator(iterator);
       }
     });
     return found
@@ -493,31 +506,35 @@ class RocksView implements EngineView {
   close(): void {
     if (this.isClosed) return;
     this.isClosed = true;
-    for (const iterator of this.kept ?? []) this.engine.detach(iterator);
-    this.engine.forgetView(this);
+    for (const iterator of this.pinnedIterators ?? []) this.engine.closeNativeIterator(iterator);
+    this.engine.unregisterSnapshot(this);
   }
 
-  private look<T>(read: () => T): T {
+  private runRead<T>(read: () => T): T {
     // Check first, because the binding would throw and break the engine permanently.
     if (this.isClosed) throw new EngineClosed('the view is closed');
-    return this.engine.runNow('read', read);
+    return this.engine.runSync('read', read);
   }
 }
 
-function pageOf(iterator: RocksIterator, from: Uint8Array, length: number): readonly Pair[] {
+function seekAndReadPage(
+  iterator: RocksIterator,
+  from: Uint8Array,
+  length: number,
+): readonly Pair[] {
   iterator._seekSync(from);
-  return pairsOf(iterator._nextvSync(length, noOptions).rows);
+  return rowsToPairs(iterator._nextvSync(length, noOptions).rows);
 }
 
 class RocksEngineIterator implements EngineIterator {
   private finished = false;
   private closing: Promise<void> | undefined;
-  private readonly raw: RocksIterator;
+  private readonly nativeIterator: RocksIterator;
   private readonly options: IterateOptions;
   private readonly engine: RocksEngine;
 
-  constructor(raw: RocksIterator, options: IterateOptions, engine: RocksEngine) {
-    this.raw = raw;
+  constructor(nativeIterator: RocksIterator, options: IterateOptions, engine: RocksEngine) {
+    this.nativeIterator = nativeIterator;
     this.options = options;
     this.engine = engine;
   }
@@ -526,20 +543,20 @@ class RocksEngineIterator implements EngineIterator {
     // Check first, because the binding would throw and break the engine permanently.
     if (this.closing !== undefined)
       return Promise.reject(new EngineClosed('the iterator is closed'));
-    return this.engine.run('iterate', () => {
+    return this.engine.runAsPromise('iterate', () => {
       if (this.finished) return [];
       const size = Math.min(this.options.pageLengthMax ?? pageLengthMax, pageLengthMax);
-      const { rows, finished } = this.raw._nextvSync(size, noOptions);
+      const { rows, finished } = this.nativeIterator._nextvSync(size, noOptions);
       this.finished = finished;
       // The caller would mistake an empty page for the end of the range.
       if (rows.length === 0 && !finished) throw new Error('a page ended before its first pair');
-      return pairsOf(rows);
+      return rowsToPairs(rows);
     });
   }
 
   close(): Promise<void> {
-    this.closing ??= this.raw.close().finally(() => {
-      this.engine.forget(this);
+    this.closing ??= this.nativeIterator.close().finally(() => {
+      this.engine.unregisterIterator(this);
     });
     return this.closing;
   }

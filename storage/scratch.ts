@@ -4,7 +4,7 @@
  * collection.
  */
 const blockBytes = 128 * 1024;
-const pieceBytesMax = 8 * 1024;
+const pooledBytesMax = 8 * 1024;
 
 let block = new ArrayBuffer(blockBytes);
 let used = 0;
@@ -13,8 +13,8 @@ let used = 0;
  * Allocates uninitialised bytes. They are never reused, but keep their whole block alive, so copy long-lived
  * data.
  */
-export function scratchBytes(length: number): Buffer {
-  if (length > pieceBytesMax) return Buffer.allocUnsafe(length);
+export function allocateScratch(length: number): Buffer {
+  if (length > pooledBytesMax) return Buffer.allocUnsafe(length);
   if (used + length > blockBytes) {
     block = Buffer.allocUnsafeSlow(blockBytes).buffer;
     used = 0;

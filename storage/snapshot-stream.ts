@@ -9,11 +9,11 @@
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 import type { Engine, EngineIterator, KeyRange, Pair } from './engine.js';
-import { fromHalves } from './halves.js';
+import { joinUint64 } from './halves.js';
 
 const version = 1;
 const chunkKind = { pairs: 0, end: 1 } as const;
-const headBytes = 6;
+const headerBytes = 6;
 const crcBytes = 4;
 const pageBytesMax = 256 * 1024;
 const prefixBytes = 8;
@@ -33,25 +33,25 @@ export function exportSnapshot(
   engine: Engine,
   range: KeyRange,
 ): AsyncIterable<Uint8Array> & { discard(): Promise<void> } {
-  const view = engine.iterate({ ...range, pageBytesMax });
-  return { [Symbol.asyncIterator]: () => chunksOf(view), discard: () => view.close() };
+  const iterator = engine.iterate({ ...range, pageBytesMax });
+  return { [Symbol.asyncIterator]: () => encodeChunks(iterator), discard: () => iterator.close() };
 }
 
-async function* chunksOf(view: EngineIterator): AsyncGenerator<Uint8Array> {
+async function* encodeChunks(iterator: EngineIterator): AsyncGenerator<Uint8Array> {
   let sequence = 0;
   let pairs = 0;
   try {
-    for (let page = await view.next(); page.length > 0; page = await view.next()) {
+    for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       pairs += page.length;
       yield encodePairs(sequence++, page);
     }
     yield encodeEnd(sequence, pairs);
   } finally {
-    await view.close();
+    await iterator.close();
   }
 }
 
-function seal(chunk: Buffer, kind: number, sequence: number): Uint8Array {
+function finishChunk(chunk: Buffer, kind: number, sequence: number): Uint8Array {
   chunk[0] = version;
   chunk[1] = kind;
   chunk.writeUInt32BE(sequence, 2);
@@ -61,10 +61,10 @@ function seal(chunk: Buffer, kind: number, sequence: number): Uint8Array {
 }
 
 function encodePairs(sequence: number, pairs: readonly Pair[]): Uint8Array {
-  let bytes = headBytes + crcBytes;
+  let bytes = headerBytes + crcBytes;
   for (const { key, value } of pairs) bytes += 8 + key.length - prefixBytes + value.length;
   const chunk = Buffer.allocUnsafe(bytes);
-  let at = headBytes;
+  let at = headerBytes;
   for (const { key, value } of pairs) {
     at = chunk.writeUInt32BE(key.length - prefixBytes, at);
     chunk.set(key.subarray(prefixBytes), at);
@@ -73,14 +73,14 @@ function encodePairs(sequence: number, pairs: readonly Pair[]): Uint8Array {
     chunk.set(value, at);
     at += value.length;
   }
-  return seal(chunk, chunkKind.pairs, sequence);
+  return finishChunk(chunk, chunkKind.pairs, sequence);
 }
 
 function encodeEnd(sequence: number, pairs: number): Uint8Array {
-  const chunk = Buffer.allocUnsafe(headBytes + 8 + crcBytes);
-  chunk.writeUInt32BE(Math.floor(pairs / 2 ** 32), headBytes);
-  chunk.writeUInt32BE(pairs >>> 0, headBytes + 4);
-  return seal(chunk, chunkKind.end, sequence);
+  const chunk = Buffer.allocUnsafe(headerBytes + 8 + crcBytes);
+  chunk.writeUInt32BE(Math.floor(pairs / 2 ** 32), headerBytes);
+  chunk.writeUInt32BE(pairs >>> 0, headerBytes + 4);
+  return finishChunk(chunk, chunkKind.end, sequence);
 }
 
 /** A decoded chunk. The `end` chunk carries the number of pairs in the whole stream. */
@@ -91,7 +91,7 @@ type Chunk =
 function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
   const chunk = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
   const end = chunk.length - crcBytes;
-  if (end < headBytes || crc32(chunk.subarray(0, end)) !== chunk.readUInt32BE(end)) {
+  if (end < headerBytes || crc32(chunk.subarray(0, end)) !== chunk.readUInt32BE(end)) {
     throw new SnapshotDamaged(`snapshot chunk ${sequence}: checksum does not match`);
   }
   if (chunk[0] !== version)
@@ -102,23 +102,23 @@ function decodeChunk(bytes: Uint8Array, sequence: number): Chunk {
   if (chunk[1] === chunkKind.end) {
     return {
       kind: 'end',
-      count: fromHalves(chunk.readUInt32BE(headBytes), chunk.readUInt32BE(headBytes + 4)),
+      count: joinUint64(chunk.readUInt32BE(headerBytes), chunk.readUInt32BE(headerBytes + 4)),
     };
   }
-  return { kind: 'pairs', pairs: decodePairs(chunk.subarray(headBytes, end), sequence) };
+  return { kind: 'pairs', pairs: decodePairs(chunk.subarray(headerBytes, end), sequence) };
 }
 
 function decodePairs(body: Buffer, sequence: number): readonly Pair[] {
   const pairs: Pair[] = [];
   let at = 0;
-  const take = (): Buffer => {
+  const readField = (): Buffer => {
     const length = at + 4 <= body.length ? body.readUInt32BE(at) : Infinity;
     if (at + 4 + length > body.length)
       throw new SnapshotDamaged(`snapshot chunk ${sequence}: a length passes its end`);
     at += 4 + length;
     return body.subarray(at - length, at);
   };
-  while (at < body.length) pairs.push({ key: take(), value: take() });
+  while (at < body.length) pairs.push({ key: readField(), value: readField() });
   return pairs;
 }
 
@@ -136,12 +136,12 @@ export async function importSnapshot(
   let batch = engine.batch();
   let sequence = 0;
   let count = 0;
-  let announced: number | undefined;
+  let expectedCount: number | undefined;
   for await (const bytes of chunks) {
-    if (announced !== undefined) throw new SnapshotDamaged('snapshot has data after its end');
+    if (expectedCount !== undefined) throw new SnapshotDamaged('snapshot has data after its end');
     const chunk = decodeChunk(bytes, sequence++);
     if (chunk.kind === 'end') {
-      announced = chunk.count;
+      expectedCount = chunk.count;
       continue;
     }
     count += chunk.pairs.length;
@@ -151,9 +151,9 @@ export async function importSnapshot(
       batch = engine.batch();
     }
   }
-  if (announced !== count) {
+  if (expectedCount !== count) {
     throw new SnapshotDamaged(
-      `snapshot was cut: ${count} pairs came, ${announced ?? 'no end'} announced`,
+      `snapshot was cut: ${count} pairs came, ${expectedCount ?? 'no end'} announced`,
     );
   }
   await engine.write(batch, { sync: false });
@@ -169,12 +169,12 @@ export async function hashReplica(
   range: KeyRange,
   betweenPages: (hashedBytes: number) => Promise<void> = () => Promise.resolve(),
 ): Promise<{ readonly hash: string; readonly pairs: number }> {
-  const view = engine.iterate({ ...range, pageBytesMax });
+  const iterator = engine.iterate({ ...range, pageBytesMax });
   const hash = createHash('sha256');
   const lengths = Buffer.allocUnsafe(8);
   let [pairs, bytes] = [0, 0];
   try {
-    for (let page = await view.next(); page.length > 0; page = await view.next()) {
+    for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       pairs += page.length;
       for (const { key, value } of page) {
         lengths.writeUInt32BE(key.length - prefixBytes, 0);
@@ -185,7 +185,7 @@ export async function hashReplica(
       await betweenPages(bytes);
     }
   } finally {
-    await view.close();
+    await iterator.close();
   }
   return { hash: hash.digest('hex'), pairs };
 }

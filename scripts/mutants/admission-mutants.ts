@@ -33,8 +33,8 @@ export const admissionMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'certificate-never-expires',
     breaks: 'An expired certificate keeps its access on an open connection (D78)',
     file: 'src/auth/access.ts',
-    find: 'this.ofUser(user), expiresAtMs }',
-    replace: 'this.ofUser(user), expiresAtMs: Infinity }',
+    find: 'this.getUserPermissions(user), expiresAtMs }',
+    replace: 'this.getUserPermissions(user), expiresAtMs: Infinity }',
     checks: [admission],
   },
   {

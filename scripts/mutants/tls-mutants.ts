@@ -49,7 +49,7 @@ export const tlsMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'any-server-is-a-node',
     breaks: 'A node or client trusts any server with a certificate of its CA',
     file: 'src/auth/dial.ts',
-    find: "if (identityIn(certificate, nodeName)?.kind === 'node') return undefined;",
+    find: "if (parseIdentity(certificate, nodeName)?.kind === 'node') return undefined;",
     replace: "if (nodeName !== '') return undefined;",
     checks: [tests('auth/dial')],
   },

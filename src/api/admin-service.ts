@@ -1,5 +1,5 @@
 /** The Admin service: what a node says of itself, and the little an operator can ask of it. */
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import { invalid } from '../errors.js';
 import { identityOf } from '../router/cluster-guard.js';
 import type {
@@ -48,7 +48,7 @@ export interface AdminServiceOptions {
     request: ChangeClusterRequest,
     forwarded: boolean,
   ) => Promise<ChangeClusterReply>;
-  readonly rights: () => Rights;
+  readonly rights: () => Permissions;
   /** Everything of the node's status but the groups. */
   readonly node: () => Omit<StatusReply, 'groups'>;
 }

@@ -5,7 +5,7 @@ import type {
   OperationMessage,
   OperationResultMessage,
 } from '../../proto/messages.js';
-import type { Access } from '../auth/access.js';
+import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Expiring } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
@@ -137,7 +137,7 @@ function allFailed(request: BatchRequest, error: KvError): BatchReply {
 /** One batch of a stream as a call with a deadline of its own. */
 class PipelineCall implements CallContext, Expiring {
   readonly forwarded = false;
-  access: Access | undefined;
+  access: UserPermissions | undefined;
   ended = false;
   mayHaveApplied = false;
   onExpire: (error: KvError) => void = () => undefined;

@@ -2,7 +2,7 @@
  * Scan: pages of keys in order, each page one consistent view, read at the level the client asked
  * for. The stream goes only as fast as its client reads.
  */
-import type { Access } from '../auth/access.js';
+import type { UserPermissions } from '../auth/access.js';
 import { invalid, messageOf } from '../errors.js';
 import type { ScanReply, ScanRequest } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
@@ -143,8 +143,8 @@ export class ScanService {
 }
 
 /** Throws KvError unless the user may read all keys that the scan can find. */
-function checkPrefix({ prefix }: ScanRequest, access: Access | undefined): void {
-  access?.needKey('read', prefix ?? new Uint8Array());
+function checkPrefix({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
+  access?.requireKey('read', prefix ?? new Uint8Array());
 }
 
 function decoded(bytes: Uint8Array): ScanRequest {

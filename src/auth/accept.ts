@@ -10,10 +10,10 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Credentials } from './credentials.js';
 import type { TlsMode } from './dial.js';
-import { identityOf } from './identity.js';
+import { identifyPeer } from './identity.js';
 
 /** The TLS settings that differ between the ports of a node. */
-export interface PortTerms {
+export interface PortOptions {
   /** The socket options of the protocol server behind the listener. */
   readonly sockets: ServerOpts;
   /**
@@ -36,20 +36,20 @@ export interface TlsPortsOptions {
   readonly log: Log;
 }
 
-export const tlsOnly = 'this port takes only connections with TLS';
+export const tlsRequiredMessage = 'this port takes only connections with TLS';
 
 /**
  * The maximum number of client handshakes started per event-loop tick. Each costs a millisecond, so a
  * reconnect storm must not delay Raft heartbeats. Handshakes on the peer port are not queued.
  */
-const handshakesPerTurn = 8;
+const handshakesPerTick = 8;
 /**
  * The handshake timeout. It covers the first byte only if TLS is required, as plaintext clients may stay
  * idle.
  */
 const handshakeMsMax = 10_000;
 /** Rate-limits rejection log lines, so that connections to the peer port cannot fill the disk. */
-const refusalLinesPerSecond = 10;
+const rejectionLinesPerSecond = 10;
 const expiryCheckEveryMs = 1000;
 /** Disables TLS session resumption, which would skip verifying the client's certificate indefinitely (D78). */
 const noResumption = { secureOptions: constants.SSL_OP_NO_TICKET } as const;
@@ -60,76 +60,77 @@ export class TlsPorts {
   /** The number of open plaintext connections. */
   plainConnections = 0;
   readonly options: TlsPortsOptions;
-  private readonly waiting = new Map<Socket, () => void>();
+  private readonly queuedHandshakes = new Map<Socket, () => void>();
   private isScheduled = false;
-  private refusals = { second: 0, count: 0 };
+  private rejections = { second: 0, count: 0 };
 
   constructor(options: TlsPortsOptions) {
     this.options = options;
   }
 
   /** Returns a listener that terminates TLS and hands its connections to `server`. */
-  inFrontOf(server: Server, terms: PortTerms): Server {
-    return new Front(this, server, terms);
+  createListener(server: Server, portOptions: PortOptions): Server {
+    return new TlsListener(this, server, portOptions);
   }
 
   /** Logs why a connection to the peer port was rejected, subject to a rate limit. */
-  logRefusal(fields: Parameters<Log>[1], message: string): void {
+  logRejection(fields: Parameters<Log>[1], message: string): void {
     const second = Math.floor(this.options.clock.monotonicMs() / 1000);
-    if (second !== this.refusals.second) this.refusals = { second, count: 0 };
-    if (++this.refusals.count <= refusalLinesPerSecond) this.options.log('warn', fields, message);
+    if (second !== this.rejections.second) this.rejections = { second, count: 0 };
+    if (++this.rejections.count <= rejectionLinesPerSecond)
+      this.options.log('warn', fields, message);
   }
 
   get handshakesWaiting(): number {
-    return this.waiting.size;
+    return this.queuedHandshakes.size;
   }
 
   /** Queues a TLS handshake, to be started within the per-tick limit. */
   enqueue(socket: Socket, handshake: () => void): void {
-    this.waiting.set(socket, handshake);
+    this.queuedHandshakes.set(socket, handshake);
     // Evicted connections leave the queue, so the connection budget bounds it.
-    socket.once('close', () => this.waiting.delete(socket));
-    this.beginSome();
+    socket.once('close', () => this.queuedHandshakes.delete(socket));
+    this.startQueuedHandshakes();
   }
 
-  private beginSome(): void {
-    if (this.isScheduled || this.waiting.size === 0) return;
+  private startQueuedHandshakes(): void {
+    if (this.isScheduled || this.queuedHandshakes.size === 0) return;
     this.isScheduled = true;
     this.options.clock.atEndOfTick(() => {
       this.isScheduled = false;
-      let left = handshakesPerTurn;
-      for (const [socket, begin] of this.waiting) {
+      let left = handshakesPerTick;
+      for (const [socket, begin] of this.queuedHandshakes) {
         if (left-- === 0) break;
-        this.waiting.delete(socket);
+        this.queuedHandshakes.delete(socket);
         begin();
       }
-      this.beginSome();
+      this.startQueuedHandshakes();
     });
   }
 }
 
-class Front extends Server {
+class TlsListener extends Server {
   private readonly ports: TlsPorts;
-  private readonly behind: Server;
-  private readonly terms: PortTerms;
+  private readonly protocolServer: Server;
+  private readonly portOptions: PortOptions;
   private readonly tls: TlsServer;
   /** The connections not yet handed to the protocol server, by remote address and port. */
-  private readonly silent = new Map<string, Socket>();
+  private readonly pendingSockets = new Map<string, Socket>();
 
-  constructor(ports: TlsPorts, behind: Server, terms: PortTerms) {
-    super(terms.sockets);
+  constructor(ports: TlsPorts, protocolServer: Server, portOptions: PortOptions) {
+    super(portOptions.sockets);
     this.ports = ports;
-    this.behind = behind;
-    this.terms = terms;
+    this.protocolServer = protocolServer;
+    this.portOptions = portOptions;
     const { credentials } = ports.options;
     this.tls = createServer({
       ...credentials.pem,
       ...noResumption,
-      requestCert: terms.callers !== 'browsers',
+      requestCert: portOptions.callers !== 'browsers',
       // Accept clients without a valid certificate, because they may authenticate with a token.
       rejectUnauthorized: false,
       handshakeTimeout: handshakeMsMax,
-      ...(terms.protocols && { ALPNProtocols: [...terms.protocols] }),
+      ...(portOptions.protocols && { ALPNProtocols: [...portOptions.protocols] }),
     });
     credentials.onChange.push(() => {
       this.tls.setSecureContext({ ...credentials.pem, ...noResumption });
@@ -142,29 +143,29 @@ class Front extends Server {
       this.onSecure(socket);
     });
     // Forward the event, because the HTTP server starts enforcing its timeouts on it.
-    this.once('listening', () => behind.emit('listening'));
+    this.once('listening', () => protocolServer.emit('listening'));
     this.on('connection', (socket: Socket) => {
-      this.look(socket);
+      this.detectProtocol(socket);
     });
   }
 
   override close(done?: (error?: Error) => void): this {
     super.close(done);
-    this.behind.close();
-    for (const socket of this.silent.values()) socket.destroy();
+    this.protocolServer.close();
+    for (const socket of this.pendingSockets.values()) socket.destroy();
     return this;
   }
 
-  private look(socket: Socket): void {
-    const key = keyOf(socket);
-    this.silent.set(key, socket);
+  private detectProtocol(socket: Socket): void {
+    const key = formatSocketKey(socket);
+    this.pendingSockets.set(key, socket);
     const { mode, clock } = this.ports.options;
     const stop: Cancel =
       mode === 'require' ? clock.after(handshakeMsMax, () => socket.destroy()) : () => undefined;
     socket.on('error', () => undefined);
     socket.once('close', () => {
       stop();
-      this.silent.delete(key);
+      this.pendingSockets.delete(key);
     });
     socket.once('readable', () => {
       stop();
@@ -176,31 +177,31 @@ class Front extends Server {
       socket.unshift(first);
       // Wait one tick, so that the socket is back in its unread state.
       process.nextTick(() => {
-        if (first[0] === handshakeByte) this.shakeHands(socket);
+        if (first[0] === handshakeByte) this.startHandshake(socket);
         else this.onPlain(socket);
       });
     });
   }
 
-  private shakeHands(socket: Socket): void {
+  private startHandshake(socket: Socket): void {
     const begin = (): void => {
       if (!socket.destroyed) this.tls.emit('connection', socket);
     };
-    if (this.terms.callers === 'nodes') begin();
+    if (this.portOptions.callers === 'nodes') begin();
     else this.ports.enqueue(socket, begin);
   }
 
   private onSecure(socket: TLSSocket): void {
-    if (this.terms.callers !== 'nodes') {
-      this.pass(socket);
+    if (this.portOptions.callers !== 'nodes') {
+      this.handOver(socket);
       return;
     }
     const { nodeName } = this.ports.options;
-    const identity = identityOf(socket, nodeName);
+    const identity = identifyPeer(socket, nodeName);
     if (identity?.kind !== 'node') {
       const { remoteAddress: address, authorizationError } = socket;
       const reason = authorizationError ?? `its certificate is not for ${nodeName}`;
-      this.ports.logRefusal(
+      this.ports.logRejection(
         { address, reason },
         'refused a peer without the certificate of a node',
       );
@@ -208,7 +209,7 @@ class Front extends Server {
       return;
     }
     this.closeAtExpiry(socket, identity.expiresAtMs ?? Infinity);
-    this.pass(socket);
+    this.handOver(socket);
   }
 
   /**
@@ -228,23 +229,23 @@ class Front extends Server {
   private onPlain(socket: Socket): void {
     const { mode } = this.ports.options;
     if (mode === 'require') {
-      if (this.terms.callers === 'nodes')
-        this.ports.logRefusal({ address: socket.remoteAddress }, 'refused a peer without TLS');
-      socket.resume().end(this.terms.refusal ?? '');
+      if (this.portOptions.callers === 'nodes')
+        this.ports.logRejection({ address: socket.remoteAddress }, 'refused a peer without TLS');
+      socket.resume().end(this.portOptions.refusal ?? '');
       socket.setTimeout(handshakeMsMax, () => socket.destroy());
       return;
     }
     this.ports.plainConnections++;
     socket.once('close', () => this.ports.plainConnections--);
-    this.pass(socket);
+    this.handOver(socket);
   }
 
-  private pass(socket: Socket): void {
-    this.silent.delete(keyOf(socket));
-    this.behind.emit('connection', socket);
+  private handOver(socket: Socket): void {
+    this.pendingSockets.delete(formatSocketKey(socket));
+    this.protocolServer.emit('connection', socket);
   }
 }
 
-function keyOf({ remoteAddress, remotePort }: Socket): string {
+function formatSocketKey({ remoteAddress, remotePort }: Socket): string {
   return `${remoteAddress} ${remotePort}`;
 }

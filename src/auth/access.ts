@@ -7,22 +7,22 @@ import type { Duplex } from 'node:stream';
 import { KvError } from '../errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
-import { Prefixes } from './prefixes.js';
-import type { Rights, StoredToken } from './rights.js';
+import { PrefixSet } from './prefixes.js';
+import type { Permissions, StoredToken } from './rights.js';
 
 /** A permission that a request can require. Only nodes have `node`. */
-export type Right = 'read' | 'write' | 'backup' | 'operate' | 'node';
+export type Permission = 'read' | 'write' | 'backup' | 'operate' | 'node';
 
 export interface AccessControlOptions {
   /** Returns the cluster's roles, users and tokens, or undefined if this node has not loaded them yet. */
-  readonly rights: () => Rights | undefined;
+  readonly permissions: () => Permissions | undefined;
   /** Returns false while this node is fetching a newer version of the permissions. */
   readonly isCurrent: () => boolean;
   /** Returns the identity in the client certificate of a connection. */
-  readonly identityOf: (socket: Duplex) => Identity | undefined;
+  readonly identify: (socket: Duplex) => Identity | undefined;
   readonly budget?: ConnectionBudget;
   readonly wallMs: () => number;
-  readonly onRefused: (user: string, reason: string) => void;
+  readonly onDenied: (user: string, reason: string) => void;
 }
 
 /**
@@ -32,62 +32,66 @@ export interface AccessControlOptions {
 export class CertificateExpired extends KvError {
   constructor() {
     super('the certificate of this connection has expired: connect again with a renewed one', {
-      code: 'KV_UNAUTHENTICATED', outcome: 'notApplied', retryAfterMs: 25,
+      code: 'KV_UNAUTHENTICATED',
+      outcome: 'notApplied',
+      retryAfterMs: 25,
     });
   }
 }
 
 /** The permissions of one user at one version. The `require` methods throw KvError if one is missing. */
-export class Access {
+export class UserPermissions {
   readonly user: string;
-  private readonly read: Prefixes;
-  private readonly write: Prefixes;
-  private readonly others: ReadonlySet<Right>;
-  private readonly onRefused: AccessControlOptions['onRefused'];
+  private readonly read: PrefixSet;
+  private readonly write: PrefixSet;
+  private readonly globalPermissions: ReadonlySet<Permission>;
+  private readonly onDenied: AccessControlOptions['onDenied'];
 
-  constructor(user: string, rights: Rights, onRefused: AccessControlOptions['onRefused']) {
-    const names = rights.users.find(({ name }) => name === user)?.roles ?? [];
-    const roles = rights.roles.filter(({ name }) => names.includes(name));
-    const prefixes = (kind: 'read' | 'write'): Prefixes =>
-      new Prefixes(roles.flatMap((role) => role[kind]).map((text) => Buffer.from(text, 'base64')));
+  constructor(user: string, permissions: Permissions, onDenied: AccessControlOptions['onDenied']) {
+    const names = permissions.users.find(({ name }) => name === user)?.roles ?? [];
+    const roles = permissions.roles.filter(({ name }) => names.includes(name));
+    const prefixes = (kind: 'read' | 'write'): PrefixSet =>
+      new PrefixSet(roles.flatMap((role) => role[kind]).map((text) => Buffer.from(text, 'base64')));
     this.user = user;
     this.read = prefixes('read');
     this.write = prefixes('write');
-    this.others = new Set(
-      (['backup', 'operate'] as const).filter((right) => roles.some((role) => role[right])),
+    this.globalPermissions = new Set(
+      (['backup', 'operate'] as const).filter((permission) =>
+        roles.some((role) => role[permission]),
+      ),
     );
-    this.onRefused = onRefused;
+    this.onDenied = onDenied;
   }
 
   /** Tells whether the user may read or write the key, or all keys with this prefix. */
-  covers(right: 'read' | 'write', key: Uint8Array): boolean {
-    return this[right].cover(key);
+  covers(permission: 'read' | 'write', key: Uint8Array): boolean {
+    return this[permission].covers(key);
   }
 
-  needKey(right: 'read' | 'write', key: Uint8Array): void {
-    if (this[right].cover(key)) return;
-    const name = key.byteLength === 0 ? 'all keys' : `'${shortText(key)}'`;
-    throw this.refusal(`${right} ${name}`, `--${right} PREFIX`);
+  requireKey(permission: 'read' | 'write', key: Uint8Array): void {
+    if (this[permission].covers(key)) return;
+    const name = key.byteLength === 0 ? 'all keys' : `'${abbreviateKey(key)}'`;
+    throw this.deny(`${permission} ${name}`, `--${permission} PREFIX`);
   }
 
-  has(right: 'backup' | 'operate'): boolean {
-    return this.others.has(right);
+  has(permission: 'backup' | 'operate'): boolean {
+    return this.globalPermissions.has(permission);
   }
 
-  need(right: 'backup' | 'operate' | 'node'): void {
-    if (this.others.has(right)) return;
-    if (right === 'node') {
-      this.onRefused(this.user, 'a call between nodes');
+  require(permission: 'backup' | 'operate' | 'node'): void {
+    if (this.globalPermissions.has(permission)) return;
+    if (permission === 'node') {
+      this.onDenied(this.user, 'a call between nodes');
       throw forbidden('only nodes may make this call, by their certificate');
     }
-    const what = right === 'backup' ? 'make backups' : 'change the cluster';
-    throw this.refusal(what, `--${right}`);
+    const action = permission === 'backup' ? 'make backups' : 'change the cluster';
+    throw this.deny(action, `--${permission}`);
   }
 
-  private refusal(what: string, option: string): KvError {
-    this.onRefused(this.user, what);
+  private deny(action: string, option: string): KvError {
+    this.onDenied(this.user, action);
     return forbidden(
-      `user '${this.user}' may not ${what}: one of the user's roles needs ${option} ` +
+      `user '${this.user}' may not ${action}: one of the user's roles needs ${option} ` +
         '(quorate auth role set; name its other rights, too, as it replaces the whole role)',
     );
   }
@@ -96,97 +100,101 @@ export class Access {
 /** Holds the access rules for all users. Each node has one instance. */
 export class AccessControl {
   readonly options: AccessControlOptions;
-  readonly identityOf: AccessControlOptions['identityOf'];
+  readonly identify: AccessControlOptions['identify'];
   /** The current rules, or undefined if access control is off. Each change creates a new object. */
-  rules: Rules | undefined;
+  rules: AccessRules | undefined;
 
   constructor(options: AccessControlOptions) {
     this.options = options;
-    this.identityOf = options.identityOf;
-    this.follow();
+    this.identify = options.identify;
+    this.reload();
   }
 
-  get isOn(): boolean {
+  get isEnabled(): boolean {
     return this.rules !== undefined;
   }
 
   /** Rebuilds the rules. Called when the permissions have changed. */
-  follow(): void {
-    const rights = this.options.rights();
-    this.rules = rights?.enabled === false ? undefined : new Rules(rights, this.options);
+  reload(): void {
+    const permissions = this.options.permissions();
+    this.rules =
+      permissions?.enabled === false ? undefined : new AccessRules(permissions, this.options);
     const { budget } = this.options;
-    if (budget !== undefined) budget.isLoginNeeded = this.isOn;
+    if (budget !== undefined) budget.isLoginNeeded = this.isEnabled;
   }
 }
 
-interface Found {
+interface Authentication {
   /** The user's permissions, or undefined for a node, which has all of them. */
-  readonly access: Access | undefined;
+  readonly access: UserPermissions | undefined;
   readonly expiresAtMs: number;
 }
 
-class Rules {
-  private readonly rights: Rights | undefined;
+class AccessRules {
+  private readonly permissions: Permissions | undefined;
   private readonly options: AccessControlOptions;
   private readonly tokens: ReadonlyMap<string, StoredToken>;
-  private readonly users = new Map<string, Access>();
+  private readonly users = new Map<string, UserPermissions>();
 
-  constructor(rights: Rights | undefined, options: AccessControlOptions) {
-    this.rights = rights;
+  constructor(permissions: Permissions | undefined, options: AccessControlOptions) {
+    this.permissions = permissions;
     this.options = options;
-    this.tokens = new Map(rights?.tokens.map((token) => [token.id, token]));
+    this.tokens = new Map(permissions?.tokens.map((token) => [token.id, token]));
   }
 
   /** Authenticates a caller, or throws KvError. A token takes precedence over even a node's certificate. */
-  find(identity: Identity | undefined, token: string | undefined): Found {
-    if (token !== undefined) return this.ofToken(token);
+  authenticate(identity: Identity | undefined, token: string | undefined): Authentication {
+    if (token !== undefined) return this.authenticateToken(token);
     if (identity === undefined) {
-      this.checkKnown();
-      this.options.onRefused('', 'a call without a token or certificate');
+      this.assertUpToDate();
+      this.options.onDenied('', 'a call without a token or certificate');
       throw unauthenticated('this cluster wants to know who calls: send a token or a certificate');
     }
     if (identity.kind === 'rejected') {
-      this.checkKnown();
+      this.assertUpToDate();
       const problem = `the certificate was refused, because ${identity.reason}`;
-      this.options.onRefused('', problem);
+      this.options.onDenied('', problem);
       throw unauthenticated(problem);
     }
     const { expiresAtMs = Infinity } = identity;
     const user = identity.kind === 'user' ? identity.name : undefined;
     if (expiresAtMs <= this.options.wallMs()) {
-      this.options.onRefused(user ?? '', 'the certificate has expired');
+      this.options.onDenied(user ?? '', 'the certificate has expired');
       throw new CertificateExpired();
     }
-    return { access: user === undefined ? undefined : this.ofUser(user), expiresAtMs };
+    return { access: user === undefined ? undefined : this.getUserPermissions(user), expiresAtMs };
   }
 
-  private ofToken(text: string): Found {
-    const { wallMs, onRefused } = this.options;
+  private authenticateToken(text: string): Authentication {
+    const { wallMs, onDenied } = this.options;
     const [, id = ''] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
     const token = this.tokens.get(id);
-    const isRight = token !== undefined && timingSafeEqual(hashOf(text), bytesOf(token.hash));
-    if (isRight && (token.expiresAtMs === 0 || token.expiresAtMs > wallMs()))
-      return { access: this.ofUser(token.user), expiresAtMs: token.expiresAtMs || Infinity };
-    if (!isRight) this.checkKnown();
-    onRefused('', isRight ? `token ${id} has expired` : 'an unknown token');
+    const isValid = token !== undefined && timingSafeEqual(hashToken(text), decodeHash(token.hash));
+    if (isValid && (token.expiresAtMs === 0 || token.expiresAtMs > wallMs()))
+      return {
+        access: this.getUserPermissions(token.user),
+        expiresAtMs: token.expiresAtMs || Infinity,
+      };
+    if (!isValid) this.assertUpToDate();
+    onDenied('', isValid ? `token ${id} has expired` : 'an unknown token');
     throw unauthenticated(
-      `${isRight ? 'the token has expired' : 'the token is unknown, or was revoked'}: make a new one ` +
+      `${isValid ? 'the token has expired' : 'the token is unknown, or was revoked'}: make a new one ` +
         '(quorate auth token add USER)',
     );
   }
 
-  private ofUser(name: string): Access {
+  private getUserPermissions(name: string): UserPermissions {
     const known = this.users.get(name);
     if (known !== undefined) return known;
-    const { rights, options } = this;
-    if (rights?.users.some((user) => user.name === name) !== true) {
-      this.checkKnown();
-      options.onRefused(name, 'an unknown user');
+    const { permissions, options } = this;
+    if (permissions?.users.some((user) => user.name === name) !== true) {
+      this.assertUpToDate();
+      options.onDenied(name, 'an unknown user');
       throw unauthenticated(
         `there is no user '${name}': add it (quorate auth user add ${name} --role ROLE)`,
       );
     }
-    const access = new Access(name, rights, options.onRefused);
+    const access = new UserPermissions(name, permissions, options.onDenied);
     this.users.set(name, access);
     return access;
   }
@@ -195,10 +203,12 @@ class Rules {
    * Throws a retryable error while the permissions are outdated, because the update may add the user or
    * token.
    */
-  private checkKnown(): void {
-    if (this.rights !== undefined && this.options.isCurrent()) return;
+  private assertUpToDate(): void {
+    if (this.permissions !== undefined && this.options.isCurrent()) return;
     throw new KvError('this node does not know the newest rights of users yet: try again', {
-      code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200,
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+      retryAfterMs: 200,
     });
   }
 }
@@ -209,9 +219,9 @@ export class Caller {
   /** Reads the identity from the certificate. This costs 50 us, so the result is cached. */
   private readonly identify: () => Identity | undefined;
   private identity: { readonly is: Identity | undefined } | undefined;
-  private rules: Rules | undefined;
+  private rules: AccessRules | undefined;
   private token: string | undefined;
-  private found: Found = { access: undefined, expiresAtMs: 0 };
+  private authentication: Authentication = { access: undefined, expiresAtMs: 0 };
 
   constructor(control: AccessControl, identify: () => Identity | undefined) {
     this.control = control;
@@ -222,22 +232,23 @@ export class Caller {
    * Authenticates the caller and returns its permissions, or undefined if it is a node or access control is
    * off. `token` may be a whole `authorization` header. Throws KvError if authentication fails.
    */
-  access(token?: string): Access | undefined {
+  access(token?: string): UserPermissions | undefined {
     const { rules } = this.control;
     if (rules === undefined) return undefined;
     const isSame = rules === this.rules && token === this.token;
-    if (!isSame || this.found.expiresAtMs <= this.control.options.wallMs()) {
+    if (!isSame || this.authentication.expiresAtMs <= this.control.options.wallMs()) {
       this.rules = undefined;
-      this.found = rules.find(this.who(), tokenIn(token));
+      this.authentication = rules.authenticate(this.getIdentity(), parseAuthorizationHeader(token));
       this.rules = rules;
       this.token = token;
     }
-    return this.found.access;
+    return this.authentication.access;
   }
 
   /** Returns true if the caller can be authenticated. A caller without credentials is not logged as denied. */
-  isKnown(token: string | undefined): boolean {
-    if (token === undefined && (this.who()?.kind ?? 'rejected') === 'rejected') return false;
+  isAuthenticated(token: string | undefined): boolean {
+    if (token === undefined && (this.getIdentity()?.kind ?? 'rejected') === 'rejected')
+      return false;
     try {
       this.access(token);
       return true;
@@ -247,7 +258,7 @@ export class Caller {
     }
   }
 
-  who(): Identity | undefined {
+  getIdentity(): Identity | undefined {
     this.identity ??= { is: this.identify() };
     return this.identity.is;
   }
@@ -257,7 +268,7 @@ export class Caller {
  * Extracts the token from an `authorization` header. Browsers send it as the password of basic
  * authentication.
  */
-function tokenIn(header: string | undefined): string | undefined {
+function parseAuthorizationHeader(header: string | undefined): string | undefined {
   const [, scheme = '', value = ''] = /^(Bearer|Basic) +(\S+) *$/i.exec(header ?? '') ?? [];
   if (scheme.toLowerCase() !== 'basic') return value === '' ? header : value;
   const text = Buffer.from(value, 'base64').toString();
@@ -265,13 +276,13 @@ function tokenIn(header: string | undefined): string | undefined {
 }
 
 /** Returns the SHA-256 of a token, which the cluster stores instead of the token itself. */
-export function hashOf(token: string): Buffer {
+export function hashToken(token: string): Buffer {
   return createHash('sha256').update(token).digest();
 }
 
-const bytesOf = (hash: string): Buffer => Buffer.from(hash, 'hex');
+const decodeHash = (hash: string): Buffer => Buffer.from(hash, 'hex');
 
-function shortText(key: Uint8Array): string {
+function abbreviateKey(key: Uint8Array): string {
   const text = Buffer.from(key.subarray(0, 64)).toString();
   return key.byteLength > 64 ? `${text}...` : text;
 }

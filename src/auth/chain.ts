@@ -4,7 +4,7 @@ import type { X509Certificate } from 'node:crypto';
 const pemBlocks = /-----BEGIN ((?:TRUSTED |X509 )?CERTIFICATE)-----[^-]+-----END \1-----/g;
 
 /** The earliest expiry in a certificate chain. */
-export interface Expiry {
+export interface ChainExpiry {
   /** The expiry time in Unix milliseconds. */
   readonly atMs: number;
   /** The name of the CA that expires first, or undefined if the leaf certificate does. */
@@ -34,8 +34,8 @@ export function findFirstToExpire(
   leaf: X509Certificate,
   intermediates: readonly X509Certificate[],
   trusted: readonly X509Certificate[],
-): Expiry {
-  let first: Expiry = { atMs: expiresAtMs(leaf), ca: undefined };
+): ChainExpiry {
+  let first: ChainExpiry = { atMs: expiresAtMs(leaf), ca: undefined };
   const seen = new Set<X509Certificate>();
   for (let current = leaf; !current.checkIssued(current) && !seen.has(current);) {
     seen.add(current);

@@ -17,13 +17,13 @@ const clientShare = 0.75;
 /** The limit for anonymous connections when logins are required. Each can buffer about 200 KiB. */
 const anonymousMax = 2048;
 
-type Holder = 'client' | 'node';
+type PeerKind = 'client' | 'node';
 
-interface Accepted {
+interface AcceptedConnection {
   readonly socket: Socket;
   readonly address: string;
   /** The kind of authenticated peer, or undefined while the connection is anonymous. */
-  holder: Holder | undefined;
+  peerKind: PeerKind | undefined;
 }
 
 export class ConnectionBudget {
@@ -32,7 +32,7 @@ export class ConnectionBudget {
   /** While permissions are off every client is trusted, and a pool may open all its connections before it uses one. */
   isLoginNeeded = false;
   /** The accepted connections, keyed by both endpoints, because servers see wrappers such as TLS sockets. */
-  private readonly accepted = new Map<string, Accepted>();
+  private readonly accepted = new Map<string, AcceptedConnection>();
   /** The keys of anonymous connections by remote address, oldest first. */
   private readonly anonymous = new Map<string, Set<string>>();
   private readonly counts = { anonymous: 0, client: 0, node: 0 };
@@ -53,18 +53,18 @@ export class ConnectionBudget {
   }
 
   /** Protects a connection that has logged in from eviction. Returns false if clients have used up their share. */
-  admit(socket: Socket, holder: Holder): boolean {
-    const key = keyOf(socket);
+  admit(socket: Socket, peerKind: PeerKind): boolean {
+    const key = formatConnectionKey(socket);
     const connection = this.accepted.get(key);
-    if (connection === undefined || connection.holder !== undefined) return true;
+    if (connection === undefined || connection.peerKind !== undefined) return true;
     this.removeAnonymous(key, connection);
-    if (holder === 'client' && this.counts.client >= this.clientsMax) {
+    if (peerKind === 'client' && this.counts.client >= this.clientsMax) {
       // Move the connection to the end of the eviction order, because it is active.
       this.addAnonymous(key, connection);
       return false;
     }
-    connection.holder = holder;
-    this.counts[holder]++;
+    connection.peerKind = peerKind;
+    this.counts[peerKind]++;
     return true;
   }
 
@@ -83,10 +83,10 @@ export class ConnectionBudget {
       socket.destroy();
       return;
     }
-    const key = keyOf(socket);
+    const key = formatConnectionKey(socket);
     // An earlier connection with the same endpoints is dead, although its socket may not have noticed.
     this.close(key);
-    const connection: Accepted = { socket, address, holder: undefined };
+    const connection: AcceptedConnection = { socket, address, peerKind: undefined };
     this.accepted.set(key, connection);
     this.addAnonymous(key, connection);
     socket.once('close', () => {
@@ -109,17 +109,17 @@ export class ConnectionBudget {
     const connection = this.accepted.get(key);
     if (connection === undefined) return;
     this.accepted.delete(key);
-    if (connection.holder === undefined) this.removeAnonymous(key, connection);
-    else this.counts[connection.holder]--;
+    if (connection.peerKind === undefined) this.removeAnonymous(key, connection);
+    else this.counts[connection.peerKind]--;
     connection.socket.destroy();
   }
 
-  private addAnonymous(key: string, { address }: Accepted): void {
+  private addAnonymous(key: string, { address }: AcceptedConnection): void {
     this.anonymous.set(address, (this.anonymous.get(address) ?? new Set<string>()).add(key));
     this.counts.anonymous++;
   }
 
-  private removeAnonymous(key: string, { address }: Accepted): void {
+  private removeAnonymous(key: string, { address }: AcceptedConnection): void {
     const keys = this.anonymous.get(address);
     keys?.delete(key);
     if (keys?.size === 0) this.anonymous.delete(address);
@@ -127,6 +127,11 @@ export class ConnectionBudget {
   }
 }
 
-function keyOf({ localAddress, localPort, remoteAddress, remotePort }: Socket): string {
+function formatConnectionKey({
+  localAddress,
+  localPort,
+  remoteAddress,
+  remotePort,
+}: Socket): string {
   return `${localAddress} ${localPort} ${remoteAddress} ${remotePort}`;
 }

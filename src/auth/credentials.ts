@@ -9,12 +9,12 @@ import { createSecureContext, type SecureContext } from 'node:tls';
 import { messageOf } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { findFirstToExpire, normalizePem, splitPem, type Expiry } from './chain.js';
+import { findFirstToExpire, normalizePem, splitPem, type ChainExpiry } from './chain.js';
 import { findHandshakeProblem } from './self-handshake.js';
-import { identityIn } from './identity.js';
+import { parseIdentity } from './identity.js';
 
 /** The contents of the three PEM files, under the option names of `node:tls`. */
-export interface Pem {
+export interface PemFiles {
   readonly ca: string;
   readonly cert: string;
   readonly key: string;
@@ -23,7 +23,7 @@ export interface Pem {
 const files = { ca: 'ca.crt', cert: 'tls.crt', key: 'tls.key' } as const;
 const remedy =
   'make the folder with `quorate cert node` or `quorate cert user`, or name another one with --tls';
-const lookEveryMs = 10_000;
+const reloadEveryMs = 10_000;
 
 /** Thrown for unusable certificate files. The message names the file and the remedy. */
 export class CertificateError extends Error {
@@ -33,9 +33,9 @@ export class CertificateError extends Error {
 export class Credentials {
   /** The TLS context for new connections. Open connections keep the context that they started with. */
   context: SecureContext;
-  pem: Pem;
+  pem: PemFiles;
   /** The expiry of the certificate, or of a CA of its chain if that is earlier. */
-  expiry: Expiry;
+  expiry: ChainExpiry;
   /** Listeners that are called when a new certificate, key or CA list is in use. */
   readonly onChange: (() => void)[] = [];
   readonly directory: string;
@@ -50,12 +50,12 @@ export class Credentials {
     this.wallMs = wallMs;
     this.nodeName = nodeName;
     this.pem = readPem(directory);
-    this.expiry = check(this.pem, this);
+    this.expiry = validateFiles(this.pem, this);
     this.context = createSecureContext(this.pem);
   }
 
   /** The time at which the certificate chain expires, in Unix milliseconds. */
-  get endsMs(): number {
+  get expiresAtMs(): number {
     return this.expiry.atMs;
   }
 
@@ -67,61 +67,61 @@ export class Credentials {
   /** Reloads a client's files if they have changed. If they are invalid, throws and keeps the old ones. */
   refresh(): void {
     const pem = this.readChanged();
-    if (pem !== undefined) this.use(pem, check(pem, this));
+    if (pem !== undefined) this.install(pem, validateFiles(pem, this));
   }
 
   /** Like `refresh`, but for a node: it also tests the files in a handshake. Returns true if they changed. */
   async reload(): Promise<boolean> {
     const pem = this.readChanged();
     if (pem === undefined) return false;
-    const expiry = check(pem, this);
+    const expiry = validateFiles(pem, this);
     const problem = await this.findProblem(pem);
     // A single-node cluster may run despite a problem, and must be able to renew a certificate that has it
     // too.
     if (problem !== undefined && problem !== this.problem) throw new CertificateError(problem);
     this.problem = problem;
-    this.use(pem, expiry);
+    this.install(pem, expiry);
     return true;
   }
 
-  private readChanged(): Pem | undefined {
+  private readChanged(): PemFiles | undefined {
     const pem = readPem(this.directory);
     return Object.values(pem).join() === Object.values(this.pem).join() ? undefined : pem;
   }
 
-  private async findProblem(pem: Pem): Promise<string | undefined> {
+  private async findProblem(pem: PemFiles): Promise<string | undefined> {
     const problem = await findHandshakeProblem(pem);
     return problem && `${join(this.directory, files.cert)} ${problem}`;
   }
 
-  private use(pem: Pem, expiry: Expiry): void {
+  private install(pem: PemFiles, expiry: ChainExpiry): void {
     this.context = createSecureContext(pem);
     this.pem = pem;
     this.expiry = expiry;
-    for (const tell of this.onChange) tell();
+    for (const listener of this.onChange) listener();
   }
 
   /** Reloads the files periodically, and logs each problem once. */
-  follow(clock: Clock, log: Log): Cancel {
-    let known = '';
-    return clock.every(lookEveryMs, () => {
+  watch(clock: Clock, log: Log): Cancel {
+    let lastProblem = '';
+    return clock.every(reloadEveryMs, () => {
       this.reload().then(
         (isNew) => {
-          known = '';
-          if (isNew) log('info', { until: dateOf(this.endsMs) }, 'new certificate in use');
+          lastProblem = '';
+          if (isNew) log('info', { until: formatDate(this.expiresAtMs) }, 'new certificate in use');
         },
         (error: unknown) => {
           const problem = messageOf(error);
-          if (problem !== known)
+          if (problem !== lastProblem)
             log('error', { problem }, 'cannot use the new certificate: the old one stays in use');
-          known = problem;
+          lastProblem = problem;
         },
       );
     });
   }
 }
 
-function readPem(directory: string): Pem {
+function readPem(directory: string): PemFiles {
   const read = (name: string): string => {
     const path = join(directory, name);
     try {
@@ -138,15 +138,15 @@ function readPem(directory: string): Pem {
 }
 
 /** Checks the files as far as possible without a handshake, and returns when the chain expires. */
-function check(
-  { ca, cert, key }: Pem,
+function validateFiles(
+  { ca, cert, key }: PemFiles,
   { directory, wallMs, nodeName }: Pick<Credentials, 'directory' | 'wallMs' | 'nodeName'>,
-): Expiry {
+): ChainExpiry {
   const nowMs = wallMs();
   const path = (name: keyof typeof files): string => join(directory, files[name]);
-  const trusted = certificatesIn(ca, path('ca'));
-  const [own, ...chain] = certificatesIn(cert, path('cert'));
-  const isPair = parsed(path('key'), () => own.checkPrivateKey(createPrivateKey(key)));
+  const trusted = parseCertificates(ca, path('ca'));
+  const [own, ...chain] = parseCertificates(cert, path('cert'));
+  const isPair = parseOrThrow(path('key'), () => own.checkPrivateKey(createPrivateKey(key)));
   if (!isPair)
     throw new CertificateError(
       `${path('key')} is not the key of ${path('cert')}: copy both files together`,
@@ -155,14 +155,14 @@ function check(
     throw new CertificateError(
       `${path('cert')} was not issued by a CA in ${path('ca')}: add that CA's certificate to this file`,
     );
-  if (nodeName !== undefined && identityIn(own, nodeName)?.kind !== 'node')
+  if (nodeName !== undefined && parseIdentity(own, nodeName)?.kind !== 'node')
     throw new CertificateError(
       `${path('cert')} is for ${own.subjectAltName ?? 'no name'}, and not for ${nodeName}: make the folder with ` +
         '`quorate cert node`, or name the cluster with --tls-name',
     );
   const [fromMs, endsMs] = [Date.parse(own.validFrom), Date.parse(own.validTo)];
   if (endsMs <= nowMs)
-    throw new CertificateError(`${path('cert')} expired on ${dateOf(endsMs)}: ${remedy}`);
+    throw new CertificateError(`${path('cert')} expired on ${formatDate(endsMs)}: ${remedy}`);
   if (fromMs > nowMs)
     throw new CertificateError(
       `${path('cert')} is valid from ${new Date(fromMs).toISOString()} on: check this machine's clock`,
@@ -171,16 +171,16 @@ function check(
 }
 
 /** Parses the certificates of a PEM bundle. Throws if it has none. */
-function certificatesIn(text: string, path: string): [X509Certificate, ...X509Certificate[]] {
+function parseCertificates(text: string, path: string): [X509Certificate, ...X509Certificate[]] {
   const [first, ...rest] = splitPem(text).map((block) =>
-    parsed(path, () => new X509Certificate(block)),
+    parseOrThrow(path, () => new X509Certificate(block)),
   );
   if (first === undefined)
     throw new CertificateError(`${path} contains no whole certificate: ${remedy}`);
   return [first, ...rest];
 }
 
-function parsed<T>(path: string, parse: () => T): T {
+function parseOrThrow<T>(path: string, parse: () => T): T {
   try {
     return parse();
   } catch (cause) {
@@ -188,6 +188,6 @@ function parsed<T>(path: string, parse: () => T): T {
   }
 }
 
-function dateOf(ms: number): string {
+function formatDate(ms: number): string {
   return new Date(ms).toISOString().slice(0, 10);
 }

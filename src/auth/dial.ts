@@ -6,7 +6,7 @@ import { X509Certificate } from 'node:crypto';
 import type { Socket } from 'node:net';
 import { connect, TLSSocket, type SecureContext } from 'node:tls';
 import { dialPlain, type Dial, type DialAddress } from '../../proto/dial.js';
-import { defaultNodeName, identityIn } from './identity.js';
+import { defaultNodeName, parseIdentity } from './identity.js';
 
 /** With `prefer`, a connection falls back to plaintext if the other end does not speak TLS. */
 export type TlsMode = 'prefer' | 'require';
@@ -19,16 +19,16 @@ export interface TlsDialOptions {
 }
 
 /** How long an address that rejected TLS is dialled in plaintext. The caller is expected to retry at once. */
-const plainMs = 5000;
+const plaintextFallbackMs = 5000;
 
-export function tlsDial({ mode = 'require', ...options }: TlsDialOptions): Dial {
+export function createTlsDialer({ mode = 'require', ...options }: TlsDialOptions): Dial {
   const dial: Dial = (address) => dialTls(address, options);
-  return mode === 'require' ? dial : preferring(dial);
+  return mode === 'require' ? dial : withPlaintextFallback(dial);
 }
 
 /** Calls `listener` once the socket is connected and, with TLS, the server is verified as a node. */
-export function onceConnected(socket: Socket, fire: () => void): void {
-  socket.once(socket instanceof TLSSocket ? 'secureConnect' : 'connect', fire);
+export function onceConnected(socket: Socket, listener: () => void): void {
+  socket.once(socket instanceof TLSSocket ? 'secureConnect' : 'connect', listener);
 }
 
 function dialTls(
@@ -43,7 +43,7 @@ function dialTls(
     ALPNProtocols: ['h2'],
     checkServerIdentity: (_, { raw }) => {
       const certificate = new X509Certificate(raw);
-      if (identityIn(certificate, nodeName)?.kind === 'node') return undefined;
+      if (parseIdentity(certificate, nodeName)?.kind === 'node') return undefined;
       const names = certificate.subjectAltName ?? 'no name';
       const error = new Error(
         `its certificate is for ${names}, and not for ${nodeName}: give it that of a node, or name the cluster ` +
@@ -56,31 +56,31 @@ function dialTls(
 }
 
 /** Wraps a TLS dialler so that, after an address rejects TLS, the next connection to it uses plaintext. */
-function preferring(dial: Dial): Dial {
-  const refused = new Set<string>();
+function withPlaintextFallback(dial: Dial): Dial {
+  const plaintextAddresses = new Set<string>();
   return (address) => {
     const key = `${address.host}:${address.port}`;
-    if (refused.has(key)) {
+    if (plaintextAddresses.has(key)) {
       // Try TLS again after this connection, because the other end may have been restarted with TLS.
-      return dialPlain(address).once('close', () => refused.delete(key));
+      return dialPlain(address).once('close', () => plaintextAddresses.delete(key));
     }
     const socket = dial(address);
-    onRefusal(socket, () => {
-      refused.add(key);
-      setTimeout(() => refused.delete(key), plainMs).unref();
+    onTlsRejected(socket, () => {
+      plaintextAddresses.add(key);
+      setTimeout(() => plaintextAddresses.delete(key), plaintextFallbackMs).unref();
     });
     return socket;
   };
 }
 
 /** Calls `listener` if the other end accepts the connection but fails it before presenting a certificate. */
-function onRefusal(socket: Socket, fire: () => void): void {
+function onTlsRejected(socket: Socket, listener: () => void): void {
   let isHandshaking = false;
   socket.once('connect', () => (isHandshaking = true));
   socket.once('secureConnect', () => (isHandshaking = false));
   socket.once('error', (error: NodeJS.ErrnoException) => {
-    const isJudged = socket instanceof TLSSocket && Boolean(socket.authorizationError);
+    const hasCertificateError = socket instanceof TLSSocket && Boolean(socket.authorizationError);
     // An error without a code is a local one, such as a timeout.
-    if (isHandshaking && !isJudged && error.code !== undefined) fire();
+    if (isHandshaking && !hasCertificateError && error.code !== undefined) listener();
   });
 }

@@ -6,11 +6,11 @@ import type { X509Certificate } from 'node:crypto';
 import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
 
-type Holder = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
+type Principal = { readonly kind: 'node' } | { readonly kind: 'user'; readonly name: string };
 
 export type Identity =
   /** A connection can outlive its certificate, so each request checks `expiresAtMs`, if it is set (D78). */
-  | (Holder & { readonly expiresAtMs?: number })
+  | (Principal & { readonly expiresAtMs?: number })
   /** The other end presented a certificate that is invalid or names no identity. */
   | { readonly kind: 'rejected'; readonly reason: string };
 
@@ -20,24 +20,25 @@ export const defaultNodeName = 'node.quorate';
 /** The suffix of the DNS name in a user certificate. The single label before it is the user name. */
 export const userSuffix = '.user.quorate';
 
-const userNames = /\bDNS:([a-z0-9_-]+)\.user\.quorate\b/gi;
+const userNamePattern = /\bDNS:([a-z0-9_-]+)\.user\.quorate\b/gi;
 
 /** Match only subject alternative names, exactly: ignore the subject and allow no wildcards. */
-const exactly = { subject: 'never', wildcards: false } as const;
+const exactMatch = { subject: 'never', wildcards: false } as const;
 
 /**
  * Returns the identity of the peer, or undefined without TLS or without a certificate. This costs about 50
  * us, so call it once per connection. It also accepts the socket of an HTTP/2 session.
  */
-export function identityOf(socket: Duplex, nodeName = defaultNodeName): Identity | undefined {
+export function identifyPeer(socket: Duplex, nodeName = defaultNodeName): Identity | undefined {
   if (!(socket instanceof TLSSocket)) return undefined;
   // Check for a certificate first: a resumed TLS session counts as authorized even without one.
   const certificate = socket.getPeerX509Certificate();
   if (certificate === undefined) return undefined;
   if (!socket.authorized)
     return { kind: 'rejected', reason: explainRejection(String(socket.authorizationError)) };
-  const holder = identityIn(certificate, nodeName);
-  if (holder !== undefined) return { ...holder, expiresAtMs: Date.parse(certificate.validTo) };
+  const principal = parseIdentity(certificate, nodeName);
+  if (principal !== undefined)
+    return { ...principal, expiresAtMs: Date.parse(certificate.validTo) };
   return {
     kind: 'rejected',
     reason: `it is neither for ${nodeName} nor for one NAME${userSuffix}`,
@@ -67,18 +68,18 @@ export function explainRejection(code: string): string {
 }
 
 /** Returns the node or user that a verified certificate names, or undefined if it names neither. */
-export function identityIn(
+export function parseIdentity(
   certificate: X509Certificate,
   nodeName = defaultNodeName,
-): Holder | undefined {
-  if (certificate.checkHost(nodeName, exactly) !== undefined) return { kind: 'node' };
-  const found = (certificate.subjectAltName ?? '').matchAll(userNames);
+): Principal | undefined {
+  if (certificate.checkHost(nodeName, exactMatch) !== undefined) return { kind: 'node' };
+  const found = (certificate.subjectAltName ?? '').matchAll(userNamePattern);
   const names = new Set([...found].map(([, name = '']) => name.toLowerCase()));
   const [name, other] = names;
   // Other kinds of alternative names can contain the same text, so let OpenSSL confirm the match.
   const isUser =
     name !== undefined &&
     other === undefined &&
-    certificate.checkHost(`${name}${userSuffix}`, exactly) !== undefined;
+    certificate.checkHost(`${name}${userSuffix}`, exactMatch) !== undefined;
   return isUser ? { kind: 'user', name } : undefined;
 }

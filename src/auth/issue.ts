@@ -14,12 +14,12 @@ import { normalizePem } from './chain.js';
 const algorithm = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' } as const;
 const dayMs = 86_400_000;
 /** Certificates are backdated by this much, so that machines with slightly slow clocks accept them. */
-const earlierMs = 3_600_000;
+const backdateMs = 3_600_000;
 
 const { KeyUsageFlags: usage, ExtendedKeyUsage: purpose } = x509;
 
 /** The output directory and validity period of a new certificate. */
-export interface Issued {
+export interface CertificateOptions {
   readonly directory: string;
   /** If set, existing files are overwritten. */
   readonly force?: boolean;
@@ -28,7 +28,7 @@ export interface Issued {
   readonly fromMs?: number;
 }
 
-export interface IssuedNode extends Issued {
+export interface NodeCertificateOptions extends CertificateOptions {
   /** The directory of the CA. */
   readonly ca: string;
   /** The DNS name that identifies the nodes of the cluster. */
@@ -37,60 +37,60 @@ export interface IssuedNode extends Issued {
   readonly hosts?: readonly string[];
 }
 
-export interface IssuedUser extends Issued {
+export interface UserCertificateOptions extends CertificateOptions {
   readonly ca: string;
   readonly name: string;
 }
 
 /** Writes `ca.crt` and `ca.key`. The default validity is ten years, because a new CA must reach every node. */
-export async function createCa({ days = 3650, ...issued }: Issued): Promise<void> {
-  checkAbsent(issued, ['ca.crt', 'ca.key']);
+export async function createCa({ days = 3650, ...options }: CertificateOptions): Promise<void> {
+  checkAbsent(options, ['ca.crt', 'ca.key']);
   const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
   const certificate = await x509.X509CertificateGenerator.createSelfSigned({
     // A random suffix keeps the old and the new CA distinct during a CA rotation.
     name: `CN=Quorate CA ${randomBytes(4).toString('hex')}`,
     keys,
     signingAlgorithm: algorithm,
-    ...validity({ days, ...issued }),
+    ...computeValidity({ days, ...options }),
     extensions: [
       new x509.BasicConstraintsExtension(true, 0, true),
       new x509.KeyUsagesExtension(usage.keyCertSign | usage.cRLSign, true),
       await x509.SubjectKeyIdentifierExtension.create(keys.publicKey),
     ],
   });
-  write(issued.directory, { 'ca.key': privateKey(keys), 'ca.crt': pemOf(certificate) });
+  writeFiles(options.directory, { 'ca.key': privateKey(keys), 'ca.crt': encodePem(certificate) });
 }
 
 /** Issues a node certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
 export function createNode({
   tlsName = 'node.quorate',
   hosts = [],
-  ...issued
-}: IssuedNode): Promise<void> {
+  ...options
+}: NodeCertificateOptions): Promise<void> {
   const purposes = [purpose.serverAuth, purpose.clientAuth];
-  return issue(issued, { subject: 'node', names: [tlsName, ...hosts], purposes });
+  return issueCertificate(options, { subject: 'node', names: [tlsName, ...hosts], purposes });
 }
 
 /** Issues a user certificate and writes `ca.crt`, `tls.crt` and `tls.key`. */
-export function createUser({ name, ...issued }: IssuedUser): Promise<void> {
+export function createUser({ name, ...options }: UserCertificateOptions): Promise<void> {
   const names = [`${name}.user.quorate`];
-  return issue(issued, { subject: name, names, purposes: [purpose.clientAuth] });
+  return issueCertificate(options, { subject: name, names, purposes: [purpose.clientAuth] });
 }
 
-interface Holder {
+interface CertificateSubject {
   /** The common name, which is only informational. Identity is read from `names`. */
   readonly subject: string;
   readonly names: readonly string[];
   readonly purposes: x509.ExtendedKeyUsageType[];
 }
 
-async function issue(
-  { ca, days = 365, ...issued }: Issued & { readonly ca: string },
-  { subject, names, purposes }: Holder,
+async function issueCertificate(
+  { ca, days = 365, ...options }: CertificateOptions & { readonly ca: string },
+  { subject, names, purposes }: CertificateSubject,
 ): Promise<void> {
-  checkAbsent(issued, ['ca.crt', 'tls.crt', 'tls.key']);
+  checkAbsent(options, ['ca.crt', 'tls.crt', 'tls.key']);
   const issuer = await readCa(ca);
-  const { notBefore, notAfter } = validity({ days, ...issued });
+  const { notBefore, notAfter } = computeValidity({ days, ...options });
   if (notBefore >= issuer.certificate.notAfter)
     throw new Error(`the CA in ${ca} has expired: make a new one`);
   const keys = await webcrypto.subtle.generateKey(algorithm, true, ['sign', 'verify']);
@@ -113,9 +113,9 @@ async function issue(
       await x509.AuthorityKeyIdentifierExtension.create(issuer.certificate.publicKey),
     ],
   });
-  write(issued.directory, {
+  writeFiles(options.directory, {
     'tls.key': privateKey(keys),
-    'tls.crt': pemOf(certificate),
+    'tls.crt': encodePem(certificate),
     'ca.crt': issuer.trusted,
   });
 }
@@ -149,7 +149,10 @@ async function readCa(directory: string): Promise<Ca> {
   };
 }
 
-function validity({ fromMs = Date.now() - earlierMs, days = 0 }: Partial<Issued>): {
+function computeValidity({
+  fromMs = Date.now() - backdateMs,
+  days = 0,
+}: Partial<CertificateOptions>): {
   readonly notBefore: Date;
   readonly notAfter: Date;
 } {
@@ -157,7 +160,7 @@ function validity({ fromMs = Date.now() - earlierMs, days = 0 }: Partial<Issued>
 }
 
 function checkAbsent(
-  { directory, force = false }: Pick<Issued, 'directory' | 'force'>,
+  { directory, force = false }: Pick<CertificateOptions, 'directory' | 'force'>,
   names: readonly string[],
 ): void {
   const found = names.map((name) => join(directory, name)).find((path) => existsSync(path));
@@ -166,7 +169,7 @@ function checkAbsent(
 }
 
 /** Writes the files in order, key first. A node that reloads meanwhile rejects the mismatched pair. */
-function write(directory: string, files: Readonly<Record<string, string>>): void {
+function writeFiles(directory: string, files: Readonly<Record<string, string>>): void {
   makeDirectoryDurably(directory);
   for (const [name, text] of Object.entries(files))
     writeFileDurably(join(directory, name), text, name.endsWith('.key') ? 0o600 : 0o644);
@@ -176,6 +179,6 @@ function privateKey({ privateKey: key }: webcrypto.CryptoKeyPair): string {
   return KeyObject.from(key).export({ type: 'pkcs8', format: 'pem' }).toString();
 }
 
-function pemOf(certificate: x509.X509Certificate): string {
+function encodePem(certificate: x509.X509Certificate): string {
   return `${certificate.toString('pem')}\n`;
 }

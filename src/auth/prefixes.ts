@@ -1,5 +1,5 @@
 /** A set of key prefixes. */
-export class Prefixes {
+export class PrefixSet {
   /** The prefixes in byte order. None of them starts with another. */
   private readonly sorted: readonly Buffer[];
 
@@ -7,7 +7,7 @@ export class Prefixes {
     const sorted: Buffer[] = [];
     for (const prefix of prefixes.map((each) => Buffer.from(each)).toSorted(Buffer.compare)) {
       const last = sorted.at(-1);
-      if (last === undefined || !beginsWith(prefix, last)) sorted.push(prefix);
+      if (last === undefined || !startsWith(prefix, last)) sorted.push(prefix);
     }
     this.sorted = sorted;
   }
@@ -16,21 +16,21 @@ export class Prefixes {
    * Returns true if `key` starts with one of the prefixes. Only the greatest prefix that sorts at or before
    * the key can match, so a binary search finds it.
    */
-  cover(key: Uint8Array): boolean {
+  covers(key: Uint8Array): boolean {
     const { sorted } = this;
-    let [first, behind] = [0, sorted.length];
-    while (first < behind) {
-      const middle = (first + behind) >> 1;
+    let [low, high] = [0, sorted.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
       const prefix = sorted[middle];
-      if (prefix !== undefined && prefix.compare(key) <= 0) first = middle + 1;
-      else behind = middle;
+      if (prefix !== undefined && prefix.compare(key) <= 0) low = middle + 1;
+      else high = middle;
     }
-    const nearest = sorted[first - 1];
-    return nearest !== undefined && beginsWith(key, nearest);
+    const nearest = sorted[low - 1];
+    return nearest !== undefined && startsWith(key, nearest);
   }
 }
 
-function beginsWith(key: Uint8Array, prefix: Buffer): boolean {
+function startsWith(key: Uint8Array, prefix: Buffer): boolean {
   const { length } = prefix;
   return key.length >= length && prefix.compare(key, 0, length) === 0;
 }

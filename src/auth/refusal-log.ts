@@ -2,12 +2,12 @@
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
-const linesMax = 10;
-const everyMs = 1000;
+const linesPerUserMax = 10;
+const windowMs = 1000;
 /** The maximum number of users counted separately. All further users share one counter. */
 const usersMax = 1000;
 
-export class RefusalLog {
+export class DenialLog {
   private readonly log: Log;
   private readonly clock: Clock;
   /** The number of denials per user in the current second. */
@@ -21,20 +21,20 @@ export class RefusalLog {
   /** Logs a denial. `user` is empty if the caller is not authenticated. */
   add(user: string, reason: string): void {
     if (this.counts.size === 0)
-      this.clock.after(everyMs, () => {
-        this.sumUp();
+      this.clock.after(windowMs, () => {
+        this.logSummary();
       });
     const name = this.counts.has(user) || this.counts.size < usersMax ? user : '';
     const count = (this.counts.get(name) ?? 0) + 1;
     this.counts.set(name, count);
-    if (count <= linesMax) this.log('warn', { user, reason }, 'refused');
+    if (count <= linesPerUserMax) this.log('warn', { user, reason }, 'refused');
   }
 
-  private sumUp(): void {
+  private logSummary(): void {
     const { counts } = this;
     this.counts = new Map();
     for (const [user, count] of counts)
-      if (count > linesMax)
-        this.log('warn', { user, more: count - linesMax }, 'refused more within a second');
+      if (count > linesPerUserMax)
+        this.log('warn', { user, more: count - linesPerUserMax }, 'refused more within a second');
   }
 }

@@ -30,7 +30,7 @@ export interface StoredToken {
 }
 
 /** All roles, users and tokens of a cluster. Each list is sorted by name. */
-export interface Rights {
+export interface Permissions {
   /** The map version at which the permissions last changed, or 0 if they never have. */
   readonly version: number;
   /** If false, access control is off and every caller may do everything. */
@@ -40,4 +40,10 @@ export interface Rights {
   readonly tokens: readonly StoredToken[];
 }
 
-export const noRights: Rights = { version: 0, enabled: false, roles: [], users: [], tokens: [] };
+export const emptyPermissions: Permissions = {
+  version: 0,
+  enabled: false,
+  roles: [],
+  users: [],
+  tokens: [],
+};

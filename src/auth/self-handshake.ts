@@ -10,20 +10,23 @@ import { explainRejection } from './identity.js';
 
 /** Returns undefined if both ends accept the certificate, or else a phrase that follows its file name. */
 export async function findHandshakeProblem(pem: SecureContextOptions): Promise<string | undefined> {
-  const [near, far] = createPipe();
+  const [clientEnd, serverEnd] = createPipe();
   try {
-    const [client, server] = await Promise.all([connectOver(near, pem), acceptOver(far, pem)]);
-    return judge(client, 'serverAuth') ?? judge(server, 'clientAuth');
+    const [client, server] = await Promise.all([
+      connectOver(clientEnd, pem),
+      acceptOver(serverEnd, pem),
+    ]);
+    return describeRejection(client, 'serverAuth') ?? describeRejection(server, 'clientAuth');
   } catch (error) {
     return `fails in a TLS handshake (${messageOf(error)}): have it issued again`;
   } finally {
-    near.destroy();
-    far.destroy();
+    clientEnd.destroy();
+    serverEnd.destroy();
   }
 }
 
 /** Describes why `verifier` rejected the other end's certificate. `usage` is the key usage that it requires. */
-function judge(verifier: TLSSocket, usage: string): string | undefined {
+function describeRejection(verifier: TLSSocket, usage: string): string | undefined {
   if (verifier.authorized) return undefined;
   const code = String(verifier.authorizationError);
   return code === 'INVALID_PURPOSE'
@@ -34,8 +37,8 @@ function judge(verifier: TLSSocket, usage: string): string | undefined {
 function connectOver(socket: Duplex, pem: SecureContextOptions): Promise<TLSSocket> {
   return new Promise((resolve, reject) => {
     // The caller has already checked the certificate's name.
-    const terms = { rejectUnauthorized: false, checkServerIdentity: () => undefined };
-    const client: TLSSocket = connect({ ...pem, ...terms, socket }, () => {
+    const verifyOptions = { rejectUnauthorized: false, checkServerIdentity: () => undefined };
+    const client: TLSSocket = connect({ ...pem, ...verifyOptions, socket }, () => {
       resolve(client);
     }).on('error', reject);
   });
@@ -64,7 +67,7 @@ function createPipe(): [Duplex, Duplex] {
         });
       },
     });
-  const near: Duplex = createEnd(() => far);
-  const far: Duplex = createEnd(() => near);
-  return [near, far];
+  const clientEnd: Duplex = createEnd(() => serverEnd);
+  const serverEnd: Duplex = createEnd(() => clientEnd);
+  return [clientEnd, serverEnd];
 }

@@ -36,7 +36,7 @@ import type {
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import { KvError } from '../errors.js';
 import { Batcher } from './batching/batcher.js';
 import { checkToken, closedError, Connections, type Access } from './connections.js';
@@ -299,10 +299,10 @@ export class QuorateClient {
   }
 
   /** Reads roles, users and tokens, as the asked node knows them. Needs the right to change the cluster. */
-  async rights(options: OperationOptions = {}): Promise<Rights> {
+  async rights(options: OperationOptions = {}): Promise<Permissions> {
     const bounds = { ...this.boundsOf(options), isRead: true };
     const { document } = await this.calls.call(rpc.getRights, {}, bounds);
-    return JSON.parse(document) as Rights;
+    return JSON.parse(document) as Permissions;
   }
 
   /** The cluster as the node that answers knows it, with all changes that this client has made. */

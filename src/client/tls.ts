@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import { Credentials } from '../auth/credentials.js';
-import { tlsDial } from '../auth/dial.js';
+import { createTlsDialer } from '../auth/dial.js';
 import { defaultNodeName } from '../auth/identity.js';
 
 export interface TlsAccess {
@@ -28,10 +28,13 @@ export function dialWith({ tls, tlsName = defaultNodeName }: TlsAccess): Dial {
   if (tls === undefined) return dialPlain;
   if (typeof tls !== 'string' || hasOnlyCa(tls)) {
     const files = typeof tls === 'string' ? filesIn(tls) : tls;
-    return tlsDial({ credentials: { context: createSecureContext(files) }, nodeName: tlsName });
+    return createTlsDialer({
+      credentials: { context: createSecureContext(files) },
+      nodeName: tlsName,
+    });
   }
   const credentials = new Credentials(tls, Date.now);
-  const dial = tlsDial({ credentials, nodeName: tlsName });
+  const dial = createTlsDialer({ credentials, nodeName: tlsName });
   return (address) => {
     renew(credentials);
     return dial(address);

@@ -4,7 +4,7 @@
  */
 import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.js';
 import type { Engine } from '../../storage/index.js';
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import { invalid, KvError } from '../errors.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';
@@ -36,7 +36,7 @@ export interface MetadataServiceOptions {
   readonly getNodeLevel: LeaderState['getNodeLevel'];
   readonly hasTls: LeaderState['hasTls'];
   /** Told of each new topology that this node's replica has applied, with its rights. */
-  readonly onTopology: (topology: Topology, rights: Rights) => void;
+  readonly onTopology: (topology: Topology, rights: Permissions) => void;
 }
 
 /** Attempts for a command that is checked at one version of the topology, while others change it. */

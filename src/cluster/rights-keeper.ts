@@ -5,7 +5,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { noRights, type Rights } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/rights.js';
 import { writeFileDurably } from '../config/durable-file.js';
 import { KvError, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
@@ -20,19 +20,19 @@ export interface PermissionCacheOptions {
   readonly clock: Clock;
   readonly log: Log;
   /** The copy of an earlier run. */
-  readonly stored: Rights | undefined;
-  readonly write: (rights: Rights) => void;
+  readonly stored: Permissions | undefined;
+  readonly write: (rights: Permissions) => void;
   /** Map version of the last change of the rights, as far as this node knows. */
   readonly requiredVersion: () => number;
   /** Client addresses of the nodes with the metadata group. */
   readonly addresses: () => readonly string[];
   /** Rejects with KvError. */
-  readonly fetchPermissions: (address: string) => Promise<Rights>;
+  readonly fetchPermissions: (address: string) => Promise<Permissions>;
 }
 
 export class PermissionCache {
   /** Version 0 while they were never changed, or are not known yet. */
-  known: Rights;
+  known: Permissions;
   /** Called with each change. */
   onChange: () => void = () => undefined;
   private readonly options: PermissionCacheOptions;
@@ -43,7 +43,7 @@ export class PermissionCache {
 
   constructor(options: PermissionCacheOptions) {
     this.options = options;
-    this.known = options.stored ?? noRights;
+    this.known = options.stored ?? emptyPermissions;
     this.hasCopy = options.stored !== undefined;
   }
 
@@ -60,7 +60,7 @@ export class PermissionCache {
   }
 
   /** For those who ask this node. Throws KvError while it has only an older copy. */
-  get current(): Rights {
+  get current(): Permissions {
     if (this.isCurrent) return this.known;
     throw new KvError('this node does not have the newest rights of users yet: ask another node', {
       ...{ code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },
@@ -68,7 +68,7 @@ export class PermissionCache {
   }
 
   /** Called after each change of the topology. `local`: the rights in this node's replica of the metadata group. */
-  refresh(local?: Rights): void {
+  refresh(local?: Permissions): void {
     if (this.isCurrent) {
       this.hasCopy = true;
       return;
@@ -83,7 +83,7 @@ export class PermissionCache {
   }
 
   /** Others may be older, or from before a forced recovery of the metadata group. */
-  private adopt(rights: Rights): void {
+  private adopt(rights: Permissions): void {
     if (rights.version !== this.options.requiredVersion()) return;
     this.known = rights;
     this.hasCopy = true;
@@ -116,16 +116,16 @@ export class PermissionCache {
 }
 
 /** Undefined when there is no copy, or none that can be read: then others are asked. */
-export function readPermissionsFile(directory: string): Rights | undefined {
+export function readPermissionsFile(directory: string): Permissions | undefined {
   try {
     // Written by this program, whole or not at all.
-    return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Rights;
+    return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Permissions;
   } catch {
     return undefined;
   }
 }
 
 /** Throws when the directory cannot be written. */
-export function writePermissionsFile(directory: string, rights: Rights): void {
+export function writePermissionsFile(directory: string, rights: Permissions): void {
   writeFileDurably(join(directory, fileName), JSON.stringify(rights), 0o600);
 }

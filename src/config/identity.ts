@@ -165,7 +165,7 @@ export class Identity {
    * Returns the directory id that a peer presented on its first connection, or undefined for an
    * unknown peer.
    */
-  known(node: number): Uint8Array | undefined {
+  findDirectoryId(node: number): Uint8Array | undefined {
     const hex = this.fields.peers[String(node)];
     return hex === undefined ? undefined : Buffer.from(hex, 'hex');
   }

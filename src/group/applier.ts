@@ -10,7 +10,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import { putAppliedMark } from '../../storage/index.js';
+import { putAppliedMarker } from '../../storage/index.js';
 import type { GroupContext } from './group-context.js';
 import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
@@ -122,7 +122,7 @@ export class Applier<R> {
         `group ${this.driver.id}: ${results.length} results for ${commands.length} commands`,
       );
     }
-    putAppliedMark(batch, prefix, last);
+    putAppliedMarker(batch, prefix, last);
     // Nothing can have changed meanwhile: the next batch waits for this one, and so does an install.
     await engine.write(batch, { sync: false });
     machine.written();
@@ -154,7 +154,7 @@ export class Applier<R> {
   private resume(): void {
     // Nothing of the batch is in the engine yet: the log has it for the next start.
     if (this.driver.closed) throw new Error(`group ${this.driver.id}: closed while it applied`);
-    this.driver.node.stillApplying();
+    this.driver.node.reportApplyProgress();
   }
 
   private count(entries: readonly Entry[], lastIndex: LogIndex): void {
@@ -184,7 +184,7 @@ export class Applier<R> {
     if (this.appliedBytes - this.markedBytes < durableMarkBytes) return;
     this.markedBytes = this.appliedBytes;
     const mark = dependencies.engine.batch();
-    putAppliedMark(mark, prefix, last);
+    putAppliedMarker(mark, prefix, last);
     await dependencies.engine.write(mark, { sync: true });
     // An entry applied meanwhile? No: the next batch waits for this one.
     this.milestones.push({ index: last.index, bytes: this.appliedBytes });

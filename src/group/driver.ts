@@ -319,7 +319,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.pace.heard();
     this.places.learn(message.from, from);
     this.node.step(message, generation);
-    const { forgottenIndex } = this.node;
+    const { lostAcknowledgedIndex: forgottenIndex } = this.node;
     if (forgottenIndex > 0)
       this.fatal(new DiskOutdated({ group: this.id, replica: this.replica }, forgottenIndex));
     this.noticeGeneration();
@@ -340,7 +340,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   onDisconnected(node: NodeId): void {
     for (const member of this.node.membership.membership.members) {
-      if (member.node === node && member.id !== this.replica) this.node.unreachable(member.id);
+      if (member.node === node && member.id !== this.replica)
+        this.node.reportUnreachable(member.id);
     }
   }
 

@@ -43,7 +43,7 @@ export class Pace {
     const { clock, tickMs } = this.dependencies;
     const passed = Math.floor((clock.monotonicMs() - this.accountedMs) / tickMs);
     const missed = Math.max(0, passed - ticks);
-    if (missed > 0) this.node.elapse(missed);
+    if (missed > 0) this.node.reportMissedTicks(missed);
     this.accountedMs += Math.max(ticks, passed) * tickMs;
   }
 
@@ -72,7 +72,7 @@ export class Pace {
     this.campaignsAtBirth =
       this.ticks < electionTicks && this.node.term === 0 && this.node.leader === noReplica;
     if (this.campaignsAtBirth && (this.ticks - 1) % heartbeatTicks === 0)
-      this.node.rehearseCampaign();
+      this.node.campaignWithPreVote();
   }
 
   private watchOthers(): void {

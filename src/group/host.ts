@@ -4,7 +4,7 @@
  */
 import { randomBytes } from 'node:crypto';
 import {
-  membershipOf,
+  createMembership,
   newGroupState,
   noReplica,
   type Generation,
@@ -173,15 +173,15 @@ export class Host {
 
   /** The highest replica id of the group that was removed here, or `noReplica`. */
   removedFloor(id: GroupId): ReplicaId {
-    return this.options.log.removedFloor(id);
+    return this.options.log.highestRemovedReplica(id);
   }
 
   /** Begins to listen, to tick and to work. Rejects when the peer port is taken. */
   async start(): Promise<void> {
     const { transport, log, engine, logLine } = this.options;
     // All groups are open: what recovery found of them need not stay in memory.
-    log.forgetRecovered();
-    const cleared = await clearRemovedReplicas(engine, (group) => log.removedFloor(group));
+    log.releaseRecovered();
+    const cleared = await clearRemovedReplicas(engine, (group) => log.highestRemovedReplica(group));
     if (cleared > 0) logLine('info', { cleared }, 'deleted the remaining data of removed replicas');
     await transport.start({
       onMessages: (from, messages) => {
@@ -293,7 +293,7 @@ export class Host {
     const recovered = log.recovered.find((group) => group.group === id);
     if (recovered === undefined) {
       await refuseForgotten({ group: id, replica }, engine, prefix);
-      const membership = membershipOf(firstMembers);
+      const membership = createMembership(firstMembers);
       await log.createGroup({ group: id, replica, membership, generation });
       return { state: newGroupState(membership, generation), isNew: true, needsSnapshot: false };
     }

@@ -4,10 +4,10 @@
  */
 import type { LogIndex, RestoredState, SnapshotMeta } from '../../raft/index.js';
 import {
-  readAppliedMark,
-  readInstalledMark,
-  readRestoringMark,
-  type AppliedMark,
+  readAppliedMarker,
+  readInstalledMarker,
+  readRestoringMarker,
+  type AppliedMarker,
   type Engine,
   type RecoveredGroup,
 } from '../../storage/index.js';
@@ -48,8 +48,8 @@ export async function recoverReplica(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<Recovery> {
-  const applied = await readAppliedMark(engine, prefix);
-  const restoring = await readRestoringMark(engine, prefix);
+  const applied = await readAppliedMarker(engine, prefix);
+  const restoring = await readRestoringMarker(engine, prefix);
   if (restoring !== undefined) {
     // Half a state is in the engine: keep the log, and wait for another snapshot (rule D15).
     return withoutState(
@@ -66,7 +66,7 @@ export async function recoverReplica(
   if (termAt(recovered, applied.index) === applied.term) {
     return { state: stateOf(recovered, applied.index, false), reset: undefined, reason: undefined };
   }
-  const installed = await readInstalledMark(engine, prefix);
+  const installed = await readInstalledMarker(engine, prefix);
   if (installed?.index === applied.index && installed.term === applied.term) {
     return { state: afterReset(recovered, installed), reset: installed, reason: undefined };
   }
@@ -86,8 +86,8 @@ export async function refuseForgotten(
   engine: Engine,
   prefix: Uint8Array,
 ): Promise<void> {
-  const { index } = await readAppliedMark(engine, prefix);
-  if (index === 0 && (await readRestoringMark(engine, prefix)) === undefined) return;
+  const { index } = await readAppliedMarker(engine, prefix);
+  if (index === 0 && (await readRestoringMarker(engine, prefix)) === undefined) return;
   throw new ReplicaDamaged(
     `group ${group}, replica ${replica}: the state engine has its state as of entry ${index}, the Raft log ` +
       `does not know it: the end of the log was lost. ${remedy}`,
@@ -123,7 +123,7 @@ function afterReset(recovered: RecoveredGroup, snapshot: SnapshotMeta): Restored
   };
 }
 
-function termAt(recovered: RecoveredGroup, index: AppliedMark['index']): number | undefined {
+function termAt(recovered: RecoveredGroup, index: AppliedMarker['index']): number | undefined {
   if (index < recovered.firstIndex - 1 || index > recovered.lastIndex) return undefined;
   return recovered.termRuns.findLast((run) => run.from <= index)?.term;
 }

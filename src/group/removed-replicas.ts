@@ -1,6 +1,6 @@
 /** What a crash left of replicas that were removed: their keys in the engine (rule D01). */
 import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
-import { afterPrefix, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
+import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
 const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
 const behindAll = Buffer.alloc(prefixBytes + 1, 0xff);
@@ -22,7 +22,7 @@ export async function clearRemovedReplicas(
       await engine.clear(replicaRange(prefix));
       cleared++;
     }
-    prefix = await firstPrefix(engine, afterPrefix(prefix));
+    prefix = await firstPrefix(engine, prefixUpperBound(prefix));
   }
   return cleared;
 }

@@ -7,8 +7,8 @@ import type { LogIndex, NodeId, ReplicaId, SnapshotMeta } from '../../raft/index
 import {
   exportSnapshot,
   importSnapshot,
-  putInstalled,
-  putRestoringMark,
+  putInstalledMarker,
+  putRestoringMarker,
   SnapshotDamaged,
 } from '../../storage/index.js';
 import type { Clock } from '../observe/clock.js';
@@ -166,7 +166,7 @@ async function installSnapshot<R>(
   // A batch that is being applied belongs to the old state: it must not land on the new one.
   await driver.applierIdle();
   const begin = engine.batch();
-  putRestoringMark(begin, prefix, snapshot);
+  putRestoringMarker(begin, prefix, snapshot);
   await engine.write(begin, { sync: true });
   try {
     const chunks = inTimeSlices(incoming.chunks, clock, (bytes) => throttle.wait('bulk', bytes));
@@ -181,7 +181,7 @@ async function installSnapshot<R>(
     return false;
   }
   const end = engine.batch();
-  putInstalled(end, prefix, snapshot);
+  putInstalledMarker(end, prefix, snapshot);
   await engine.write(end, { sync: true });
   await machine.load();
   logLine('info', { group: id, index: snapshot.index, term: snapshot.term }, 'snapshot installed');

@@ -5,7 +5,7 @@
  * A command is applied as a whole or not at all. Each change raises the map version by one. A refusal,
  * and a command that changes nothing, return the same topology object.
  */
-import { noRights, type Rights } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/rights.js';
 import { applyInit } from './cluster-birth.js';
 import {
   commandVersion,
@@ -54,14 +54,14 @@ type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
 
 export interface CommandApplication {
   readonly topology: Topology;
-  readonly rights: Rights;
+  readonly rights: Permissions;
   readonly result: MetaResult;
 }
 
 export function applyCommand(
   topology: Topology,
   { command, ifVersion, version: encodedVersion = commandVersion }: DecodedCommand,
-  rights: Rights = noRights,
+  rights: Permissions = emptyPermissions,
 ): CommandApplication {
   const effect =
     checkMapVersion(topology, ifVersion) ??
@@ -196,7 +196,7 @@ function applyTopologyCommand(
 
 function applyPermissionCommand(
   topology: Topology,
-  rights: Rights,
+  rights: Permissions,
   command: PermissionCommand,
 ): CommandEffect {
   if (topology.version === 0) return noClusterRejection;

@@ -1,5 +1,5 @@
 /** The effect of one command on the topology, before the map version rises, and shared refusals. */
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import type { Rejection, RejectionReason } from './commands.js';
 import {
   getNodeHost,
@@ -17,7 +17,7 @@ export type CommandEffect =
       readonly kind: 'changed';
       readonly topology: Topology;
       /** Absent: they stay as they are. */
-      readonly rights?: Rights;
+      readonly rights?: Permissions;
       readonly issued: IssuedIds;
     }
   | { readonly kind: 'unchanged'; readonly issued: IssuedIds }

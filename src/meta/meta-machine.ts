@@ -4,13 +4,13 @@
  */
 import type { Entry } from '../../raft/index.js';
 import {
-  machineKey,
-  machineRange,
+  stateMachineKey,
+  stateMachineRange,
   type Engine,
   type EngineBatch,
   type KeyRange,
 } from '../../storage/index.js';
-import { noRights, type Rights } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/rights.js';
 import type { Applied, Leadership, StateMachine } from '../group/state-machine.js';
 import { applyCommand } from './apply-command.js';
 import { decodeMetaCommand, type MetaResult } from './commands.js';
@@ -40,21 +40,21 @@ export class MetaMachine implements StateMachine<MetaResult> {
   /** The topology as of the last batch that is in the engine. Version 0: no cluster exists yet. */
   topology: Topology = emptyTopology;
   /** The rights, as of the same batch. */
-  rights: Rights = noRights;
+  rights: Permissions = emptyPermissions;
   onLeading: (leadership: Leadership) => void = () => undefined;
   /** Called with each new topology and its rights: after a batch, a start or a snapshot. */
-  onTopology: (topology: Topology, rights: Rights) => void = () => undefined;
+  onTopology: (topology: Topology, rights: Permissions) => void = () => undefined;
   readonly keys = 0;
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
   /** The topology after the batch that is being written. */
   private pendingTopology: Topology = emptyTopology;
-  private pendingPermissions: Rights = noRights;
+  private pendingPermissions: Permissions = emptyPermissions;
 
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
     this.prefix = prefix;
-    this.range = machineRange(prefix);
+    this.range = stateMachineRange(prefix);
   }
 
   async load(): Promise<void> {
@@ -134,6 +134,6 @@ export class MetaMachine implements StateMachine<MetaResult> {
   }
 
   private engineKey(name: string): Uint8Array {
-    return machineKey(this.prefix, name);
+    return stateMachineKey(this.prefix, name);
   }
 }

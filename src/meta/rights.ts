@@ -5,7 +5,7 @@
 import { z } from 'zod';
 import type { Rejection, RejectionReason } from './commands.js';
 import { rejected } from './effect.js';
-import { noRights, type Rights, type Role } from '../auth/rights.js';
+import { emptyPermissions, type Permissions, type Role } from '../auth/rights.js';
 import { roleFields, tokenFields, userFields, type PermissionCommand } from './rights-commands.js';
 
 const [rolesMax, usersMax, tokensMax, prefixesMax, userRolesMax] = [1000, 10_000, 20_000, 100, 100];
@@ -16,7 +16,10 @@ const nameRule = 'a name has 1 to 63 characters: a to z, 0 to 9, and inside also
 const base64Pattern = /^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$/;
 
 /** The rights after the command; the same object if it changes nothing. */
-export function changePermissions(rights: Rights, command: PermissionCommand): Rights | Rejection {
+export function changePermissions(
+  rights: Permissions,
+  command: PermissionCommand,
+): Permissions | Rejection {
   switch (command.kind) {
     case 'enableRights':
       return rights.enabled === command.enabled ? rights : { ...rights, enabled: command.enabled };
@@ -65,7 +68,7 @@ function validateRole({ name, read, write }: Role): string | undefined {
   return invalidPrefix === undefined ? undefined : `prefix '${invalidPrefix}' is not base64`;
 }
 
-function removeRole(rights: Rights, name: string): Rights | Rejection {
+function removeRole(rights: Permissions, name: string): Permissions | Rejection {
   const roles = rights.roles.filter((role) => role.name !== name);
   if (roles.length === rights.roles.length) return rejectUnknown(`role '${name}'`);
   const user = rights.users.find((each) => each.roles.includes(name));
@@ -76,7 +79,11 @@ function removeRole(rights: Rights, name: string): Rights | Rejection {
   );
 }
 
-function setUser(rights: Rights, name: string, roles: readonly string[]): Rights | Rejection {
+function setUser(
+  rights: Permissions,
+  name: string,
+  roles: readonly string[],
+): Permissions | Rejection {
   // Redis clients send this one for every user.
   if (!namePattern.test(name) || name === 'default')
     return rejectInvalid(`'${name}' cannot be the name of a user: ${nameRule}; 'default' is taken`);
@@ -96,13 +103,13 @@ type ListName = 'roles' | 'users' | 'tokens';
 
 /** Adds a record, or replaces the one of this name. */
 function upsertRecord<K extends ListName>(
-  rights: Rights,
+  rights: Permissions,
   list: K,
-  record: Rights[K][number],
-  getName: (each: Rights[K][number]) => string,
+  record: Permissions[K][number],
+  getName: (each: Permissions[K][number]) => string,
   countMax: number,
-): Rights | Rejection {
-  const records: readonly Rights[K][number][] = rights[list];
+): Permissions | Rejection {
+  const records: readonly Permissions[K][number][] = rights[list];
   const same = records.find((each) => getName(each) === getName(record));
   if (JSON.stringify(same) === JSON.stringify(record)) return rights;
   if (same === undefined && records.length >= countMax)
@@ -112,7 +119,7 @@ function upsertRecord<K extends ListName>(
   return { ...rights, [list]: sorted };
 }
 
-const hasUser = ({ users }: Rights, name: string): boolean =>
+const hasUser = ({ users }: Permissions, name: string): boolean =>
   users.some((user) => user.name === name);
 
 const rejectInvalid = (message: string): Rejection => rejected('badRight', message);
@@ -139,8 +146,8 @@ const tokenSchema = z.strictObject(tokenFields);
 
 /** Lists the pieces to write when the rights change. Undefined: the piece is deleted. */
 export function diffPermissionRecords(
-  before: Rights,
-  after: Rights,
+  before: Permissions,
+  after: Permissions,
 ): ReadonlyMap<string, string | undefined> {
   if (before === after) return new Map();
   const [old, now] = [encodePermissionRecords(before), encodePermissionRecords(after)];
@@ -156,7 +163,7 @@ function encodePermissionRecords({
   roles,
   users,
   tokens,
-}: Rights): ReadonlyMap<string, string> {
+}: Permissions): ReadonlyMap<string, string> {
   if (version === 0) return new Map();
   const records: [string, object][] = [
     ['head', { format: 1, version, enabled }],
@@ -181,13 +188,13 @@ function encodePermissionRecords({
 /** Builds the rights from their pieces, sorted by name. */
 export function decodePermissions(
   records: Iterable<readonly [name: string, text: string]>,
-): Rights {
-  let header: Pick<Rights, 'version' | 'enabled'> = noRights;
-  const [roles, users, tokens]: [Role[], Rights['users'][number][], Rights['tokens'][number][]] = [
-    [],
-    [],
-    [],
-  ];
+): Permissions {
+  let header: Pick<Permissions, 'version' | 'enabled'> = emptyPermissions;
+  const [roles, users, tokens]: [
+    Role[],
+    Permissions['users'][number][],
+    Permissions['tokens'][number][],
+  ] = [[], [], []];
   for (const [name, json] of records) {
     const value: unknown = JSON.parse(json);
     const kind = name.slice(permissionKeysStart.length).split('/')[0];

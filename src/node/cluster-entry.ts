@@ -78,7 +78,7 @@ export class ClusterAdmission {
   /** Hexadecimal. A first node must have been heard once before a cluster is made of it. */
   private requireDirectoryId(node: number): string {
     const { identity } = this.options;
-    const known = node === identity.nodeId ? identity.directoryId : identity.known(node);
+    const known = node === identity.nodeId ? identity.directoryId : identity.findDirectoryId(node);
     if (known !== undefined) return Buffer.from(known).toString('hex');
     throw new KvError(`node ${node} has not connected yet: start it, then try again`, {
       code: 'KV_UNAVAILABLE',

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { nodeId, type NodeId } from '../../raft/index.js';
 import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../../storage/index.js';
 import { ConnectionBudget } from '../auth/connection-budget.js';
-import { RefusalLog } from '../auth/refusal-log.js';
+import { DenialLog } from '../auth/refusal-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { NodeCalls } from '../router/forwarder.js';
 import { fetchTopology, joinCluster, type JoinResult } from './joining.js';
@@ -104,7 +104,7 @@ async function openStorage(
   }
 }
 
-/** Segments are held up to what one group keeps, and at least two: see `relocationDue`. */
+/** Segments are held up to what one group keeps, and at least two: see `shouldRelocate`. */
 export function segmentSizes({
   segmentMib,
   logKeptMib,
@@ -178,7 +178,7 @@ export function collectPeerAddresses(
 }
 
 function createConnectionBudget({ log, clock }: InfrastructureOptions): ConnectionBudget {
-  const refusals = new RefusalLog(log, clock);
+  const refusals = new DenialLog(log, clock);
   return new ConnectionBudget(openFilesMax(), (address) => {
     refusals.add('', `too many connections: closed one from ${address} that had not logged in`);
   });

@@ -7,9 +7,9 @@ import { statfs } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Dial } from '../../proto/dial.js';
 import { watchTopology, type TopologyWatchOptions } from '../../proto/topology-watch.js';
-import { MemoryEngine, RocksEngine, realMachine as realLog } from '../../storage/index.js';
+import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import { MiB } from '../bytes.js';
 import { Forwarder, type NodeCalls } from '../router/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/rights-keeper.js';
@@ -26,7 +26,7 @@ import { recordCacheMib } from '../config/limits.js';
 export type PeerTransport = Transport &
   Pick<
     TcpTransport,
-    'follow' | 'queues' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
+    'updatePeers' | 'queues' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
   >;
 
 export type NodeIdentity = Pick<
@@ -54,8 +54,8 @@ export interface Platform {
   readTopology(config: Config): Topology | undefined;
   writeTopology(config: Config, topology: Topology): void;
   /** The last rights that this node knew. */
-  readPermissions(config: Config): Rights | undefined;
-  writePermissions(config: Config, rights: Rights): void;
+  readPermissions(config: Config): Permissions | undefined;
+  writePermissions(config: Config, rights: Permissions): void;
   /** Left for the data directory. */
   freeBytes(directory: string): Promise<number>;
   /** To the client ports of other nodes. */

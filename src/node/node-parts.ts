@@ -3,9 +3,9 @@
  * replicas of shards, what is known of everybody else, and the space on its disk.
  */
 import { AccessControl } from '../auth/access.js';
-import { identityOf } from '../auth/identity.js';
-import { RefusalLog } from '../auth/refusal-log.js';
-import type { Rights } from '../auth/rights.js';
+import { identifyPeer } from '../auth/identity.js';
+import { DenialLog } from '../auth/refusal-log.js';
+import type { Permissions } from '../auth/rights.js';
 import { MiB } from '../bytes.js';
 import { identityOf as clusterIdentityOf } from '../router/cluster-guard.js';
 import { nodeId, replicaId } from '../../raft/index.js';
@@ -75,13 +75,13 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
   host.generationOf = (group) => getGroupGeneration(view.topology, group);
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
-  const onTopology = (topology: Topology, local?: Rights): void => {
+  const onTopology = (topology: Topology, local?: Permissions): void => {
     const isNewer = topology.version > view.version;
     view.update(topology);
     // Another node may have told of a change before the replica on this one had it.
     permissions.refresh(local);
     if (!isNewer) return;
-    transport.follow(collectPeerAddresses(config, topology), topology.level);
+    transport.updatePeers(collectPeerAddresses(config, topology), topology.level);
     shards.applyTopology(topology);
     topologyCache.save(topology);
   };
@@ -148,22 +148,23 @@ function createAccessControl(
   permissions: PermissionCache,
   { budget }: NodeInfrastructure,
 ): AccessControl {
-  const refusals = new RefusalLog(log, clock);
+  const refusals = new DenialLog(log, clock);
   const control = new AccessControl({
-    rights: () => (permissions.areMissing ? undefined : permissions.known),
+    permissions: () => (permissions.areMissing ? undefined : permissions.known),
     isCurrent: () => permissions.isCurrent,
-    identityOf: (socket) => identityOf(socket, config.tlsName),
+    identify: (socket) => identifyPeer(socket, config.tlsName),
     budget,
     wallMs: () => clock.wallMs(),
-    onRefused: (user, reason) => {
+    onDenied: (user, reason) => {
       refusals.add(user, reason);
     },
   });
   const warn = (): void => {
-    if (control.isOn && config.tls === undefined) log('warn', {}, permissionsWithoutTlsWarning);
+    if (control.isEnabled && config.tls === undefined)
+      log('warn', {}, permissionsWithoutTlsWarning);
   };
   permissions.onChange = () => {
-    control.follow();
+    control.reload();
     warn();
   };
   warn();
@@ -242,7 +243,7 @@ function openDiskSpace(
       // Its log and tables take up to so much before any room comes back.
       if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
       try {
-        await engine.reclaim(pause);
+        await engine.reclaimSpace(pause);
       } catch (error) {
         if (!(error instanceof EngineClosed))
           onFatal(error instanceof Error ? error : new Error(String(error)));

@@ -129,7 +129,8 @@ export class NodeStatus {
     const { transport, raftLog } = infrastructure;
     const peers = collectPeerAddresses(config, view.topology);
     const tls = infrastructure.tls.status();
-    const isOpen = tls.tls === 'require' && view.version > 0 && !this.components.accessControl.isOn;
+    const isOpen =
+      tls.tls === 'require' && view.version > 0 && !this.components.accessControl.isEnabled;
     return {
       clusterId: config.clusterId,
       nodeId: infrastructure.node,

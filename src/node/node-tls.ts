@@ -3,7 +3,7 @@ import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { StatusReply } from '../../proto/messages.js';
 import { TlsPorts } from '../auth/accept.js';
 import { CertificateError, Credentials } from '../auth/credentials.js';
-import { tlsDial } from '../auth/dial.js';
+import { createTlsDialer } from '../auth/dial.js';
 import { formatAddress } from '../config/address.js';
 import type { Config } from '../config/config.js';
 import type { Cancel, Clock } from '../observe/clock.js';
@@ -40,9 +40,9 @@ export class NodeTls {
       };
       const credentials = new Credentials(tls, () => clock.wallMs(), nodeName);
       this.credentials = credentials;
-      this.timerCancels.push(credentials.follow(clock, log), clock.every(dayMs, remind));
+      this.timerCancels.push(credentials.watch(clock, log), clock.every(dayMs, remind));
       this.ports = new TlsPorts({ credentials, mode, nodeName, clock, log });
-      this.dial = tlsDial({ credentials, mode, nodeName });
+      this.dial = createTlsDialer({ credentials, mode, nodeName });
     }
     this.logWarnings();
   }
@@ -68,7 +68,7 @@ export class NodeTls {
   /** Days until the certificate or a CA of its chain expires; without one there is none to end. */
   get daysLeft(): number {
     if (this.credentials === undefined) return Infinity;
-    return (this.credentials.endsMs - this.options.clock.wallMs()) / dayMs;
+    return (this.credentials.expiresAtMs - this.options.clock.wallMs()) / dayMs;
   }
 
   /** Ports that other machines reach without TLS. */

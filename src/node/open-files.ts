@@ -1,6 +1,6 @@
 /** RocksDB keeps every table open: with much data they are more than a process may have open. */
 import { readFileSync } from 'node:fs';
-import { moreFiles } from '../../storage/index.js';
+import { fileLimitRemedy } from '../../storage/index.js';
 
 /** What is to be said at the start, while there is still time; `statistics`: of the engine. */
 export function checkOpenTableFiles(
@@ -14,7 +14,7 @@ export function checkOpenTableFiles(
   if (tables <= filesMax / 2) return undefined;
   return (
     `the state engine keeps ${tables} table files open, and this process may have ${filesMax} files open; ` +
-    `at the limit the node stops: ${moreFiles}`
+    `at the limit the node stops: ${fileLimitRemedy}`
   );
 }
 

@@ -100,7 +100,7 @@ export class RedisPorts {
     }
     this.isOpen = true;
     this.stopChecks = this.options.components.clock.every(permissionCheckIntervalMs, () => {
-      if (!this.options.components.accessControl.isOn) return;
+      if (!this.options.components.accessControl.isEnabled) return;
       this.plain?.checkRights();
       this.cluster?.checkRights();
     });
@@ -203,7 +203,7 @@ export class RedisPorts {
       view,
       peers: () => transport.peers(),
       leaderOf: (shard) => this.findLeader(shard),
-      directoryOf: (other) => (other === node ? identity.directoryId : identity.known(other)),
+      directoryOf: (other) => (other === node ? identity.directoryId : identity.findDirectoryId(other)),
     });
   }
 

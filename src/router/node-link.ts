@@ -16,7 +16,7 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { Rights } from '../auth/rights.js';
+import type { Permissions } from '../auth/rights.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeCalls } from './forwarder.js';
@@ -48,9 +48,9 @@ export class NodeLink {
     return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
   }
 
-  async rights(address: string): Promise<Rights> {
+  async rights(address: string): Promise<Permissions> {
     const { document } = await this.call(address, rpc.getRights, {});
-    return JSON.parse(document) as Rights;
+    return JSON.parse(document) as Permissions;
   }
 
   status(address: string): Promise<StatusReply> {

@@ -1,12 +1,12 @@
 /** The right that each call needs, and that each operation needs for its key. */
 import type { GetRequest, TxnRequest } from '../../proto/messages.js';
-import type { Access, Right } from '../auth/access.js';
+import type { UserPermissions, Permission } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { OperationBody } from '../wire/operations.js';
 import { bodyIn } from './convert.js';
 
 /** `keys`: those for its keys, which the service checks. `user`: every known user may make the call. */
-export type CallRight = 'keys' | 'user' | Exclude<Right, 'read' | 'write'>;
+export type CallRight = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
 
 const packagePath = '/quorate.v1.';
 
@@ -49,10 +49,10 @@ export const callRights: ReadonlyMap<string, CallRight> = new Map(
 );
 
 /** Throws KvError if the user may not make the call. Health and reflection are open. */
-export function checkCall(access: Access, path: string): void {
+export function checkCall(access: UserPermissions, path: string): void {
   const right = callRights.get(path);
   if (right === 'keys' || right === 'user') return;
-  if (right !== undefined) access.need(right);
+  if (right !== undefined) access.require(right);
   else if (path.startsWith(packagePath))
     throw new KvError(`this node has no call ${path.slice(packagePath.length)}`, {
       ...{ code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
@@ -65,19 +65,22 @@ export function isOpen(path: string): boolean {
 }
 
 /** Throws KvError. What a reply tells of a key needs the right to read it. */
-export function checkOperation(access: Access, { kind, request }: OperationBody): void {
+export function checkOperation(access: UserPermissions, { kind, request }: OperationBody): void {
   const { key } = request;
-  if (kind !== 'get') access.needKey('write', key);
-  if (kind === 'get' || kind === 'increment' || tells(request)) access.needKey('read', key);
+  if (kind !== 'get') access.requireKey('write', key);
+  if (kind === 'get' || kind === 'increment' || tells(request)) access.requireKey('read', key);
 }
 
 /**
  * Checks the call Get, and returns whether its reply may describe the key. A client needs the log time before its first
  * write, so a user who may only write the key can ask for that time, and learns nothing else (D63). Throws KvError.
  */
-export function checkGet(access: Access, { key, header, withoutValue }: GetRequest): boolean {
+export function checkGet(
+  access: UserPermissions,
+  { key, header, withoutValue }: GetRequest,
+): boolean {
   if (access.covers('read', key)) return true;
-  access.needKey(header?.wantLogTime === true && withoutValue === true ? 'write' : 'read', key);
+  access.requireKey(header?.wantLogTime === true && withoutValue === true ? 'write' : 'read', key);
   return false;
 }
 
@@ -92,8 +95,8 @@ function tells({ returnPrevious, ifAbsent, ifRevision }: Telling): boolean {
 }
 
 /** Throws KvError. */
-export function checkTransaction(access: Access, request: TxnRequest): void {
-  for (const { key } of request.compare ?? []) access.needKey('read', key);
+export function checkTransaction(access: UserPermissions, request: TxnRequest): void {
+  for (const { key } of request.compare ?? []) access.requireKey('read', key);
   for (const operation of [...(request.then ?? []), ...(request.else ?? [])])
     checkOperation(access, bodyIn(operation));
 }

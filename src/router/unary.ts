@@ -2,7 +2,7 @@
  * A unary call as both endpoints hand it to its implementation: bytes in, bytes or a KvError out. A
  * callback and no Promise, because this is the hot path of every put and get.
  */
-import type { Access, AccessControl } from '../auth/access.js';
+import type { UserPermissions, AccessControl } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { ValueRoom } from '../shard/shard.js';
@@ -27,7 +27,7 @@ export interface CallContext {
   /** Came from another node: is not forwarded a second time (rule D41). */
   readonly forwarded: boolean;
   /** Rights of the user who calls; undefined: may do everything. */
-  readonly access?: Access | undefined;
+  readonly access?: UserPermissions | undefined;
   /** The endpoint stopped waiting (deadline, cancelled, connection gone). */
   readonly ended: boolean;
   /**

@@ -4,7 +4,7 @@
  * None of this rests on a clock: a hold that ends too early is found out by `release`.
  */
 import type { Term } from '../../raft/index.js';
-import { KeyKind, kindRange, type EngineView } from '../../storage/index.js';
+import { KeyKind, kindRange, type EngineSnapshot } from '../../storage/index.js';
 import { ByteWriter, MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
@@ -44,7 +44,7 @@ export class Moment {
   readonly states: ReadonlyMap<Slot, SlotState>;
   /** Number of its other hash slots. */
   readonly untouched: number;
-  private readonly view: EngineView;
+  private readonly view: EngineSnapshot;
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
   private readonly hold: Hold;
@@ -65,7 +65,7 @@ export class Moment {
     this.logTimeMs = machine.logTimeMs;
     this.states = machine.knownSlots();
     this.untouched = machine.untouchedSlots;
-    this.view = machine.engine.view(machine.range, { fillsCache: false });
+    this.view = machine.engine.openSnapshot(machine.range, { fillsCache: false });
   }
 
   /** Holds the writes of the shard until `release`, or for a second. Rejects with KvError. */

@@ -165,7 +165,7 @@ export class ShardReads {
   private async lookFurther(looks: readonly Look[]): Promise<void> {
     const { machine } = this;
     const keys = looks.map(({ slot, key, state }) => machine.valueKey(slot, key, state));
-    const stored = await machine.engine.getSome(keys, bytesPerTurn);
+    const stored = await machine.engine.getManyWithinBytes(keys, bytesPerTurn);
     let n = 0;
     for (const look of looks) {
       const value = stored[n++];

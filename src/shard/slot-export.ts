@@ -152,7 +152,7 @@ export async function changesPart(
       for (let at = 0; at < entries.length; at += readAhead) {
         const some = entries.slice(at, at + readAhead);
         const keys = some.map(({ kind, key }) => slotKey(prefix, { slot, instance }, kind, key));
-        const stored = await engine.getSome(keys, bytesMax);
+        const stored = await engine.getManyWithinBytes(keys, bytesMax);
         for (const [n, entry] of some.entries()) {
           const value = stored[n];
           // Values are large: the rest one by one, until there is enough.

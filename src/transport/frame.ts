@@ -21,7 +21,7 @@ export const FrameKind = {
 } as const;
 export type FrameKind = (typeof FrameKind)[keyof typeof FrameKind];
 
-const headBytes = 8;
+const headerBytes = 8;
 /** The maximum frame size. It must fit the largest entry (4 MiB by default, configurable up to 256 MiB). */
 export const frameBytesMax = 320 * 1024 * 1024;
 /**
@@ -53,7 +53,7 @@ export class FrameWriter {
 
   /** Fills in the length and checksum, and returns the finished frame. */
   end(): Buffer {
-    const payload = this.payload.view(headBytes);
+    const payload = this.payload.view(headerBytes);
     this.payload.patchU32(0, payload.length);
     this.payload.patchU32(4, crc32(payload));
     this.empty = true;
@@ -62,29 +62,29 @@ export class FrameWriter {
 }
 
 /** Encodes a complete frame from its kind and body. */
-export function frameOf(kind: FrameKind, rest: Uint8Array): Buffer {
-  const frame = Buffer.allocUnsafe(headBytes + 1 + rest.length);
-  frame[headBytes] = kind;
-  frame.set(rest, headBytes + 1);
-  frame.writeUInt32BE(1 + rest.length, 0);
-  frame.writeUInt32BE(crc32(frame.subarray(headBytes)), 4);
+export function encodeFrame(kind: FrameKind, body: Uint8Array): Buffer {
+  const frame = Buffer.allocUnsafe(headerBytes + 1 + body.length);
+  frame[headerBytes] = kind;
+  frame.set(body, headerBytes + 1);
+  frame.writeUInt32BE(1 + body.length, 0);
+  frame.writeUInt32BE(crc32(frame.subarray(headerBytes)), 4);
   return frame;
 }
 
 export interface Frame {
   readonly kind: number;
   /** The payload after the kind byte. It aliases the receive buffer. */
-  readonly rest: Buffer;
+  readonly body: Buffer;
 }
 
 /** Splits a byte stream into frames, regardless of how the bytes arrive. */
 export class FrameParser {
   /** The maximum payload size. A change takes effect from the next frame on. */
   payloadBytesMax: number;
-  private pieces: Buffer[] = [];
-  private have = 0;
+  private chunks: Buffer[] = [];
+  private bufferedBytes = 0;
   /** The number of bytes needed to continue parsing: first a header, then the whole frame. */
-  private wanted = headBytes;
+  private bytesNeeded = headerBytes;
 
   constructor(payloadBytesMax = frameBytesMax) {
     this.payloadBytesMax = payloadBytesMax;
@@ -94,16 +94,16 @@ export class FrameParser {
    * Adds received bytes and passes on each complete frame. Throws MalformedMessage for a bad checksum or
    * length.
    */
-  push(piece: Buffer, take: (frame: Frame) => void): void {
-    this.pieces.push(piece);
-    this.have += piece.length;
+  push(chunk: Buffer, onFrame: (frame: Frame) => void): void {
+    this.chunks.push(chunk);
+    this.bufferedBytes += chunk.length;
     // Concatenate only once a whole frame has arrived, so that a large frame is not copied repeatedly.
-    while (this.have >= this.wanted) {
+    while (this.bufferedBytes >= this.bytesNeeded) {
       const bytes =
-        this.pieces.length === 1 ? (this.pieces[0] ?? piece) : Buffer.concat(this.pieces);
-      const used = this.cut(bytes, take);
-      this.pieces = used === bytes.length ? [] : [bytes.subarray(used)];
-      this.have = bytes.length - used;
+        this.chunks.length === 1 ? (this.chunks[0] ?? chunk) : Buffer.concat(this.chunks);
+      const used = this.parseFrames(bytes, onFrame);
+      this.chunks = used === bytes.length ? [] : [bytes.subarray(used)];
+      this.bufferedBytes = bytes.length - used;
     }
   }
 
@@ -111,22 +111,22 @@ export class FrameParser {
    * Passes on all complete frames in `bytes`, updates `bytesNeeded`, and returns the number of bytes
    * consumed.
    */
-  private cut(bytes: Buffer, take: (frame: Frame) => void): number {
+  private parseFrames(bytes: Buffer, onFrame: (frame: Frame) => void): number {
     let at = 0;
     for (;;) {
       const left = bytes.length - at;
-      this.wanted = headBytes;
-      if (left < headBytes) return at;
+      this.bytesNeeded = headerBytes;
+      if (left < headerBytes) return at;
       const length = bytes.readUInt32BE(at);
       if (length < 1 || length > this.payloadBytesMax)
         throw new MalformedMessage(`frame of ${length} bytes`);
-      this.wanted = headBytes + length;
-      if (left < this.wanted) return at;
-      const payload = bytes.subarray(at + headBytes, at + this.wanted);
+      this.bytesNeeded = headerBytes + length;
+      if (left < this.bytesNeeded) return at;
+      const payload = bytes.subarray(at + headerBytes, at + this.bytesNeeded);
       if (crc32(payload) !== bytes.readUInt32BE(at + 4))
         throw new MalformedMessage('frame checksum does not match');
-      at += this.wanted;
-      take({ kind: payload[0] ?? 0, rest: payload.subarray(1) });
+      at += this.bytesNeeded;
+      onFrame({ kind: payload[0] ?? 0, body: payload.subarray(1) });
     }
   }
 }

@@ -36,7 +36,7 @@ export const helloReplyCodec = codecOf<HelloReply>('quorate.v1.HelloReply');
 
 /** Stores the data directory id that each node presented on first contact. It survives restarts. */
 export interface DirectoryRegistry {
-  known(node: number): Uint8Array | undefined;
+  findDirectoryId(node: number): Uint8Array | undefined;
   /** Stores the directory id of a node, durably on return. */
   remember(node: number, directoryId: Uint8Array): void;
 }
@@ -57,7 +57,7 @@ export interface KnownPeers {
   readonly levelMin: () => number;
 }
 
-export type Refusal =
+export type RejectionCode =
   | 'PROTOCOL'
   | 'OTHER_CLUSTER'
   | 'OTHER_NODE'
@@ -67,8 +67,8 @@ export type Refusal =
   | 'NOT_REMEMBERED'
   | 'TOO_OLD';
 
-export interface Verdict {
-  readonly code: Refusal;
+export interface HandshakeRejection {
+  readonly code: RejectionCode;
   readonly message: string;
 }
 
@@ -76,11 +76,11 @@ export interface Verdict {
  * Validates an incoming Hello and records a new peer's directory id. Returns a rejection, or undefined to
  * accept.
  */
-export function judgeHello(
+export function validateHello(
   hello: Hello,
   own: OwnIdentity,
   peers: KnownPeers & { readonly isKnown: (node: number) => boolean },
-): Verdict | undefined {
+): HandshakeRejection | undefined {
   if (hello.protocol !== peerProtocol) {
     return {
       code: 'PROTOCOL',
@@ -115,13 +115,13 @@ export function judgeHello(
     };
   }
   return (
-    judgeLevel(hello.nodeId, hello.level, peers) ??
-    judgeDirectory(hello.nodeId, hello.directoryId, peers.registry)
+    validateLevel(hello.nodeId, hello.level, peers) ??
+    validateDirectoryId(hello.nodeId, hello.directoryId, peers.registry)
   );
 }
 
 /** Returns the rejection for a node that is already connected from `address` with the same identity (R24). */
-export function runsTwice({ nodeId }: Hello, address: string): Verdict {
+export function rejectDuplicateNode({ nodeId }: Hello, address: string): HandshakeRejection {
   return {
     code: 'RUNS_TWICE',
     message:
@@ -131,7 +131,7 @@ export function runsTwice({ nodeId }: Hello, address: string): Verdict {
 }
 
 /** Validates the reply to our Hello. Returns a rejection, or undefined if the expected node has accepted us. */
-export function judgeReply(
+export function validateHelloReply(
   reply: HelloReply,
   node: NodeId,
   peers: KnownPeers,
@@ -145,39 +145,40 @@ export function judgeReply(
     };
   }
   return (
-    judgeLevel(node, reply.level, peers) ?? judgeDirectory(node, reply.directoryId, peers.registry)
+    validateLevel(node, reply.level, peers) ??
+    validateDirectoryId(node, reply.directoryId, peers.registry)
   );
 }
 
-function judgeLevel(
+function validateLevel(
   node: number,
   level: number | undefined,
   { levelMin }: KnownPeers,
-): Verdict | undefined {
-  const [knows, needs] = [decodeClusterLevel(level), levelMin()];
-  if (knows >= needs) return undefined;
+): HandshakeRejection | undefined {
+  const [supportedLevel, requiredLevel] = [decodeClusterLevel(level), levelMin()];
+  if (supportedLevel >= requiredLevel) return undefined;
   return {
     code: 'TOO_OLD',
     message:
-      `the program of node ${node} knows cluster level ${knows}, and this cluster has level ${needs}: ` +
+      `the program of node ${node} knows cluster level ${supportedLevel}, and this cluster has level ${requiredLevel}: ` +
       'install the program of the other nodes there',
   };
 }
 
 /** Checks a node's directory id by trust on first use: the node must keep the first id that it presented. */
-export function judgeDirectory(
+export function validateDirectoryId(
   node: number,
   directoryId: Uint8Array,
   registry: DirectoryRegistry,
-): Verdict | undefined {
+): HandshakeRejection | undefined {
   if (directoryId.length !== 16) {
     return { code: 'OTHER_DIRECTORY', message: `node ${node} sent no directory id` };
   }
-  const known = registry.known(node);
-  if (known === undefined) {
+  const findDirectoryId = registry.lookup(node);
+  if (findDirectoryId === undefined) {
     return rememberDirectory(node, directoryId, registry);
   }
-  if (Buffer.compare(known, directoryId) === 0) return undefined;
+  if (Buffer.compare(findDirectoryId, directoryId) === 0) return undefined;
   return {
     code: 'OTHER_DIRECTORY',
     message:
@@ -191,7 +192,7 @@ function rememberDirectory(
   node: number,
   directoryId: Uint8Array,
   registry: DirectoryRegistry,
-): Verdict | undefined {
+): HandshakeRejection | undefined {
   try {
     registry.remember(node, directoryId);
     return undefined;

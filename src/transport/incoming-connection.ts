@@ -12,15 +12,15 @@ import {
   FrameKind,
   FrameParser,
   frameBytesMax,
-  frameOf,
+  encodeFrame,
   smallFrameBytesMax,
   type Frame,
 } from './frame.js';
 import {
   helloCodec,
   helloReplyCodec,
-  judgeHello,
-  runsTwice,
+  validateHello,
+  rejectDuplicateNode,
   type Hello,
   type KnownPeers,
   type OwnIdentity,
@@ -29,7 +29,7 @@ import {
   decodeMessage,
   decodeSnapshotMeta,
   MalformedMessage,
-  wellFormed,
+  decodeOrReject,
 } from './message-codec.js';
 import {
   SnapshotInterrupted,
@@ -40,9 +40,9 @@ import {
 } from './transport.js';
 
 /** Backpressure: the socket is paused when this many snapshot chunks (256 KiB each) are queued. */
-const chunksWaitingMax = 8;
+const queuedChunksMax = 8;
 /** The limit for unsent pongs (a few thousand), which pile up if a peer pings without reading the replies. */
-const unreadBytesMax = 64 * 1024;
+const unsentPongBytesMax = 64 * 1024;
 const pingBytes = 8;
 /** The maximum number of led shards reported in a pong, so that it fits in a small frame. */
 const ledShardsMax = 10_000;
@@ -65,9 +65,9 @@ export interface IncomingOptions extends KnownPeers {
   readonly redisAddress: () => string;
   readonly ledShards: () => readonly number[];
   /** Called when the peer has passed the handshake. */
-  readonly onWelcome: (connection: IncomingConnection) => void;
+  readonly onAccepted: (connection: IncomingConnection) => void;
   /** Returns the remote address of an existing connection from the same node, if there is one. */
-  readonly twinOf: (hello: Hello) => string | undefined;
+  readonly findDuplicateConnection: (hello: Hello) => string | undefined;
   /** Reserves capacity for one more incoming snapshot. Returns false if the snapshot must be rejected. */
   readonly admitSnapshot: (connection: IncomingConnection) => boolean;
 }
@@ -78,7 +78,7 @@ export class IncomingConnection {
   private level = 0;
   private purpose = '';
   private snapshot: ChunkQueue | undefined;
-  private refused = false;
+  private isRejected = false;
   private silentProbes = 0;
   private readonly parser = new FrameParser(smallFrameBytesMax);
   private readonly socket: Socket;
@@ -91,8 +91,8 @@ export class IncomingConnection {
     const cancel = options.clock.after(options.handshakeMsMax, () => {
       if (this.peer === undefined) socket.destroy();
     });
-    socket.on('data', (piece) => {
-      this.onData(piece);
+    socket.on('data', (chunk) => {
+      this.onData(chunk);
     });
     socket.on('error', (error) => {
       options.log(
@@ -120,7 +120,7 @@ export class IncomingConnection {
    * Returns the remote address if this is a Raft connection from `node` that was active in the last two
    * probes.
    */
-  speaker(node: number): string | undefined {
+  getActiveRaftAddress(node: number): string | undefined {
     const isLive = this.silentProbes <= 1 && !this.socket.destroyed && !this.socket.readableEnded;
     return this.peer === node && this.purpose === 'raft' && isLive
       ? this.socket.remoteAddress
@@ -133,7 +133,7 @@ export class IncomingConnection {
    * stall of this process the peer's data is still waiting to be read.
    */
   probe(): void {
-    if (this.peer === undefined || this.snapshot?.isOurTurn === true) this.silentProbes = 0;
+    if (this.peer === undefined || this.snapshot?.isSenderWaiting === true) this.silentProbes = 0;
     const max = this.options.silentProbesMax;
     if (++this.silentProbes <= (this.purpose === 'snapshot' ? max.snapshot : max.raft)) return;
     this.options.log(
@@ -144,11 +144,11 @@ export class IncomingConnection {
     this.socket.destroy();
   }
 
-  private onData(piece: Buffer): void {
+  private onData(chunk: Buffer): void {
     this.silentProbes = 0;
-    this.options.count('bytesIn', piece.length);
+    this.options.count('bytesIn', chunk.length);
     try {
-      this.parser.push(piece, (frame) => {
+      this.parser.push(chunk, (frame) => {
         this.onFrame(frame);
       });
     } catch (error) {
@@ -165,8 +165,8 @@ export class IncomingConnection {
     }
   }
 
-  private onFrame({ kind, rest }: Frame): void {
-    if (this.refused) return;
+  private onFrame({ kind, body: rest }: Frame): void {
+    if (this.isRejected) return;
     if (this.peer === undefined) {
       if (kind !== FrameKind.hello) throw new MalformedMessage('the first frame is not a hello');
       this.onHello(rest);
@@ -179,7 +179,7 @@ export class IncomingConnection {
       this.purpose === 'snapshot' &&
       this.snapshot === undefined
     ) {
-      this.onSnapshotHead(this.peer, rest);
+      this.onSnapshotHeader(this.peer, rest);
     } else if (kind === FrameKind.snapshotChunk && this.snapshot !== undefined) {
       this.snapshot.push(rest);
     } else {
@@ -189,34 +189,34 @@ export class IncomingConnection {
 
   private onHello(bytes: Uint8Array): void {
     const { own, log, clock } = this.options;
-    const hello = wellFormed('hello', () => helloCodec.decode(bytes));
-    const twin = this.options.twinOf(hello);
-    const refusal =
-      judgeHello(hello, own, this.options) ??
-      (twin === undefined ? undefined : runsTwice(hello, twin));
+    const hello = decodeOrReject('hello', () => helloCodec.decode(bytes));
+    const duplicateAddress = this.options.findDuplicateConnection(hello);
+    const rejection =
+      validateHello(hello, own, this.options) ??
+      (duplicateAddress === undefined ? undefined : rejectDuplicateNode(hello, duplicateAddress));
     const reply = helloReplyCodec.encode({
-      accepted: refusal === undefined,
-      code: refusal?.code ?? '',
-      message: refusal?.message ?? '',
+      accepted: rejection === undefined,
+      code: rejection?.code ?? '',
+      message: rejection?.message ?? '',
       nodeId: own.nodeId,
       directoryId: own.directoryId,
       clockMs: Math.floor(clock.wallMs()),
       level: own.level,
     });
-    const frame = frameOf(FrameKind.hello, reply);
-    if (refusal !== undefined) {
+    const frame = encodeFrame(FrameKind.hello, reply);
+    if (rejection !== undefined) {
       log(
         'warn',
         {
           peer: hello.nodeId,
           cluster: hello.clusterId,
           address: this.socket.remoteAddress,
-          code: refusal.code,
-          reason: refusal.message,
+          code: rejection.code,
+          reason: rejection.message,
         },
         'refused a peer',
       );
-      this.refused = true;
+      this.isRejected = true;
       this.socket.end(frame);
       return;
     }
@@ -224,7 +224,7 @@ export class IncomingConnection {
     this.peer = nodeId(hello.nodeId);
     this.level = decodeClusterLevel(hello.level);
     this.purpose = hello.purpose;
-    this.options.onWelcome(this);
+    this.options.onAccepted(this);
     this.socket.write(frame);
   }
 
@@ -239,7 +239,7 @@ export class IncomingConnection {
 
   private onPing(rest: Buffer): void {
     if (rest.length !== pingBytes) throw new MalformedMessage('a ping of the wrong length');
-    if (this.socket.writableLength > unreadBytesMax)
+    if (this.socket.writableLength > unsentPongBytesMax)
       throw new MalformedMessage('too many pings whose answers the peer does not read');
     const writer = new ByteWriter();
     writer.raw(rest);
@@ -247,11 +247,11 @@ export class IncomingConnection {
     writer.bool(this.options.isDiskFull());
     writer.text(this.options.redisAddress());
     for (const shard of this.options.ledShards().slice(0, ledShardsMax)) writer.u32(shard);
-    this.socket.write(frameOf(FrameKind.pong, writer.view()));
+    this.socket.write(encodeFrame(FrameKind.pong, writer.view()));
   }
 
-  private onSnapshotHead(peer: NodeId, rest: Buffer): void {
-    const header = wellFormed('snapshot head', () => decodeHead(rest));
+  private onSnapshotHeader(peer: NodeId, rest: Buffer): void {
+    const header = decodeOrReject('snapshot head', () => decodeSnapshotHeader(rest));
     const chunks = new ChunkQueue(this.socket);
     this.snapshot = chunks;
     const incoming: IncomingSnapshot = {
@@ -263,7 +263,7 @@ export class IncomingConnection {
         writer.bool(ok);
         writer.text(reason);
         chunks.discard();
-        this.socket.end(frameOf(FrameKind.verdict, writer.view()));
+        this.socket.end(encodeFrame(FrameKind.verdict, writer.view()));
       },
     };
     if (this.options.admitSnapshot(this)) this.options.receiver.onSnapshot(incoming);
@@ -285,7 +285,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
   }
 
   /** True if the sender is waiting for this node, because the socket is paused or all chunks have arrived. */
-  get isOurTurn(): boolean {
+  get isSenderWaiting(): boolean {
     return !this.discarding && (this.ended || this.socket.isPaused());
   }
 
@@ -293,7 +293,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
     if (this.discarding) return;
     if (chunk.length === 0) this.ended = true;
     else this.chunks.push(chunk);
-    if (this.chunks.length >= chunksWaitingMax) this.socket.pause();
+    if (this.chunks.length >= queuedChunksMax) this.socket.pause();
     this.wake();
   }
 
@@ -316,7 +316,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
     for (;;) {
       const chunk = this.chunks.shift();
       if (chunk !== undefined) {
-        if (this.chunks.length < chunksWaitingMax / 2) this.socket.resume();
+        if (this.chunks.length < queuedChunksMax / 2) this.socket.resume();
         yield chunk;
       } else if (this.ended) {
         return;
@@ -331,7 +331,7 @@ class ChunkQueue implements AsyncIterable<Uint8Array> {
   }
 }
 
-function decodeHead(bytes: Uint8Array): SnapshotHeader {
+function decodeSnapshotHeader(bytes: Uint8Array): SnapshotHeader {
   const reader = new ByteReader(bytes);
   const [group, generation] = [groupId(reader.u32()), reader.u64()];
   const [from, to] = [replicaId(reader.u32()), replicaId(reader.u32())];

@@ -23,12 +23,12 @@ export type LinkFilter = (from: NodeId, to: NodeId, message: GroupMessage) => 'p
 interface Transfer {
   readonly from: NodeId;
   readonly to: NodeId;
-  readonly end: (verdict: Verdict) => void;
+  readonly end: (result: TransferResult) => void;
 }
 
-type Verdict = { readonly ok: boolean; readonly reason: string };
+type TransferResult = { readonly ok: boolean; readonly reason: string };
 
-const broken: Verdict = { ok: false, reason: 'the connection broke' };
+const connectionBroken: TransferResult = { ok: false, reason: 'the connection broke' };
 
 export interface MemoryNetworkOptions {
   readonly clock: Clock;
@@ -45,10 +45,10 @@ export class MemoryNetwork {
   /** The number of frames delivered so far. */
   frames = 0;
   private readonly options: MemoryNetworkOptions;
-  private readonly ends = new Map<NodeId, MemoryTransport>();
+  private readonly transports = new Map<NodeId, MemoryTransport>();
   private readonly transfers = new Set<Transfer>();
   /** The directed links that are currently cut. */
-  private readonly cuts = new Set<string>();
+  private readonly cutLinks = new Set<string>();
 
   constructor(options: MemoryNetworkOptions) {
     this.options = options;
@@ -57,23 +57,23 @@ export class MemoryNetwork {
   /** Creates the transport for a starting node. An earlier transport with the same id receives nothing more. */
   attach(node: NodeId): MemoryTransport {
     const end = new MemoryTransport(this, node, this.options.clock);
-    this.ends.set(node, end);
+    this.transports.set(node, end);
     return end;
   }
 
   /** Cuts or restores the link from one node to another. The reverse direction is not affected. */
   setLink(from: NodeId, to: NodeId, up: boolean): void {
-    if (up) this.cuts.delete(linkName(from, to));
-    else if (!this.cuts.has(linkName(from, to))) {
-      this.cuts.add(linkName(from, to));
-      this.ends.get(from)?.connectionChanged(to, false);
+    if (up) this.cutLinks.delete(linkName(from, to));
+    else if (!this.cutLinks.has(linkName(from, to))) {
+      this.cutLinks.add(linkName(from, to));
+      this.transports.get(from)?.connectionChanged(to, false);
       this.breakTransfers();
     }
   }
 
   /** Isolates a node from all others, or reconnects it. */
   setNode(node: NodeId, up: boolean): void {
-    for (const other of this.ends.keys()) {
+    for (const other of this.transports.keys()) {
       if (other === node) continue;
       this.setLink(node, other, up);
       this.setLink(other, node, up);
@@ -81,47 +81,47 @@ export class MemoryNetwork {
   }
 
   isUp(from: NodeId, to: NodeId): boolean {
-    return this.ends.get(to)?.isOpen === true && !this.cuts.has(linkName(from, to));
+    return this.transports.get(to)?.isOpen === true && !this.cutLinks.has(linkName(from, to));
   }
 
   nodes(): readonly NodeId[] {
-    return [...this.ends.keys()];
+    return [...this.transports.keys()];
   }
 
   /** Delivers a frame after the delay, unless the link or its destination is down by then. */
-  carry(from: NodeId, to: NodeId, frame: Buffer): void {
+  deliverFrame(from: NodeId, to: NodeId, frame: Buffer): void {
     const { clock, delayMs = 0 } = this.options;
     const arrive = (): void => {
       if (!this.isUp(from, to)) return;
       this.frames++;
-      this.ends.get(to)?.onFrame(from, frame);
+      this.transports.get(to)?.onFrame(from, frame);
     };
     if (delayMs > 0) clock.after(delayMs, arrive);
     else clock.atEndOfTick(arrive);
   }
 
-  carrySnapshot(
+  deliverSnapshot(
     from: NodeId,
     to: NodeId,
     header: SnapshotHeader,
     chunks: AsyncIterable<Uint8Array>,
-  ): Promise<Verdict> {
-    const receiver = this.isUp(from, to) ? this.ends.get(to)?.receiver : undefined;
+  ): Promise<TransferResult> {
+    const receiver = this.isUp(from, to) ? this.transports.get(to)?.receiver : undefined;
     if (receiver === undefined) return Promise.resolve({ ok: false, reason: 'no connection' });
     return new Promise((resolve) => {
       const transfer: Transfer = {
         from,
         to,
-        end: (verdict) => {
+        end: (result) => {
           this.transfers.delete(transfer);
-          resolve(verdict);
+          resolve(result);
         },
       };
       this.transfers.add(transfer);
       receiver.onSnapshot({
         header,
         node: from,
-        chunks: this.chunksOnTheWay(from, to, chunks),
+        chunks: this.forwardChunks(from, to, chunks),
         finish: ({ ok, reason = '' }) => {
           transfer.end({ ok, reason });
         },
@@ -132,18 +132,18 @@ export class MemoryNetwork {
   /** Fails the snapshot transfers whose link was cut or whose node has stopped. */
   breakTransfers(): void {
     for (const { from, to, end } of [...this.transfers]) {
-      if (!this.isUp(from, to) || !this.isUp(to, from)) end(broken);
+      if (!this.isUp(from, to) || !this.isUp(to, from)) end(connectionBroken);
     }
   }
 
-  private async *chunksOnTheWay(
+  private async *forwardChunks(
     from: NodeId,
     to: NodeId,
     chunks: AsyncIterable<Uint8Array>,
   ): AsyncGenerator<Uint8Array> {
     for await (const chunk of chunks) {
       const arrived = await this.onChunk(chunk, to);
-      if (!this.isUp(from, to)) throw new SnapshotInterrupted(broken.reason);
+      if (!this.isUp(from, to)) throw new SnapshotInterrupted(connectionBroken.reason);
       yield arrived;
     }
   }
@@ -181,7 +181,7 @@ export class MemoryTransport implements Transport {
     if (!this.isOpen || !this.network.isUp(this.node, to)) {
       this.counts.messagesDropped++;
     } else if (this.network.filter(this.node, to, message) === 'pass') {
-      encodeMessage(this.frameTo(to).payload, message);
+      encodeMessage(this.getPendingFrame(to).payload, message);
       this.counts.messagesOut++;
     }
   }
@@ -190,8 +190,8 @@ export class MemoryTransport implements Transport {
     to: NodeId,
     header: SnapshotHeader,
     chunks: AsyncIterable<Uint8Array>,
-  ): Promise<Verdict> {
-    return this.network.carrySnapshot(this.node, to, header, chunks);
+  ): Promise<TransferResult> {
+    return this.network.deliverSnapshot(this.node, to, header, chunks);
   }
 
   peers(): readonly PeerState[] {
@@ -223,7 +223,7 @@ export class MemoryTransport implements Transport {
 
   /** Decodes a frame from the network and delivers its messages. */
   onFrame(from: NodeId, bytes: Buffer): void {
-    this.parser.push(bytes, ({ rest }) => {
+    this.parser.push(bytes, ({ body: rest }) => {
       const reader = new ByteReader(rest);
       const messages: GroupMessage[] = [];
       while (reader.left > 0) messages.push(decodeMessage(reader));
@@ -236,7 +236,7 @@ export class MemoryTransport implements Transport {
     this.receiver?.onConnection(to, connected);
   }
 
-  private frameTo(to: NodeId): FrameWriter {
+  private getPendingFrame(to: NodeId): FrameWriter {
     let frame = this.frames.get(to);
     if (frame === undefined) {
       frame = new FrameWriter();
@@ -256,7 +256,7 @@ export class MemoryTransport implements Transport {
       this.frames.clear();
       for (const [to, frame] of frames) {
         this.counts.framesOut++;
-        this.network.carry(this.node, to, frame.end());
+        this.network.deliverFrame(this.node, to, frame.end());
       }
     });
   }

@@ -47,12 +47,12 @@ const typeCodes: Readonly<Record<MessageType, number>> = {
   readIndex: 11,
   readIndexReply: 12,
 };
-const typeOfCode = new Map(
+const typeByCode = new Map(
   Object.entries(typeCodes).map(([type, code]) => [code, type as MessageType]),
 );
 const entryKinds = new Set<number>(Object.values(EntryKind));
 /** The minimum size of an encoded entry: index, term, kind and length. */
-const entryHeadBytes = 21;
+const entryHeaderBytes = 21;
 
 /** Thrown for bytes that no node of this version would send. The connection is then closed. */
 export class MalformedMessage extends Error {
@@ -60,7 +60,7 @@ export class MalformedMessage extends Error {
 }
 
 /** Runs a decoder on bytes from a peer, and converts any error into MalformedMessage. */
-export function wellFormed<T>(what: string, read: () => T): T {
+export function decodeOrReject<T>(what: string, read: () => T): T {
   try {
     return read();
   } catch (error) {
@@ -102,7 +102,7 @@ function encodeBody(writer: ByteWriter, message: Message): void {
       writer.u64(message.commit);
       writer.u32(message.entries.length);
       writer.reserve(
-        message.entries.reduce((sum, { data }) => sum + entryHeadBytes + data.length, 0),
+        message.entries.reduce((sum, { data }) => sum + entryHeaderBytes + data.length, 0),
       );
       for (const entry of message.entries) encodeEntry(writer, entry);
       break;
@@ -171,16 +171,20 @@ function decode(reader: ByteReader): GroupMessage {
   if (found !== version)
     throw new MalformedMessage(`message version ${found}, this program knows ${version}`);
   const code = reader.u8();
-  const type = typeOfCode.get(code);
+  const type = typeByCode.get(code);
   if (type === undefined) throw new MalformedMessage(`message type ${code}`);
   const [group, generation] = [groupId(reader.u32()), reader.u64()];
-  const head = { from: replicaId(reader.u32()), to: replicaId(reader.u32()), term: reader.u64() };
-  return { group, generation, message: decodeBody(reader, type, head) };
+  const header = { from: replicaId(reader.u32()), to: replicaId(reader.u32()), term: reader.u64() };
+  return { group, generation, message: decodeBody(reader, type, header) };
 }
 
-type Head = Pick<Message, 'from' | 'to' | 'term'>;
+type MessageHeader = Pick<Message, 'from' | 'to' | 'term'>;
 
-function decodeBody(reader: ByteReader, type: MessageType, { from, to, term }: Head): Message {
+function decodeBody(
+  reader: ByteReader,
+  type: MessageType,
+  { from, to, term }: MessageHeader,
+): Message {
   switch (type) {
     case 'vote':
     case 'preVote':
@@ -239,7 +243,7 @@ function decodeBody(reader: ByteReader, type: MessageType, { from, to, term }: H
 function decodeEntries(reader: ByteReader): readonly Entry[] {
   const count = reader.u32();
   // Reject an impossible count before allocating memory for it.
-  if (count * entryHeadBytes > reader.left)
+  if (count * entryHeaderBytes > reader.left)
     throw new MalformedMessage(`${count} entries in ${reader.left} bytes`);
   const entries: Entry[] = [];
   for (let n = 0; n < count; n++) {

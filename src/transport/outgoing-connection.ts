@@ -15,7 +15,7 @@ import { tlsProblem } from '../wire/tls-problem.js';
 import {
   FrameKind,
   FrameParser,
-  frameOf,
+  encodeFrame,
   FrameWriter,
   smallFrameBytesMax,
   type Frame,
@@ -23,19 +23,19 @@ import {
 import {
   helloCodec,
   helloReplyCodec,
-  judgeReply,
+  validateHelloReply,
   peerProtocol,
   type KnownPeers,
   type OwnIdentity,
 } from './handshake.js';
-import { encodeMessage, MalformedMessage, wellFormed } from './message-codec.js';
+import { encodeMessage, MalformedMessage, decodeOrReject } from './message-codec.js';
 import type { GroupMessage } from './transport.js';
 
 /**
  * A frame is flushed early once it exceeds this size. Even with the largest entry added, it then stays below
  * the receiver's limit (32 + 256 < 320 MiB).
  */
-const frameBytesWanted = 32 * 1024 * 1024;
+const flushThresholdBytes = 32 * 1024 * 1024;
 
 export interface PeerAddress {
   readonly host: string;
@@ -69,12 +69,12 @@ export interface OutgoingOptions extends KnownPeers {
 }
 
 /** Encodes this node's Hello frame for a Raft or snapshot connection. */
-export function helloFrame(
+export function encodeHelloFrame(
   options: Pick<OutgoingOptions, 'own' | 'node' | 'clock'>,
   purpose: 'raft' | 'snapshot',
 ): Buffer {
   const { own, node, clock } = options;
-  return frameOf(
+  return encodeFrame(
     FrameKind.hello,
     helloCodec.encode({
       protocol: peerProtocol,
@@ -102,7 +102,7 @@ export class OutgoingConnection {
   private parser = new FrameParser(smallFrameBytesMax);
   private readonly frame = new FrameWriter();
   private messages = 0;
-  private pauseMs: number;
+  private backoffMs: number;
   /** The peer's wall clock minus our monotonic clock, so that a step of our wall clock does not affect it. */
   private clockBaseMs: number | undefined;
   /** The number of pings sent since data last arrived from the peer. */
@@ -110,19 +110,19 @@ export class OutgoingConnection {
   private atLastProbe = { queued: 0, taken: 0 };
   private cancelReconnect: Cancel = () => undefined;
   private closed = false;
-  private lastRefusal = '';
+  private lastLoggedProblem = '';
   private readonly options: OutgoingOptions;
 
   constructor(options: OutgoingOptions) {
     this.options = options;
-    this.pauseMs = options.limits.reconnectMsMin;
+    this.backoffMs = options.limits.reconnectMsMin;
     this.open();
   }
 
   /** Adds a message to the next frame. Returns false if there is no connection. */
   add(message: GroupMessage): boolean {
     if (!this.connected) return false;
-    if (this.frame.size > frameBytesWanted) this.flush();
+    if (this.frame.size > flushThresholdBytes) this.flush();
     if (this.frame.isEmpty) this.frame.begin(FrameKind.messages);
     encodeMessage(this.frame.payload, message);
     this.messages++;
@@ -174,7 +174,7 @@ export class OutgoingConnection {
     }
     const writer = new ByteWriter();
     writer.u64(Math.floor(clock.monotonicMs() * 1000));
-    this.socket.write(frameOf(FrameKind.ping, writer.view()));
+    this.socket.write(encodeFrame(FrameKind.ping, writer.view()));
   }
 
   /** The peer's current wall-clock time, or undefined while disconnected. */
@@ -205,10 +205,10 @@ export class OutgoingConnection {
         socket.destroy(new Error(`no handshake within ${limits.handshakeMsMax} ms`));
     });
     onceConnected(socket, () => {
-      socket.write(helloFrame(this.options, 'raft'));
+      socket.write(encodeHelloFrame(this.options, 'raft'));
     });
-    socket.on('data', (piece) => {
-      this.onData(socket, piece);
+    socket.on('data', (chunk) => {
+      this.onData(socket, chunk);
     });
     socket.on('error', (error) => {
       this.onError(error);
@@ -225,15 +225,15 @@ export class OutgoingConnection {
     const reason = tlsProblem(error, undefined);
     if (reason === undefined) return;
     // Log each reason only once, because the connection is retried indefinitely.
-    if (reason !== this.lastRefusal)
+    if (reason !== this.lastLoggedProblem)
       log('error', { peer, reason }, 'this node and the peer do not agree on TLS');
-    this.lastRefusal = reason;
+    this.lastLoggedProblem = reason;
   }
 
-  private onData(socket: Socket, piece: Buffer): void {
+  private onData(socket: Socket, chunk: Buffer): void {
     this.silentProbes = 0;
     try {
-      this.parser.push(piece, (frame) => {
+      this.parser.push(chunk, (frame) => {
         this.onFrame(socket, frame);
       });
     } catch (error) {
@@ -249,7 +249,7 @@ export class OutgoingConnection {
     }
   }
 
-  private onFrame(socket: Socket, { kind, rest }: Frame): void {
+  private onFrame(socket: Socket, { kind, body: rest }: Frame): void {
     if (kind === FrameKind.hello && !this.connected) this.onReply(socket, rest);
     else if (kind === FrameKind.pong && this.connected) this.onPong(rest);
     else if (!socket.destroyed) throw new MalformedMessage(`unexpected frame kind ${kind}`);
@@ -257,27 +257,27 @@ export class OutgoingConnection {
 
   private onReply(socket: Socket, bytes: Uint8Array): void {
     const { node, log } = this.options;
-    const reply = wellFormed('hello reply', () => helloReplyCodec.decode(bytes));
-    const wrong = judgeReply(reply, node, this.options);
-    if (wrong !== undefined) {
-      const { code, message: reason } = wrong;
+    const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(bytes));
+    const rejection = validateHelloReply(reply, node, this.options);
+    if (rejection !== undefined) {
+      const { code, message: reason } = rejection;
       // Log each reason only once, because the connection is retried indefinitely.
-      if (code !== this.lastRefusal)
+      if (code !== this.lastLoggedProblem)
         log(
           'error',
           { peer: node, code, reason },
           'the peer refused the connection, or is another node than expected',
         );
-      this.lastRefusal = code;
-      this.pauseMs = this.options.limits.reconnectMsMax;
+      this.lastLoggedProblem = code;
+      this.backoffMs = this.options.limits.reconnectMsMax;
       socket.destroy();
       return;
     }
     this.connected = true;
     this.level = decodeClusterLevel(reply.level);
     this.clockBaseMs = reply.clockMs - this.options.clock.monotonicMs();
-    this.lastRefusal = '';
-    this.pauseMs = this.options.limits.reconnectMsMin;
+    this.lastLoggedProblem = '';
+    this.backoffMs = this.options.limits.reconnectMsMin;
     this.atLastProbe = { queued: 0, taken: 0 };
     log('info', { peer: node }, 'connected to peer');
     this.options.onConnection(true);
@@ -287,13 +287,13 @@ export class OutgoingConnection {
   private onPong(rest: Buffer): void {
     const { clock } = this.options;
     const reader = new ByteReader(rest);
-    const [sentUs, peerMs] = wellFormed('pong', () => [reader.u64(), reader.u64()]);
+    const [sentUs, peerMs] = decodeOrReject('pong', () => [reader.u64(), reader.u64()]);
     // Older versions omit these fields, which means that the disk is not full and there is no Redis port.
-    this.isDiskFull = reader.left > 0 && wellFormed('pong', () => reader.bool());
+    this.isDiskFull = reader.left > 0 && decodeOrReject('pong', () => reader.bool());
     this.redisAddress =
-      reader.left > 0 ? parseAddress(wellFormed('pong', () => reader.text())) : undefined;
+      reader.left > 0 ? parseAddress(decodeOrReject('pong', () => reader.text())) : undefined;
     const ledShards: number[] = [];
-    while (reader.left > 0) ledShards.push(wellFormed('pong', () => reader.u32()));
+    while (reader.left > 0) ledShards.push(decodeOrReject('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
     // The peer read its clock between ping and pong. Keep the previous estimate if it fits this interval, so
@@ -304,7 +304,7 @@ export class OutgoingConnection {
 
   private onClose(): void {
     const { clock, limits, log, node } = this.options;
-    const was = this.connected;
+    const wasConnected = this.connected;
     this.connected = false;
     this.level = undefined;
     this.clockBaseMs = undefined;
@@ -312,14 +312,14 @@ export class OutgoingConnection {
     this.ledShards = [];
     this.socket = undefined;
     if (this.closed) return;
-    if (was) {
+    if (wasConnected) {
       log('warn', { peer: node }, 'connection to peer lost');
       this.options.onConnection(false);
     }
     // Add jitter, so that nodes do not all reconnect at the same time.
-    const pause = this.pauseMs * (0.5 + Math.random() / 2);
-    this.pauseMs = Math.min(this.pauseMs * 2, limits.reconnectMsMax);
-    this.cancelReconnect = clock.after(pause, () => {
+    const delayMs = this.backoffMs * (0.5 + Math.random() / 2);
+    this.backoffMs = Math.min(this.backoffMs * 2, limits.reconnectMsMax);
+    this.cancelReconnect = clock.after(delayMs, () => {
       this.open();
     });
   }

@@ -5,10 +5,10 @@
 import type { Socket } from 'node:net';
 import { onceConnected } from '../auth/dial.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { FrameKind, FrameParser, frameOf, smallFrameBytesMax, type Frame } from './frame.js';
-import { helloReplyCodec, judgeReply } from './handshake.js';
-import { encodeSnapshotMeta, wellFormed } from './message-codec.js';
-import { helloFrame, type OutgoingOptions } from './outgoing-connection.js';
+import { FrameKind, FrameParser, encodeFrame, smallFrameBytesMax, type Frame } from './frame.js';
+import { helloReplyCodec, validateHelloReply } from './handshake.js';
+import { encodeSnapshotMeta, decodeOrReject } from './message-codec.js';
+import { encodeHelloFrame, type OutgoingOptions } from './outgoing-connection.js';
 import type { SnapshotHeader } from './transport.js';
 
 export interface SnapshotResult {
@@ -29,8 +29,8 @@ export class SnapshotSender {
   /** Resolves with the receiver's result, or with a failure when the connection ends. */
   readonly result: Promise<SnapshotResult>;
   private ended = false;
-  private accepted: () => void = () => undefined;
-  private readonly welcome: Promise<void>;
+  private resolveHandshake: () => void = () => undefined;
+  private readonly handshake: Promise<void>;
   private onDrain: () => void = () => undefined;
 
   constructor(options: SenderOptions) {
@@ -38,13 +38,13 @@ export class SnapshotSender {
     this.result = new Promise((resolve) => {
       this.settle = (result) => {
         this.ended = true;
-        this.accepted();
+        this.resolveHandshake();
         this.onDrain();
         resolve(result);
       };
     });
-    this.welcome = new Promise((resolve) => {
-      this.accepted = resolve;
+    this.handshake = new Promise((resolve) => {
+      this.resolveHandshake = resolve;
     });
     this.socket = options.dial(options.address());
     const { snapshotStallMsMax } = options.limits;
@@ -55,10 +55,10 @@ export class SnapshotSender {
       this.onDrain();
     });
     onceConnected(this.socket, () => {
-      this.socket.write(helloFrame(options, 'snapshot'));
+      this.socket.write(encodeHelloFrame(options, 'snapshot'));
     });
-    this.socket.on('data', (piece) => {
-      this.onData(piece);
+    this.socket.on('data', (chunk) => {
+      this.onData(chunk);
     });
     this.socket.on('error', (error) => {
       this.settle({ ok: false, reason: error.message });
@@ -70,17 +70,18 @@ export class SnapshotSender {
 
   async send(header: SnapshotHeader, chunks: AsyncIterable<Uint8Array>): Promise<SnapshotResult> {
     try {
-      await this.welcome;
+      await this.handshake;
       if (this.ended) return await this.result;
-      this.socket.write(headFrame(header));
+      this.socket.write(encodeHeaderFrame(header));
       for await (const chunk of chunks) {
         // The receiver may have replied, or the connection closed, while the chunk was being read.
         if (this.ended) break;
         // Skip empty chunks, because an empty chunk marks the end of the snapshot.
         if (chunk.length === 0) continue;
-        if (!this.socket.write(frameOf(FrameKind.snapshotChunk, chunk))) await this.drained();
+        if (!this.socket.write(encodeFrame(FrameKind.snapshotChunk, chunk)))
+          await this.waitForDrain();
       }
-      if (!this.ended) this.socket.write(frameOf(FrameKind.snapshotChunk, new Uint8Array()));
+      if (!this.ended) this.socket.write(encodeFrame(FrameKind.snapshotChunk, new Uint8Array()));
       return await this.result;
     } finally {
       this.socket.destroy();
@@ -91,7 +92,7 @@ export class SnapshotSender {
     this.socket.destroy();
   }
 
-  private drained(): Promise<void> {
+  private waitForDrain(): Promise<void> {
     return new Promise((resolve) => {
       this.onDrain = resolve;
       // If the transfer has already ended, no drain event will follow.
@@ -99,9 +100,9 @@ export class SnapshotSender {
     });
   }
 
-  private onData(piece: Buffer): void {
+  private onData(chunk: Buffer): void {
     try {
-      this.parser.push(piece, (frame) => {
+      this.parser.push(chunk, (frame) => {
         this.onFrame(frame);
       });
     } catch (error) {
@@ -109,20 +110,27 @@ export class SnapshotSender {
     }
   }
 
-  private onFrame({ kind, rest }: Frame): void {
+  private onFrame({ kind, body: rest }: Frame): void {
     if (kind === FrameKind.hello) {
-      const reply = wellFormed('hello reply', () => helloReplyCodec.decode(rest));
-      const wrong = judgeReply(reply, this.options.node, this.options);
-      if (wrong === undefined) this.accepted();
-      else this.settle({ ok: false, reason: `${wrong.code}: ${wrong.message}` });
+      const reply = decodeOrReject('hello reply', () => helloReplyCodec.decode(rest));
+      const rejection = validateHelloReply(reply, this.options.node, this.options);
+      if (rejection === undefined) this.resolveHandshake();
+      else this.settle({ ok: false, reason: `${rejection.code}: ${rejection.message}` });
     } else if (kind === FrameKind.verdict) {
       const reader = new ByteReader(rest);
-      this.settle(wellFormed('verdict', () => ({ ok: reader.bool(), reason: reader.text() })));
+      this.settle(decodeOrReject('verdict', () => ({ ok: reader.bool(), reason: reader.text() })));
     }
   }
 }
 
-function headFrame({ group, generation, from, to, term, snapshot }: SnapshotHeader): Buffer {
+function encodeHeaderFrame({
+  group,
+  generation,
+  from,
+  to,
+  term,
+  snapshot,
+}: SnapshotHeader): Buffer {
   const writer = new ByteWriter();
   writer.u32(group);
   writer.u64(generation);
@@ -130,5 +138,5 @@ function headFrame({ group, generation, from, to, term, snapshot }: SnapshotHead
   writer.u32(to);
   writer.u64(term);
   encodeSnapshotMeta(writer, snapshot);
-  return frameOf(FrameKind.snapshotHead, writer.view());
+  return encodeFrame(FrameKind.snapshotHead, writer.view());
 }

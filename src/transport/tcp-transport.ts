@@ -39,10 +39,10 @@ export const defaultConnectionLimits: ConnectionLimits = {
 };
 
 /** The maximum number of concurrent incoming snapshots. Each holds a few MiB and writes at full speed. */
-const snapshotsInMax = 4;
+const incomingSnapshotsMax = 4;
 
 /** The maximum number of connections that have not completed the handshake. Beyond it, the oldest is closed. */
-const strangersMax = 256;
+const pendingHandshakesMax = 256;
 
 export interface TcpTransportOptions {
   readonly own: OwnIdentity;
@@ -68,10 +68,10 @@ export class TcpTransport implements Transport {
   private readonly limits: ConnectionLimits;
   private readonly server = createServer();
   /** The listening server: `server` itself, or the TLS listener in front of it. */
-  private readonly front: Server;
+  private readonly listener: Server;
   private readonly outgoing = new Map<NodeId, OutgoingConnection>();
   private readonly incoming = new Set<IncomingConnection>();
-  private readonly strangers = new Map<IncomingConnection, Socket>();
+  private readonly pendingHandshakes = new Map<IncomingConnection, Socket>();
   private readonly receiving = new Set<IncomingConnection>();
   private readonly senders = new Set<SnapshotSender>();
   private readonly counts: Record<string, number> = {
@@ -101,16 +101,16 @@ export class TcpTransport implements Transport {
     this.options = options;
     this.addresses = options.peers;
     this.limits = options.limits ?? defaultConnectionLimits;
-    this.front =
-      options.tls?.inFrontOf(this.server, { sockets: {}, callers: 'nodes' }) ?? this.server;
-    options.budget?.watch(this.front);
+    this.listener =
+      options.tls?.createListener(this.server, { sockets: {}, callers: 'nodes' }) ?? this.server;
+    options.budget?.watch(this.listener);
   }
 
   async start(receiver: TransportReceiver): Promise<void> {
     const { clock } = this.options;
     await this.listen(receiver);
     this.receiver = receiver;
-    this.follow(this.addresses, this.level);
+    this.updatePeers(this.addresses, this.level);
     this.stopProbing = clock.every(this.limits.pingEveryMs, () => {
       for (const connection of this.outgoing.values()) connection.probe();
       for (const connection of this.incoming) connection.probe();
@@ -121,7 +121,7 @@ export class TcpTransport implements Transport {
    * Updates the set of peers and the cluster level. Connects to new peers, and disconnects from removed ones
    * and from those whose binary does not support the level.
    */
-  follow(peers: ReadonlyMap<NodeId, PeerAddress>, level: number): void {
+  updatePeers(peers: ReadonlyMap<NodeId, PeerAddress>, level: number): void {
     this.addresses = peers;
     this.level = level;
     const { receiver } = this;
@@ -150,7 +150,7 @@ export class TcpTransport implements Transport {
   /** The port that the transport listens on. */
   get port(): number {
     // A TCP server that listens has an AddressInfo, never a path.
-    return (this.front.address() as AddressInfo).port;
+    return (this.listener.address() as AddressInfo).port;
   }
 
   send(to: NodeId, message: GroupMessage): void {
@@ -204,8 +204,12 @@ export class TcpTransport implements Transport {
         length: Math.max(0, ...queued),
         limit: this.limits.queueBytesMax,
       },
-      { queue: 'snapshots_receiving', length: this.receiving.size, limit: snapshotsInMax },
-      { queue: 'peer_handshakes', length: this.strangers.size, limit: strangersMax },
+      { queue: 'snapshots_receiving', length: this.receiving.size, limit: incomingSnapshotsMax },
+      {
+        queue: 'peer_handshakes',
+        length: this.pendingHandshakes.size,
+        limit: pendingHandshakesMax,
+      },
     ];
   }
 
@@ -217,7 +221,7 @@ export class TcpTransport implements Transport {
     }
     for (const sender of this.senders) sender.abort();
     const closed = new Promise<void>((resolve) => {
-      this.front.close(() => {
+      this.listener.close(() => {
         resolve();
       });
     });
@@ -277,22 +281,22 @@ export class TcpTransport implements Transport {
       count: (name, by) => {
         this.count(name, by);
       },
-      onWelcome: (connection) => {
-        const socket = this.strangers.get(connection);
-        this.strangers.delete(connection);
+      onAccepted: (connection) => {
+        const socket = this.pendingHandshakes.get(connection);
+        this.pendingHandshakes.delete(connection);
         if (socket !== undefined) this.options.budget?.admit(socket, 'node');
       },
-      twinOf: ({ nodeId: node, purpose }) => {
+      findDuplicateConnection: ({ nodeId: node, purpose }) => {
         if (purpose !== 'raft') return undefined;
         for (const connection of this.incoming) {
-          const address = connection.speaker(node);
+          const address = connection.getActiveRaftAddress(node);
           if (address !== undefined) return address;
         }
         return undefined;
       },
-      admitSnapshot: (asking) => {
-        if (this.receiving.size >= snapshotsInMax) return false;
-        this.receiving.add(asking);
+      admitSnapshot: (connection) => {
+        if (this.receiving.size >= incomingSnapshotsMax) return false;
+        this.receiving.add(connection);
         return true;
       },
     };
@@ -301,14 +305,14 @@ export class TcpTransport implements Transport {
   private accept(socket: Socket, options: IncomingOptions): void {
     const connection = new IncomingConnection(socket, options);
     this.incoming.add(connection);
-    this.strangers.set(connection, socket);
+    this.pendingHandshakes.set(connection, socket);
     socket.on('close', () => {
       this.incoming.delete(connection);
-      this.strangers.delete(connection);
+      this.pendingHandshakes.delete(connection);
       this.receiving.delete(connection);
     });
-    const [oldest] = this.strangers.keys();
-    if (this.strangers.size > strangersMax) oldest?.destroy();
+    const [oldest] = this.pendingHandshakes.keys();
+    if (this.pendingHandshakes.size > pendingHandshakesMax) oldest?.destroy();
   }
 
   private listen(receiver: TransportReceiver): Promise<void> {
@@ -319,11 +323,11 @@ export class TcpTransport implements Transport {
     return new Promise((resolve, reject) => {
       // Keep this listener after startup, so that an accept error (no file descriptors) does not end the
       // process.
-      this.front.on('error', (error) => {
+      this.listener.on('error', (error) => {
         this.options.log('error', { error: error.message }, 'the peer port reported an error');
-        reject(listenError(this.options.listen, error));
+        reject(createListenError(this.options.listen, error));
       });
-      this.front.listen({ ...this.options.listen }, resolve);
+      this.listener.listen({ ...this.options.listen }, resolve);
     });
   }
 
@@ -332,7 +336,7 @@ export class TcpTransport implements Transport {
   }
 }
 
-function listenError({ host, port }: PeerAddress, error: NodeJS.ErrnoException): Error {
+function createListenError({ host, port }: PeerAddress, error: NodeJS.ErrnoException): Error {
   const text =
     error.code === 'EADDRINUSE'
       ? `peer address ${host}:${port} is in use by another process: stop it, or choose another port with ` +

@@ -15,10 +15,10 @@ import type { LogWrite } from './types.js';
 const frameBytesMax = 1_048_576;
 
 /** Tracks the state of a group after all accepted writes, including those that are not durable yet. */
-export class GroupAdmission {
+export class WriteValidator {
   readonly replica: ReplicaId;
   /** The number of this group's writes that are not durable yet. */
-  underWay = 0;
+  writesInFlight = 0;
   private generation: Generation;
   private firstIndex: LogIndex;
   private lastIndex: LogIndex;
@@ -33,22 +33,22 @@ export class GroupAdmission {
   }
 
   /** Records a write. Throws if it is inconsistent with the earlier writes. */
-  admit(write: LogWrite): void {
-    if (write.generation !== undefined) this.admitGeneration(write.generation);
+  acceptWrite(write: LogWrite): void {
+    if (write.generation !== undefined) this.acceptGeneration(write.generation);
     if (write.reset !== undefined) {
       this.firstIndex = write.reset.index + 1;
       this.lastIndex = write.reset.index;
     }
-    if (write.entries !== undefined && write.entries.length > 0) this.admitEntries(write.entries);
-    if (write.hardState !== undefined) this.admitHardState(write.hardState);
+    if (write.entries !== undefined && write.entries.length > 0) this.acceptEntries(write.entries);
+    if (write.hardState !== undefined) this.acceptHardState(write.hardState);
   }
 
   /** Records a compaction, or returns false if it drops nothing. Throws if it would drop needed entries. */
-  admitCompaction(mark: {
+  acceptCompaction(compaction: {
     readonly firstIndex: LogIndex;
     readonly appliedDurable: LogIndex;
   }): boolean {
-    const { firstIndex, appliedDurable } = mark;
+    const { firstIndex, appliedDurable } = compaction;
     assert(
       firstIndex <= appliedDurable + 1,
       `compaction to ${firstIndex}, but only ${appliedDurable} is applied durably`,
@@ -62,13 +62,13 @@ export class GroupAdmission {
     return true;
   }
 
-  private admitGeneration(generation: Generation): void {
+  private acceptGeneration(generation: Generation): void {
     const before = this.generation;
     assert(generation > before, `generations rise: ${generation} after ${before}`);
     this.generation = generation;
   }
 
-  private admitEntries(entries: readonly Entry[]): void {
+  private acceptEntries(entries: readonly Entry[]): void {
     const first = entries[0]?.index ?? 0;
     const last = entries.at(-1)?.index ?? 0;
     if (last !== first + entries.length - 1) {
@@ -80,7 +80,7 @@ export class GroupAdmission {
     this.lastIndex = last;
   }
 
-  private admitHardState({ term, vote }: HardState): void {
+  private acceptHardState({ term, vote }: HardState): void {
     const before = this.hardState;
     if (term < before.term) assert.fail(`the term goes back from ${before.term} to ${term}`);
     if (term === before.term && before.vote !== noReplica && vote !== before.vote) {
@@ -94,9 +94,9 @@ export class GroupAdmission {
  * Splits a write into records that each fit in one frame; usually there is one. If a power failure keeps only
  * the first records, the replica has the new term and a prefix of the entries, which is a valid state.
  */
-export function recordsOf(write: LogWrite, replica: ReplicaId): readonly AppendRecord[] {
+export function splitIntoRecords(write: LogWrite, replica: ReplicaId): readonly AppendRecord[] {
   const { group, generation, reset, hardState, entries = [] } = write;
-  const head: AppendRecord = {
+  const firstRecord: AppendRecord = {
     kind: 'append',
     group,
     replica,
@@ -105,28 +105,28 @@ export function recordsOf(write: LogWrite, replica: ReplicaId): readonly AppendR
     hardState,
     entries,
   };
-  const cuts = cutsOf(entries);
-  if (cuts.length === 0) return [head];
+  const boundaries = findFrameBoundaries(entries);
+  if (boundaries.length === 0) return [firstRecord];
   const nothing = { generation: undefined, reset: undefined, hardState: undefined };
   const later = { kind: 'append', group, replica, ...nothing } as const;
-  return [0, ...cuts].map((from, i) => {
-    const part = entries.slice(from, cuts[i]);
-    return i === 0 ? { ...head, entries: part } : { ...later, entries: part };
+  return [0, ...boundaries].map((from, i) => {
+    const part = entries.slice(from, boundaries[i]);
+    return i === 0 ? { ...firstRecord, entries: part } : { ...later, entries: part };
   });
 }
 
 /** Returns the positions in `entries` at which a new frame must start. */
-function cutsOf(entries: readonly Entry[]): readonly number[] {
-  const cuts: number[] = [];
+function findFrameBoundaries(entries: readonly Entry[]): readonly number[] {
+  const boundaries: number[] = [];
   let bytes = 0;
   for (let i = 0; i < entries.length; i++) {
     const entry = entries[i];
     const added = entry === undefined ? 0 : entryBytes(entry);
     if (bytes > 0 && bytes + added > frameBytesMax) {
-      cuts.push(i);
+      boundaries.push(i);
       bytes = 0;
     }
     bytes += added;
   }
-  return cuts;
+  return boundaries;
 }

@@ -2,7 +2,7 @@
  * Little-endian binary writer and reader for the Raft log. 64-bit fields are handled as two 32-bit halves,
  * because terms and indexes are safe integers and a BigInt costs an allocation.
  */
-import { fromHalves } from '../halves.js';
+import { joinUint64 } from '../halves.js';
 
 const twoTo32 = 0x1_0000_0000;
 
@@ -15,7 +15,7 @@ export class ByteSink {
   /** `capacity` is the initial size in bytes. The buffer doubles as needed. */
   constructor(capacity: number) {
     this.bytes = Buffer.allocUnsafeSlow(capacity);
-    this.view = viewOf(this.bytes);
+    this.view = createDataView(this.bytes);
   }
 
   get length(): number {
@@ -32,7 +32,7 @@ export class ByteSink {
     this.used = 0;
     if (this.bytes.length > keepMax) {
       this.bytes = Buffer.allocUnsafeSlow(keepMax);
-      this.view = viewOf(this.bytes);
+      this.view = createDataView(this.bytes);
     }
   }
 
@@ -92,7 +92,7 @@ export class ByteSink {
     const grown = Buffer.allocUnsafeSlow(Math.max(this.bytes.length * 2, this.used + count));
     grown.set(this.bytes.subarray(0, this.used));
     this.bytes = grown;
-    this.view = viewOf(grown);
+    this.view = createDataView(grown);
   }
 }
 
@@ -123,7 +123,7 @@ export class ByteSource {
 
   u64(): number {
     const low = this.u32();
-    const value = fromHalves(this.u32(), low);
+    const value = joinUint64(this.u32(), low);
     if (!Number.isSafeInteger(value)) throw new RangeError(`not a safe integer: ${value}`);
     return value;
   }
@@ -137,6 +137,6 @@ export class ByteSource {
   }
 }
 
-function viewOf(bytes: Buffer): DataView {
+function createDataView(bytes: Buffer): DataView {
   return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
 }

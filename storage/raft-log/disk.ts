@@ -51,7 +51,9 @@ const openFlags = fs.constants.O_RDWR | (writesAreSynced ? fs.constants.O_DSYNC 
 const readBytesMax = 2 ** 30;
 
 /** Wraps a node:fs callback in a Promise, without the overhead of fs/promises. */
-function settle<T>(start: (done: (error: Error | null, value: T) => void) => void): Promise<T> {
+function fromCallback<T>(
+  start: (done: (error: Error | null, value: T) => void) => void,
+): Promise<T> {
   return new Promise((resolve, reject) => {
     start((error, value) => {
       if (error === null) resolve(value);
@@ -60,7 +62,7 @@ function settle<T>(start: (done: (error: Error | null, value: T) => void) => voi
   });
 }
 
-function settleVoid(start: (done: (error: Error | null) => void) => void): Promise<void> {
+function fromVoidCallback(start: (done: (error: Error | null) => void) => void): Promise<void> {
   return new Promise((resolve, reject) => {
     start((error) => {
       if (error === null) resolve();
@@ -81,7 +83,7 @@ class RealFile implements DiskFile {
     let filled = 0;
     while (filled < length) {
       const wanted = Math.min(length - filled, readBytesMax);
-      const count = await settle<number>((done) => {
+      const count = await fromCallback<number>((done) => {
         fs.read(this.descriptor, bytes, filled, wanted, position + filled, done);
       });
       if (count === 0) return bytes.subarray(0, filled);
@@ -94,36 +96,36 @@ class RealFile implements DiskFile {
     let written = 0;
     // Continue after a short write. If there is an error such as a full disk, the next call reports it.
     while (written < bytes.length) {
-      written += await settle<number>((done) => {
+      written += await fromCallback<number>((done) => {
         fs.write(this.descriptor, bytes, written, bytes.length - written, position + written, done);
       });
     }
     if (!writesAreSynced) {
-      await settleVoid((done) => {
+      await fromVoidCallback((done) => {
         fs.fdatasync(this.descriptor, done);
       });
     }
   }
 
   async truncateDurably(length: number): Promise<void> {
-    await settleVoid((done) => {
+    await fromVoidCallback((done) => {
       fs.ftruncate(this.descriptor, length, done);
     });
-    await settleVoid((done) => {
+    await fromVoidCallback((done) => {
       fs.fsync(this.descriptor, done);
     });
   }
 
   async size(): Promise<number> {
     return (
-      await settle<fs.Stats>((done) => {
+      await fromCallback<fs.Stats>((done) => {
         fs.fstat(this.descriptor, done);
       })
     ).size;
   }
 
   close(): Promise<void> {
-    return settleVoid((done) => {
+    return fromVoidCallback((done) => {
       fs.close(this.descriptor, done);
     });
   }
@@ -131,7 +133,7 @@ class RealFile implements DiskFile {
 
 async function openFile(path: string, flags: number): Promise<DiskFile> {
   return new RealFile(
-    await settle<number>((done) => {
+    await fromCallback<number>((done) => {
       fs.open(path, flags, 0o640, done);
     }),
   );

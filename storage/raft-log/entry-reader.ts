@@ -2,7 +2,7 @@
 import type { Entry, GroupId, LogIndex, ReplicaId } from '../../raft/index.js';
 import { RaftLogDamaged } from './failure.js';
 import type { Frame } from './frame.js';
-import type { FramePlace } from './frame-runs.js';
+import type { FrameLocation } from './frame-runs.js';
 import type { GroupIndex } from './group-index.js';
 import { decodeRecord } from './record.js';
 import type { SegmentSet } from './segment-set.js';
@@ -23,14 +23,14 @@ export async function readEntries(
 ): Promise<readonly Entry[]> {
   if (range.from < index.firstIndex || range.from > index.lastIndex) return [];
   // Locate the frames before the first await: the index may change during the read, but the bytes do not.
-  const plan = planOf(index, range);
-  const frames = await segments.readFrames(plan.map(({ place }) => place));
+  const selected = selectFrames(index, range);
+  const frames = await segments.readFrames(selected.map(({ location }) => location));
   const entries: Entry[] = [];
   let bytes = 0;
-  for (const [i, { place, from, last }] of plan.entries()) {
-    for (const entry of entriesIn(frames[i], {
-      file: segments.pathOf(place.segment),
-      place,
+  for (const [i, { location, from, last }] of selected.entries()) {
+    for (const entry of decodeFrameEntries(frames[i], {
+      file: segments.getPath(location.segment),
+      location,
       owner: index,
     })) {
       if (entry.index < from || entry.index > last) continue;
@@ -42,44 +42,44 @@ export async function readEntries(
   return entries;
 }
 
-interface PlannedFrame {
-  readonly place: FramePlace;
+interface SelectedFrame {
+  readonly location: FrameLocation;
   readonly from: LogIndex;
   readonly last: LogIndex;
 }
 
 /** Selects the frames to read until their size exceeds the limit. The first frame is always selected. */
-function planOf(index: GroupIndex, range: EntryRange): readonly PlannedFrame[] {
+function selectFrames(index: GroupIndex, range: EntryRange): readonly SelectedFrame[] {
   const { runs } = index;
-  const planned: PlannedFrame[] = [];
+  const selected: SelectedFrame[] = [];
   const end = Math.min(range.last, index.lastIndex);
   let bytes = 0;
-  for (let i = runs.find(range.from); i < runs.length && runs.fromAt(i) <= end; i++) {
-    const place = runs.placeAt(i);
-    const from = Math.max(runs.fromAt(i), range.from);
-    const runLast = i + 1 < runs.length ? runs.fromAt(i + 1) - 1 : index.lastIndex;
-    planned.push({ place, from, last: Math.min(runLast, end) });
-    bytes += place.length;
+  for (let i = runs.find(range.from); i < runs.length && runs.firstIndexAt(i) <= end; i++) {
+    const location = runs.locationAt(i);
+    const from = Math.max(runs.firstIndexAt(i), range.from);
+    const runLast = i + 1 < runs.length ? runs.firstIndexAt(i + 1) - 1 : index.lastIndex;
+    selected.push({ location, from, last: Math.min(runLast, end) });
+    bytes += location.length;
     if (bytes > range.bytesMax) break;
   }
-  return planned;
+  return selected;
 }
 
 /** Decodes the entries of a verified frame. Throws RaftLogDamaged if they do not belong to this replica. */
-export function entriesIn(
+export function decodeFrameEntries(
   frame: Frame | undefined,
   expected: {
     readonly file: string;
-    readonly place: FramePlace;
+    readonly location: FrameLocation;
     readonly owner: { readonly group: GroupId; readonly replica: ReplicaId };
   },
 ): readonly Entry[] {
-  const { file, place, owner } = expected;
+  const { file, location, owner } = expected;
   const record = frame && decodeRecord(frame.kind, frame.payload);
-  const holds = record?.kind === 'append' || record?.kind === 'relocation';
-  if (holds && record.group === owner.group && record.replica === owner.replica) {
+  const hasEntries = record?.kind === 'append' || record?.kind === 'relocation';
+  if (hasEntries && record.group === owner.group && record.replica === owner.replica) {
     return record.entries;
   }
   const reason = `no entries of group ${owner.group}, replica ${owner.replica}`;
-  throw new RaftLogDamaged({ file, offset: place.offset, reason });
+  throw new RaftLogDamaged({ file, offset: location.offset, reason });
 }

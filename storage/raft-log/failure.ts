@@ -1,7 +1,7 @@
 /** The two fatal errors of the Raft log: corrupt data and a failed disk operation. Both stop the node. */
 
 /** Returns the system error code, such as `ENOSPC`, if the error has one. */
-function codeOf(error: unknown): string | undefined {
+function getErrorCode(error: unknown): string | undefined {
   if (!(error instanceof Error) || !('code' in error)) return undefined;
   return typeof error.code === 'string' ? error.code : undefined;
 }
@@ -17,23 +17,23 @@ export class RaftLogDamaged extends Error {
   readonly offset: number;
   readonly reason: string;
 
-  constructor(place: {
+  constructor(details: {
     readonly file: string;
     readonly offset: number;
     readonly reason: string;
     readonly cause?: unknown;
   }) {
     super(
-      `Raft log damaged: ${place.file} at byte ${place.offset}: ${place.reason}. ` +
+      `Raft log damaged: ${details.file} at byte ${details.offset}: ${details.reason}. ` +
         'Do not edit or delete the file: this node may have forgotten votes and acknowledged ' +
         'entries. Remedy: keep the node stopped, remove it from the cluster, move its data ' +
         'directory away and add it again with an empty one; its replicas are then rebuilt from ' +
         'their peers under new ids.',
-      { cause: place.cause },
+      { cause: details.cause },
     );
-    this.file = place.file;
-    this.offset = place.offset;
-    this.reason = place.reason;
+    this.file = details.file;
+    this.offset = details.offset;
+    this.reason = details.reason;
   }
 }
 
@@ -45,15 +45,15 @@ export class RaftLogFailed extends Error {
   readonly code: string | undefined;
 
   constructor(directory: string, cause: unknown) {
-    const code = codeOf(cause);
+    const code = getErrorCode(cause);
     const text = cause instanceof Error ? cause.message : String(cause);
-    super(`Raft log in ${directory}: ${text}. ${remedyFor(code, directory)}`, { cause });
+    super(`Raft log in ${directory}: ${text}. ${describeRemedy(code, directory)}`, { cause });
     this.directory = directory;
     this.code = code;
   }
 }
 
-function remedyFor(code: string | undefined, directory: string): string {
+function describeRemedy(code: string | undefined, directory: string): string {
   if (code === 'ENOSPC' || code === 'EDQUOT') {
     return (
       `The disk (or quota) of ${directory} is full. Remedy: free space there, then start the node ` +

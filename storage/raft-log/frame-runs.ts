@@ -5,10 +5,10 @@
  */
 import assert from 'node:assert/strict';
 import type { LogIndex } from '../../raft/index.js';
-import type { SegmentUse } from './segment-use.js';
+import type { SegmentUsage } from './segment-use.js';
 
 /** The location of a frame in a segment file. */
-export interface FramePlace {
+export interface FrameLocation {
   /** The segment id, or `droppedSegment` until recovery has found the relocated copy. */
   readonly segment: number;
   readonly offset: number;
@@ -20,7 +20,7 @@ export interface FramePlace {
 export const droppedSegment = 0;
 
 export class FrameRuns {
-  private readonly use: SegmentUse;
+  private readonly usage: SegmentUsage;
   private from = new Float64Array(8);
   private segment = new Uint32Array(8);
   private offset = new Uint32Array(8);
@@ -29,8 +29,8 @@ export class FrameRuns {
   private start = 0;
   private end = 0;
 
-  constructor(use: SegmentUse) {
-    this.use = use;
+  constructor(usage: SegmentUsage) {
+    this.usage = usage;
   }
 
   get length(): number {
@@ -38,12 +38,12 @@ export class FrameRuns {
   }
 
   /** Returns the first log index of run `i`, counted from 0. */
-  fromAt(i: number): LogIndex {
-    return this.from[this.rowOf(i)] ?? 0;
+  firstIndexAt(i: number): LogIndex {
+    return this.from[this.toRow(i)] ?? 0;
   }
 
-  placeAt(i: number): FramePlace {
-    const row = this.rowOf(i);
+  locationAt(i: number): FrameLocation {
+    const row = this.toRow(i);
     return {
       segment: this.segment[row] ?? 0,
       offset: this.offset[row] ?? 0,
@@ -52,7 +52,7 @@ export class FrameRuns {
   }
 
   segmentAt(i: number): number {
-    return this.segment[this.rowOf(i)] ?? 0;
+    return this.segment[this.toRow(i)] ?? 0;
   }
 
   /** Returns the number of the run that contains `index`, or -1 if `index` is below all runs. */
@@ -68,12 +68,12 @@ export class FrameRuns {
   }
 
   /** Appends a run that starts at log index `from`. */
-  push(from: LogIndex, place: FramePlace): void {
-    assert(this.length === 0 || this.fromAt(this.length - 1) < from, 'runs must ascend');
-    if (this.end === this.from.length) this.makeRoom();
-    this.setRow(this.end, from, place);
+  push(from: LogIndex, location: FrameLocation): void {
+    assert(this.length === 0 || this.firstIndexAt(this.length - 1) < from, 'runs must ascend');
+    if (this.end === this.from.length) this.ensureCapacity();
+    this.setRow(this.end, from, location);
     this.end++;
-    this.use.add(place.segment, place.length);
+    this.usage.add(location.segment, location.length);
   }
 
   /** Drops the runs that start at or above `index`. */
@@ -104,68 +104,69 @@ export class FrameRuns {
    */
   relocate(
     range: { readonly from: LogIndex; readonly last: LogIndex; readonly logLast: LogIndex },
-    place: FramePlace,
+    location: FrameLocation,
   ): void {
     const { from, last, logLast } = range;
     const first = this.find(from);
     const final = this.find(last);
     assert(first >= 0 && final >= first && last <= logLast, `[${from}, ${last}] is not in the log`);
-    const finalLast = final + 1 < this.length ? this.fromAt(final + 1) - 1 : logLast;
-    const rows: [LogIndex, FramePlace][] = [[from, place]];
-    if (this.fromAt(first) < from) rows.unshift([this.fromAt(first), this.placeAt(first)]);
-    if (last < finalLast) rows.push([last + 1, this.placeAt(final)]);
+    const finalLast = final + 1 < this.length ? this.firstIndexAt(final + 1) - 1 : logLast;
+    const rows: [LogIndex, FrameLocation][] = [[from, location]];
+    if (this.firstIndexAt(first) < from)
+      rows.unshift([this.firstIndexAt(first), this.locationAt(first)]);
+    if (last < finalLast) rows.push([last + 1, this.locationAt(final)]);
     this.replace(first, final - first + 1, rows);
   }
 
   /** Replaces `count` runs, starting at run `i`, with `rows`. */
-  private replace(i: number, count: number, rows: readonly [LogIndex, FramePlace][]): void {
-    for (const [, place] of rows) this.use.add(place.segment, place.length);
-    for (let row = this.rowOf(i); row < this.start + i + count; row++) this.releaseRow(row);
-    while (this.end + rows.length - count > this.from.length) this.makeRoom();
+  private replace(i: number, count: number, rows: readonly [LogIndex, FrameLocation][]): void {
+    for (const [, location] of rows) this.usage.add(location.segment, location.length);
+    for (let row = this.toRow(i); row < this.start + i + count; row++) this.releaseRow(row);
+    while (this.end + rows.length - count > this.from.length) this.ensureCapacity();
     const target = this.start + i + rows.length;
     const source = this.start + i + count;
     for (const column of [this.from, this.segment, this.offset, this.bytes]) {
       column.copyWithin(target, source, this.end);
     }
     this.end += rows.length - count;
-    rows.forEach(([from, place], k) => {
-      this.setRow(this.start + i + k, from, place);
+    rows.forEach(([from, location], k) => {
+      this.setRow(this.start + i + k, from, location);
     });
   }
 
-  private rowOf(i: number): number {
+  private toRow(i: number): number {
     if (i < 0 || i >= this.length) assert.fail(`no run ${i} of ${this.length}`);
     return this.start + i;
   }
 
-  private setRow(row: number, from: LogIndex, place: FramePlace): void {
+  private setRow(row: number, from: LogIndex, location: FrameLocation): void {
     this.from[row] = from;
-    this.segment[row] = place.segment;
-    this.offset[row] = place.offset;
-    this.bytes[row] = place.length;
+    this.segment[row] = location.segment;
+    this.offset[row] = location.offset;
+    this.bytes[row] = location.length;
   }
 
   private releaseRow(row: number): void {
-    this.use.release(this.segment[row] ?? 0, this.bytes[row] ?? 0);
+    this.usage.release(this.segment[row] ?? 0, this.bytes[row] ?? 0);
   }
 
   /**
    * Makes space for more rows: moves them to the front if half of the capacity is free there, or doubles it.
    */
-  private makeRoom(): void {
+  private ensureCapacity(): void {
     const capacity = this.from.length;
     const size = this.start > capacity / 2 ? capacity : capacity * 2;
     const { start, end } = this;
-    this.from = movedTo(new Float64Array(size), this.from.subarray(start, end));
-    this.segment = movedTo(new Uint32Array(size), this.segment.subarray(start, end));
-    this.offset = movedTo(new Uint32Array(size), this.offset.subarray(start, end));
-    this.bytes = movedTo(new Uint32Array(size), this.bytes.subarray(start, end));
+    this.from = copyInto(new Float64Array(size), this.from.subarray(start, end));
+    this.segment = copyInto(new Uint32Array(size), this.segment.subarray(start, end));
+    this.offset = copyInto(new Uint32Array(size), this.offset.subarray(start, end));
+    this.bytes = copyInto(new Uint32Array(size), this.bytes.subarray(start, end));
     this.end -= start;
     this.start = 0;
   }
 }
 
-function movedTo<A extends Float64Array | Uint32Array>(target: A, rows: A): A {
+function copyInto<A extends Float64Array | Uint32Array>(target: A, rows: A): A {
   target.set(rows);
   return target;
 }

@@ -30,7 +30,7 @@ const writeStartAt = 16;
 const writeNumberAt = 20;
 
 /** The maximum segment size, because frame offsets have 32 bits. */
-export const segmentBytesLimit = 0xffff_ffff;
+export const segmentOffsetMax = 0xffff_ffff;
 
 /** A valid frame. Its payload aliases the buffer it was read from. */
 export interface Frame {
@@ -72,7 +72,7 @@ export function endFrame(
   const { start, offset } = frame;
   const length = sink.length - start;
   assert(offset >= write.writeStart, `frame at ${offset} before its write ${write.writeStart}`);
-  assert(offset + length <= segmentBytesLimit, 'a segment outgrew 32-bit offsets');
+  assert(offset + length <= segmentOffsetMax, 'a segment outgrew 32-bit offsets');
   sink.setU32(start + lengthAt, length - frameHeaderBytes);
   sink.setU8(start + versionAt, formatVersion);
   sink.setU8(start + kindAt, frame.kind);
@@ -93,15 +93,15 @@ export function endFrame(
  */
 export function readFrame(
   bytes: Buffer,
-  place: { readonly offset: number; readonly base: number; readonly seed: number },
+  position: { readonly offset: number; readonly base: number; readonly seed: number },
 ): Frame | string {
-  const at = place.offset - place.base;
+  const at = position.offset - position.base;
   const left = bytes.length - at;
   if (left < frameHeaderBytes) return `${left} bytes are too few for a frame`;
-  if (bytes.readUInt32LE(at + offsetAt) !== place.offset) return 'no frame was written for here';
+  if (bytes.readUInt32LE(at + offsetAt) !== position.offset) return 'no frame was written for here';
   const length = frameHeaderBytes + bytes.readUInt32LE(at + lengthAt);
   if (length > left) return `a frame of ${length} bytes, but ${left} are left`;
-  const checksum = crc32(bytes.subarray(at + lengthAt, at + length), place.seed);
+  const checksum = crc32(bytes.subarray(at + lengthAt, at + length), position.seed);
   if (checksum !== bytes.readUInt32LE(at + checksumAt)) return 'checksum mismatch';
   const version = bytes.readUInt8(at + versionAt);
   if (version !== formatVersion) {
@@ -109,10 +109,10 @@ export function readFrame(
   }
   return {
     kind: bytes.readUInt8(at + kindAt),
-    offset: place.offset,
+    offset: position.offset,
     length,
     writeStart: bytes.readUInt32LE(at + writeStartAt),
-    writeNumber: numberAt(bytes, at + writeNumberAt),
+    writeNumber: readUint64(bytes, at + writeNumberAt),
     payload: bytes.subarray(at + frameHeaderBytes, at + length),
   };
 }
@@ -123,18 +123,18 @@ export function readFrame(
  */
 export function findLaterWrite(
   bytes: Buffer,
-  place: { readonly offset: number; readonly seed: number },
+  position: { readonly offset: number; readonly seed: number },
 ): number | undefined {
   const last = bytes.length - frameHeaderBytes;
-  for (let offset = place.offset + 1; offset <= last; offset++) {
+  for (let offset = position.offset + 1; offset <= last; offset++) {
     // A frame stores its own offset, which cheaply rules out almost all positions.
     if (bytes.readUInt32LE(offset + offsetAt) !== offset) continue;
-    const frame = readFrame(bytes, { offset, base: 0, seed: place.seed });
-    if (typeof frame !== 'string' && frame.writeStart > place.offset) return offset;
+    const frame = readFrame(bytes, { offset, base: 0, seed: position.seed });
+    if (typeof frame !== 'string' && frame.writeStart > position.offset) return offset;
   }
   return undefined;
 }
 
-function numberAt(bytes: Buffer, at: number): number {
+function readUint64(bytes: Buffer, at: number): number {
   return bytes.readUInt32LE(at) + bytes.readUInt32LE(at + 4) * 0x1_0000_0000;
 }

@@ -7,9 +7,9 @@ import { EntryKind, decodeMembership, noReplica } from '../../raft/index.js';
 import type { Entry, Generation, GroupId, HardState, LogIndex } from '../../raft/index.js';
 import type { MembershipAt, ReplicaId, SnapshotMeta, Term, TermRun } from '../../raft/index.js';
 import { FrameRuns, droppedSegment } from './frame-runs.js';
-import type { FramePlace } from './frame-runs.js';
+import type { FrameLocation } from './frame-runs.js';
 import type { GroupCheckpoint, GroupCreatedRecord } from './record.js';
-import type { SegmentUse } from './segment-use.js';
+import type { SegmentUsage } from './segment-use.js';
 
 export class GroupIndex {
   readonly group: GroupId;
@@ -26,7 +26,7 @@ export class GroupIndex {
   /** The memberships in the log, starting with the one in effect at firstIndex - 1. */
   private memberships: MembershipAt[];
 
-  constructor(state: GroupCheckpoint, use: SegmentUse) {
+  constructor(state: GroupCheckpoint, usage: SegmentUsage) {
     this.group = state.group;
     this.replica = state.replica;
     this.generation = state.generation;
@@ -36,7 +36,7 @@ export class GroupIndex {
     this.appliedDurable = state.appliedDurable;
     this.termRuns = [...state.termRuns];
     this.memberships = [...state.memberships];
-    this.runs = new FrameRuns(use);
+    this.runs = new FrameRuns(usage);
     // Entries listed in the oldest checkpoint were in deleted segments, so recovery must find their copies.
     if (this.firstIndex <= this.lastIndex) {
       this.runs.push(this.firstIndex, { segment: droppedSegment, offset: 0, length: 0 });
@@ -70,7 +70,7 @@ export class GroupIndex {
   }
 
   /** Adds entries, replacing any existing ones from their first index on. */
-  append(entries: readonly Entry[], place: FramePlace): void {
+  append(entries: readonly Entry[], location: FrameLocation): void {
     const first = entries[0];
     if (first === undefined) return;
     assert(
@@ -78,12 +78,12 @@ export class GroupIndex {
       `gap: entry ${first.index} in a log of [${this.firstIndex}, ${this.lastIndex}]`,
     );
     this.truncate(first.index);
-    this.runs.push(first.index, place);
+    this.runs.push(first.index, location);
     for (const entry of entries) this.addEntry(entry);
   }
 
   /** Records a new location for entries that are already in the log. */
-  relocate(entries: readonly Entry[], place: FramePlace): void {
+  relocate(entries: readonly Entry[], location: FrameLocation): void {
     const from = entries[0]?.index;
     const last = entries.at(-1)?.index;
     assert(from !== undefined && last !== undefined, 'a relocation without entries');
@@ -91,11 +91,11 @@ export class GroupIndex {
     assert(inLog, `relocated [${from}, ${last}] of [${this.firstIndex}, ${this.lastIndex}]`);
     const sameTerms = entries.every(({ index, term }) => this.termAt(index) === term);
     assert(sameTerms, `relocated [${from}, ${last}] has other terms than the log`);
-    this.runs.relocate({ from, last, logLast: this.lastIndex }, place);
+    this.runs.relocate({ from, last, logLast: this.lastIndex }, location);
   }
 
-  compact(mark: { readonly firstIndex: LogIndex; readonly appliedDurable: LogIndex }): void {
-    const { firstIndex, appliedDurable } = mark;
+  compact(compaction: { readonly firstIndex: LogIndex; readonly appliedDurable: LogIndex }): void {
+    const { firstIndex, appliedDurable } = compaction;
     this.appliedDurable = Math.max(this.appliedDurable, appliedDurable);
     if (firstIndex <= this.firstIndex) return;
     assert(firstIndex <= this.lastIndex + 1, `compaction to ${firstIndex} leaves a gap`);
@@ -105,8 +105,8 @@ export class GroupIndex {
     else this.runs.dropBelow(firstIndex);
     const laterRuns = this.termRuns.filter((run) => run.from >= firstIndex);
     this.termRuns = [{ from: firstIndex - 1, term }, ...laterRuns];
-    const inForce = this.memberships.filter((at) => at.index < firstIndex).length - 1;
-    this.memberships = this.memberships.slice(Math.max(inForce, 0));
+    const currentPosition = this.memberships.filter((at) => at.index < firstIndex).length - 1;
+    this.memberships = this.memberships.slice(Math.max(currentPosition, 0));
   }
 
   /** Empties the log after a snapshot, which the state machine has already stored durably (D15). */
@@ -142,7 +142,7 @@ export class GroupIndex {
 }
 
 /** Returns the state of a newly created group, whose log is empty and starts at index 1. */
-export function emptyGroup(record: GroupCreatedRecord): GroupCheckpoint {
+export function createEmptyGroupState(record: GroupCreatedRecord): GroupCheckpoint {
   const { group, replica, generation, membership } = record;
   return {
     group,

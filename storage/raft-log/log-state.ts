@@ -5,15 +5,15 @@
 import assert from 'node:assert/strict';
 import { noReplica } from '../../raft/index.js';
 import type { GroupId, ReplicaId } from '../../raft/index.js';
-import type { FramePlace } from './frame-runs.js';
-import { GroupIndex, emptyGroup } from './group-index.js';
+import type { FrameLocation } from './frame-runs.js';
+import { GroupIndex, createEmptyGroupState } from './group-index.js';
 import type { CheckpointRecord, GroupCreatedRecord, LogRecord } from './record.js';
-import { SegmentUse } from './segment-use.js';
+import { SegmentUsage } from './segment-use.js';
 
 export class LogState {
-  readonly use = new SegmentUse();
+  readonly usage = new SegmentUsage();
   private readonly groups = new Map<GroupId, GroupIndex>();
-  private readonly floors = new Map<GroupId, ReplicaId>();
+  private readonly removedReplicas = new Map<GroupId, ReplicaId>();
 
   group(group: GroupId): GroupIndex | undefined {
     return this.groups.get(group);
@@ -25,12 +25,12 @@ export class LogState {
   }
 
   /** Returns the highest replica id of the group that was removed on this node, or `noReplica` (D01). */
-  removedFloor(group: GroupId): ReplicaId {
-    return this.floors.get(group) ?? noReplica;
+  highestRemovedReplica(group: GroupId): ReplicaId {
+    return this.removedReplicas.get(group) ?? noReplica;
   }
 
   checkpoint(): CheckpointRecord {
-    const removed = [...this.floors].map(([group, floor]) => ({ group, floor }));
+    const removed = [...this.removedReplicas].map(([group, floor]) => ({ group, floor }));
     removed.sort((a, b) => a.group - b.group);
     return {
       kind: 'checkpoint',
@@ -41,35 +41,38 @@ export class LogState {
 
   /** Initialises the state from the checkpoint of the oldest segment. */
   load(checkpoint: CheckpointRecord): void {
-    assert(this.groups.size === 0 && this.floors.size === 0, 'a checkpoint is loaded once');
-    for (const { group, floor } of checkpoint.removed) this.floors.set(group, floor);
+    assert(
+      this.groups.size === 0 && this.removedReplicas.size === 0,
+      'a checkpoint is loaded once',
+    );
+    for (const { group, floor } of checkpoint.removed) this.removedReplicas.set(group, floor);
     for (const state of checkpoint.groups) {
       assert(!this.groups.has(state.group), `group ${state.group} twice in a checkpoint`);
-      this.groups.set(state.group, new GroupIndex(state, this.use));
+      this.groups.set(state.group, new GroupIndex(state, this.usage));
     }
   }
 
   /** Applies a record that is stored at `location`. Throws if it is inconsistent with the current state. */
-  apply(record: LogRecord, place: FramePlace): void {
+  apply(record: LogRecord, location: FrameLocation): void {
     switch (record.kind) {
       case 'append': {
-        const index = this.owned(record);
+        const index = this.requireGroup(record);
         if (record.generation !== undefined) index.generation = record.generation;
         if (record.reset !== undefined) index.reset(record.reset);
-        index.append(record.entries, place);
+        index.append(record.entries, location);
         if (record.hardState !== undefined) index.hardState = record.hardState;
         return;
       }
       case 'relocation':
-        return this.owned(record).relocate(record.entries, place);
+        return this.requireGroup(record).relocate(record.entries, location);
       case 'compaction':
-        return this.owned(record).compact(record);
+        return this.requireGroup(record).compact(record);
       case 'groupCreated':
         return this.create(record);
       case 'groupRemoved': {
-        this.owned(record).runs.clear();
+        this.requireGroup(record).runs.clear();
         this.groups.delete(record.group);
-        this.floors.set(record.group, record.replica);
+        this.removedReplicas.set(record.group, record.replica);
         return;
       }
       case 'checkpoint':
@@ -81,13 +84,16 @@ export class LogState {
 
   private create(record: GroupCreatedRecord): void {
     const { group, replica } = record;
-    const floor = this.removedFloor(group);
+    const floor = this.highestRemovedReplica(group);
     assert(replica > floor, `replica ${replica} of group ${group} was removed (floor ${floor})`);
     assert(!this.groups.has(group), `group ${group} is created while it exists`);
-    this.groups.set(group, new GroupIndex(emptyGroup(record), this.use));
+    this.groups.set(group, new GroupIndex(createEmptyGroupState(record), this.usage));
   }
 
-  private owned(record: { readonly group: GroupId; readonly replica: ReplicaId }): GroupIndex {
+  private requireGroup(record: {
+    readonly group: GroupId;
+    readonly replica: ReplicaId;
+  }): GroupIndex {
     const { group, replica } = record;
     const index = this.groups.get(group);
     assert(index !== undefined, `no group ${group}`);

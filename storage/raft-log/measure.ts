@@ -1,5 +1,5 @@
 /** Benchmarks the Raft log on the local disk, for `npm run bench`. */
-import { EntryKind, groupId, nodeId, replicaId, membershipOf } from '../../raft/index.js';
+import { EntryKind, groupId, nodeId, replicaId, createMembership } from '../../raft/index.js';
 import type { Entry } from '../../raft/index.js';
 import { RaftLog } from './raft-log.js';
 
@@ -38,11 +38,11 @@ export async function measureRaftLog(options: {
       throw error;
     },
   });
-  const membership = membershipOf([{ id: replicaId(1), node: nodeId(1) }]);
+  const membership = createMembership([{ id: replicaId(1), node: nodeId(1) }]);
   for (let id = 0; id < groups; id++) {
     await log.createGroup({ group: groupId(id), replica: replicaId(1), membership });
   }
-  const turn = turnOf(log, options);
+  const turn = createBatchAppender(log, options);
   const before = log.statistics().syncs;
   const cpuBefore = process.cpuUsage();
   const times: number[] = [];
@@ -67,7 +67,7 @@ export async function measureRaftLog(options: {
 }
 
 /** Returns a function that appends one batch and resolves with its duration in milliseconds. */
-function turnOf(
+function createBatchAppender(
   log: RaftLog,
   options: {
     readonly entriesPerSync: number;

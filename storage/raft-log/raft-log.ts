@@ -6,18 +6,18 @@
 import assert from 'node:assert/strict';
 import type { Entry, Generation, GroupId, LogIndex, Membership } from '../../raft/index.js';
 import type { ReplicaId } from '../../raft/index.js';
-import { GroupAdmission, recordsOf } from './admission.js';
+import { WriteValidator, splitIntoRecords } from './admission.js';
 import { realDisk } from './disk.js';
 import type { Disk } from './disk.js';
 import { readEntries } from './entry-reader.js';
 import { RaftLogDamaged, RaftLogFailed } from './failure.js';
-import { emptyGroup } from './group-index.js';
+import { createEmptyGroupState } from './group-index.js';
 import type { GroupIndex } from './group-index.js';
 import type { LogState } from './log-state.js';
 import type { GroupCreatedRecord, LogRecord } from './record.js';
 import { recoverLog } from './recovery.js';
 import type { RecoveredLog } from './recovery.js';
-import { emptySegment, relocationDue } from './relocation.js';
+import { relocateSegment, shouldRelocate } from './relocation.js';
 import type { SegmentSet } from './segment-set.js';
 import type { LogWrite, RaftLogOptions, RaftLogStatistics, RecoveredGroup } from './types.js';
 import { LogWriter } from './writer.js';
@@ -29,7 +29,7 @@ export interface RaftLogDependencies {
   readonly schedule: (run: () => void) => void;
 }
 
-export const realMachine: RaftLogDependencies = {
+export const defaultDependencies: RaftLogDependencies = {
   disk: realDisk,
   schedule: queueMicrotask,
 };
@@ -41,10 +41,10 @@ export class RaftLog {
   private readonly state: LogState;
   private readonly writer: LogWriter;
   /** The state of each group including writes in flight. `state` reflects only durable writes. */
-  private readonly admissions = new Map<GroupId, GroupAdmission>();
+  private readonly validators = new Map<GroupId, WriteValidator>();
   /** The highest removed replica id of each group, including removals that are not durable yet. */
-  private readonly floors = new Map<GroupId, ReplicaId>();
-  private upkeep: Promise<void> | undefined;
+  private readonly removedReplicas = new Map<GroupId, ReplicaId>();
+  private cleanup: Promise<void> | undefined;
   private closed = false;
 
   private constructor(
@@ -57,7 +57,7 @@ export class RaftLog {
     this.segments = log.segments;
     this.state = log.state;
     for (const index of log.state.allGroups()) {
-      this.admissions.set(index.group, new GroupAdmission(index.checkpoint()));
+      this.validators.set(index.group, new WriteValidator(index.checkpoint()));
     }
     this.writer = new LogWriter({
       segments: log.segments,
@@ -66,10 +66,10 @@ export class RaftLog {
       segmentBytes: options.segmentBytes,
       aheadBytesMax: options.aheadBytesMax ?? 0,
       schedule,
-      onTurn: () => {
-        this.startUpkeep();
+      onBatchDurable: () => {
+        this.startCleanup();
       },
-      onFailure: (cause) => this.failed(cause),
+      onFailure: (cause) => this.reportFailure(cause),
       onWrite: options.onWrite,
     });
   }
@@ -80,14 +80,14 @@ export class RaftLog {
    */
   static async open(
     options: RaftLogOptions,
-    dependencies: RaftLogDependencies = realMachine,
+    dependencies: RaftLogDependencies = defaultDependencies,
   ): Promise<RaftLog> {
     assertOptions(options);
     const log = await recoverLog(dependencies.disk, options);
     try {
       const recovered: RecoveredGroup[] = [];
       for (const index of log.state.allGroups()) {
-        recovered.push(await recoveredGroup(log.segments, index, options.tailBytesMax));
+        recovered.push(await loadRecoveredGroup(log.segments, index, options.tailBytesMax));
       }
       return new RaftLog(options, { ...log, recovered }, dependencies.schedule);
     } catch (error) {
@@ -102,13 +102,13 @@ export class RaftLog {
   }
 
   /** Frees the recovered entries. Called once all groups have started. */
-  forgetRecovered(): void {
+  releaseRecovered(): void {
     this.recoveredGroups = [];
   }
 
   /** Returns the highest removed replica id of a group. Replicas with ids up to it must not be created. */
-  removedFloor(group: GroupId): ReplicaId {
-    return this.floors.get(group) ?? this.state.removedFloor(group);
+  highestRemovedReplica(group: GroupId): ReplicaId {
+    return this.removedReplicas.get(group) ?? this.state.highestRemovedReplica(group);
   }
 
   /**
@@ -123,27 +123,27 @@ export class RaftLog {
   }): Promise<void> {
     this.assertOpen();
     const { group, replica } = options;
-    const floor = this.removedFloor(group);
+    const floor = this.highestRemovedReplica(group);
     if (replica <= floor) {
       throw new Error(`group ${group}: replica ${replica} was removed here (floor ${floor})`);
     }
-    if (this.admissions.has(group)) throw new Error(`group ${group} exists already`);
+    if (this.validators.has(group)) throw new Error(`group ${group} exists already`);
     const record: GroupCreatedRecord = { generation: 0, ...options, kind: 'groupCreated' };
-    const admission = new GroupAdmission(emptyGroup(record));
-    this.admissions.set(group, admission);
-    admission.underWay++;
-    await this.durable([record]);
-    admission.underWay--;
+    const validator = new WriteValidator(createEmptyGroupState(record));
+    this.validators.set(group, validator);
+    validator.writesInFlight++;
+    await this.writeRecords([record]);
+    validator.writesInFlight--;
   }
 
   /** Durably removes the log of a group, and remembers its replica id so that it is never reused. */
   async removeGroup(group: GroupId): Promise<void> {
     this.assertOpen();
-    const { replica } = this.admission(group);
-    this.admissions.delete(group);
+    const { replica } = this.validator(group);
+    this.validators.delete(group);
     this.recoveredGroups = this.recoveredGroups.filter((each) => each.group !== group);
-    this.floors.set(group, replica);
-    await this.durable([{ kind: 'groupRemoved', group, replica }]);
+    this.removedReplicas.set(group, replica);
+    await this.writeRecords([{ kind: 'groupRemoved', group, replica }]);
   }
 
   /**
@@ -152,15 +152,15 @@ export class RaftLog {
    */
   append(write: LogWrite, onDurable: () => void): void {
     this.assertOpen();
-    const admission = this.admission(write.group);
-    admission.admit(write);
-    const records = recordsOf(write, admission.replica);
-    admission.underWay++;
+    const validator = this.validator(write.group);
+    validator.acceptWrite(write);
+    const records = splitIntoRecords(write, validator.replica);
+    validator.writesInFlight++;
     this.writer.enqueue({
       records,
       bytes: payloadBytes(write.entries),
       onDurable: () => {
-        admission.underWay--;
+        validator.writesInFlight--;
         onDurable();
       },
     });
@@ -178,11 +178,11 @@ export class RaftLog {
     readonly bytesMax: number;
   }): Promise<readonly Entry[]> {
     this.assertOpen();
-    const admission = this.admissions.get(range.group);
-    if ((admission?.underWay ?? 0) > 0) await this.durable([]);
+    const validator = this.validators.get(range.group);
+    if ((validator?.writesInFlight ?? 0) > 0) await this.writeRecords([]);
     // The group may have been removed and recreated during the wait.
     const index = this.state.group(range.group);
-    if (index === undefined || index.replica !== admission?.replica) return [];
+    if (index === undefined || index.replica !== validator?.replica) return [];
     try {
       return await readEntries(this.segments, index, range);
     } catch (error) {
@@ -195,15 +195,15 @@ export class RaftLog {
    * Drops the entries below `firstIndex`, which must be at most `appliedDurable` + 1. This becomes durable
    * asynchronously; a restart before that finds the entries again.
    */
-  compact(mark: {
+  compact(compaction: {
     readonly group: GroupId;
     readonly firstIndex: LogIndex;
     readonly appliedDurable: LogIndex;
   }): void {
     this.assertOpen();
-    const admission = this.admission(mark.group);
-    if (!admission.admitCompaction(mark)) return;
-    const record = { ...mark, kind: 'compaction', replica: admission.replica } as const;
+    const validator = this.validator(compaction.group);
+    if (!validator.acceptCompaction(compaction)) return;
+    const record = { ...compaction, kind: 'compaction', replica: validator.replica } as const;
     this.writer.enqueue({ records: [record], bytes: 0, onDurable: () => undefined });
   }
 
@@ -212,7 +212,7 @@ export class RaftLog {
     const { syncs, writtenBytes, lastWriteBytes } = this.writer;
     return {
       bytes: this.segments.bytes,
-      liveBytes: this.state.use.bytes,
+      liveBytes: this.state.usage.bytes,
       segments: this.segments.length,
       syncs,
       writtenBytes,
@@ -227,7 +227,7 @@ export class RaftLog {
   async close(): Promise<void> {
     this.assertOpen();
     this.closed = true;
-    await this.upkeep;
+    await this.cleanup;
     await new Promise<void>((resolve) => {
       const onLost = (): void => {
         resolve();
@@ -239,16 +239,16 @@ export class RaftLog {
   }
 
   /** Resolves when these records, and everything appended before them, are durable. */
-  private durable(records: readonly LogRecord[]): Promise<void> {
+  private writeRecords(records: readonly LogRecord[]): Promise<void> {
     return new Promise((resolve, reject) => {
       this.writer.enqueue({ records, bytes: 0, onDurable: resolve, onLost: reject });
     });
   }
 
-  private admission(group: GroupId): GroupAdmission {
-    const admission = this.admissions.get(group);
-    assert(admission !== undefined, `no group ${group} in the Raft log`);
-    return admission;
+  private validator(group: GroupId): WriteValidator {
+    const validator = this.validators.get(group);
+    assert(validator !== undefined, `no group ${group} in the Raft log`);
+    return validator;
   }
 
   private assertOpen(): void {
@@ -256,40 +256,40 @@ export class RaftLog {
   }
 
   /** Starts relocating and deleting old segments in the background, unless that is already running. */
-  private startUpkeep(): void {
-    if (this.closed || this.upkeep !== undefined || !this.hasUpkeep()) return;
-    this.upkeep = this.doUpkeep()
+  private startCleanup(): void {
+    if (this.closed || this.cleanup !== undefined || !this.needsCleanup()) return;
+    this.cleanup = this.cleanOldSegments()
       .catch((error: unknown) => {
         this.writer.fail(error);
       })
       .finally(() => {
-        this.upkeep = undefined;
+        this.cleanup = undefined;
       });
   }
 
-  private hasUpkeep(): boolean {
+  private needsCleanup(): boolean {
     const { segments, state } = this;
     const oldest = segments.oldestSealed;
     if (oldest === undefined) return false;
-    return state.use.of(oldest.id) === 0 || this.relocationDue();
+    return state.usage.liveBytes(oldest.id) === 0 || this.isRelocationDue();
   }
 
-  private relocationDue(): boolean {
-    return relocationDue(this.segments, this.state, this.options.heldSegmentsMax);
+  private isRelocationDue(): boolean {
+    return shouldRelocate(this.segments, this.state, this.options.heldSegmentsMax);
   }
 
-  private async doUpkeep(): Promise<void> {
+  private async cleanOldSegments(): Promise<void> {
     const { segments, state, writer } = this;
-    while (this.hasUpkeep() && !this.closed) {
+    while (this.needsCleanup() && !this.closed) {
       const oldest = segments.oldestSealed;
-      if (oldest !== undefined && state.use.of(oldest.id) > 0) {
-        await emptySegment(oldest, { segments, state, writer });
+      if (oldest !== undefined && state.usage.liveBytes(oldest.id) > 0) {
+        await relocateSegment(oldest, { segments, state, writer });
       }
-      await segments.dropUnused(state.use);
+      await segments.dropUnused(state.usage);
     }
   }
 
-  private failed(cause: unknown): Error {
+  private reportFailure(cause: unknown): Error {
     const known = cause instanceof RaftLogDamaged;
     const error = known ? cause : new RaftLogFailed(this.options.directory, cause);
     this.options.onFailure(error);
@@ -313,7 +313,7 @@ function payloadBytes(entries: readonly Entry[] | undefined): number {
   return bytes;
 }
 
-async function recoveredGroup(
+async function loadRecoveredGroup(
   segments: SegmentSet,
   index: GroupIndex,
   tailBytesMax: number,
@@ -336,10 +336,10 @@ async function readTail(
   let frameBytes = 0;
   while (first > 0 && frameBytes <= bytesMax) {
     first--;
-    frameBytes += runs.placeAt(first).length;
+    frameBytes += runs.locationAt(first).length;
   }
   if (first === runs.length) return [];
-  const range = { from: runs.fromAt(first), last: lastIndex, bytesMax: Infinity };
+  const range = { from: runs.firstIndexAt(first), last: lastIndex, bytesMax: Infinity };
   const entries = await readEntries(segments, index, range);
   let begin = entries.length;
   let bytes = 0;

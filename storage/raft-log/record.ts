@@ -38,7 +38,7 @@ export interface GroupCheckpoint {
 }
 
 /** The highest replica id of a group that was removed on this node. */
-export interface RemovedFloor {
+export interface RemovedReplica {
   readonly group: GroupId;
   readonly floor: ReplicaId;
 }
@@ -47,7 +47,7 @@ export interface RemovedFloor {
 export interface CheckpointRecord {
   readonly kind: 'checkpoint';
   readonly groups: readonly GroupCheckpoint[];
-  readonly removed: readonly RemovedFloor[];
+  readonly removed: readonly RemovedReplica[];
 }
 
 /** A write of one group, applied in this order: generation, reset, entries, hard state. */
@@ -130,18 +130,18 @@ export function encodeRecord(record: LogRecord, sink: ByteSink): void {
     case 'append':
       return encodeAppend(record, sink);
     case 'relocation':
-      putOwner(record, sink);
-      return putEntries(record.entries, sink);
+      encodeOwner(record, sink);
+      return encodeEntries(record.entries, sink);
     case 'compaction':
-      putOwner(record, sink);
+      encodeOwner(record, sink);
       sink.u64(record.firstIndex);
       return sink.u64(record.appliedDurable);
     case 'groupCreated':
-      putOwner(record, sink);
+      encodeOwner(record, sink);
       sink.u64(record.generation);
-      return putMembership(record.membership, sink);
+      return encodeSizedMembership(record.membership, sink);
     case 'groupRemoved':
-      return putOwner(record, sink);
+      return encodeOwner(record, sink);
     case 'checkpoint':
       return encodeCheckpoint(record, sink);
     case 'closed':
@@ -165,23 +165,23 @@ function decodeKind(kind: number, source: ByteSource): LogRecord {
     case RecordKind.append:
       return decodeAppend(source);
     case RecordKind.relocation:
-      return { kind: 'relocation', ...takeOwner(source), entries: takeEntries(source) };
+      return { kind: 'relocation', ...decodeOwner(source), entries: decodeEntries(source) };
     case RecordKind.compaction:
       return {
         kind: 'compaction',
-        ...takeOwner(source),
+        ...decodeOwner(source),
         firstIndex: source.u64(),
         appliedDurable: source.u64(),
       };
     case RecordKind.groupCreated:
       return {
         kind: 'groupCreated',
-        ...takeOwner(source),
+        ...decodeOwner(source),
         generation: source.u64(),
-        membership: takeMembership(source),
+        membership: decodeSizedMembership(source),
       };
     case RecordKind.groupRemoved:
-      return { kind: 'groupRemoved', ...takeOwner(source) };
+      return { kind: 'groupRemoved', ...decodeOwner(source) };
     case RecordKind.checkpoint:
       return decodeCheckpoint(source);
     case RecordKind.closed:
@@ -193,7 +193,7 @@ function decodeKind(kind: number, source: ByteSource): LogRecord {
 
 function encodeAppend(record: AppendRecord, sink: ByteSink): void {
   const { generation, reset, hardState } = record;
-  putOwner(record, sink);
+  encodeOwner(record, sink);
   const resetFlag = reset === undefined ? 0 : hasReset;
   const generationFlag = generation === undefined ? 0 : hasGeneration;
   sink.u8(resetFlag | generationFlag | (hardState === undefined ? 0 : hasHardState));
@@ -201,20 +201,20 @@ function encodeAppend(record: AppendRecord, sink: ByteSink): void {
   if (reset !== undefined) {
     sink.u64(reset.index);
     sink.u64(reset.term);
-    putMembershipAt(reset.membership, sink);
+    encodeMembershipAt(reset.membership, sink);
   }
-  if (hardState !== undefined) putHardState(hardState, sink);
-  putEntries(record.entries, sink);
+  if (hardState !== undefined) encodeHardState(hardState, sink);
+  encodeEntries(record.entries, sink);
 }
 
 function decodeAppend(source: ByteSource): AppendRecord {
-  const owner = takeOwner(source);
+  const owner = decodeOwner(source);
   const flags = source.u8();
   if ((flags & ~knownFlags) !== 0) throw new RangeError(`unknown flags ${flags} of an append`);
   const generation = (flags & hasGeneration) === 0 ? undefined : source.u64();
-  const reset = (flags & hasReset) === 0 ? undefined : takeSnapshotMeta(source);
-  const hardState = (flags & hasHardState) === 0 ? undefined : takeHardState(source);
-  const entries = takeEntries(source);
+  const reset = (flags & hasReset) === 0 ? undefined : decodeSnapshotMeta(source);
+  const hardState = (flags & hasHardState) === 0 ? undefined : decodeHardState(source);
+  const entries = decodeEntries(source);
   return { kind: 'append', ...owner, generation, reset, hardState, entries };
 }
 
@@ -225,23 +225,23 @@ function encodeCheckpoint(record: CheckpointRecord, sink: ByteSink): void {
     sink.u32(floor);
   }
   sink.u32(record.groups.length);
-  for (const group of record.groups) putGroupCheckpoint(group, sink);
+  for (const group of record.groups) encodeGroupCheckpoint(group, sink);
 }
 
 function decodeCheckpoint(source: ByteSource): CheckpointRecord {
-  const removed: RemovedFloor[] = [];
+  const removed: RemovedReplica[] = [];
   for (let left = source.u32(); left > 0; left--) {
     removed.push({ group: groupId(source.u32()), floor: replicaId(source.u32()) });
   }
   const groups: GroupCheckpoint[] = [];
-  for (let left = source.u32(); left > 0; left--) groups.push(takeGroupCheckpoint(source));
+  for (let left = source.u32(); left > 0; left--) groups.push(decodeGroupCheckpoint(source));
   return { kind: 'checkpoint', groups, removed };
 }
 
-function putGroupCheckpoint(group: GroupCheckpoint, sink: ByteSink): void {
-  putOwner(group, sink);
+function encodeGroupCheckpoint(group: GroupCheckpoint, sink: ByteSink): void {
+  encodeOwner(group, sink);
   sink.u64(group.generation);
-  putHardState(group.hardState, sink);
+  encodeHardState(group.hardState, sink);
   sink.u64(group.firstIndex);
   sink.u64(group.lastIndex);
   sink.u64(group.appliedDurable);
@@ -251,13 +251,13 @@ function putGroupCheckpoint(group: GroupCheckpoint, sink: ByteSink): void {
     sink.u64(run.term);
   }
   sink.u32(group.memberships.length);
-  for (const at of group.memberships) putMembershipAt(at, sink);
+  for (const at of group.memberships) encodeMembershipAt(at, sink);
 }
 
-function takeGroupCheckpoint(source: ByteSource): GroupCheckpoint {
-  const owner = takeOwner(source);
+function decodeGroupCheckpoint(source: ByteSource): GroupCheckpoint {
+  const owner = decodeOwner(source);
   const generation = source.u64();
-  const hardState = takeHardState(source);
+  const hardState = decodeHardState(source);
   const firstIndex = source.u64();
   const lastIndex = source.u64();
   const appliedDurable = source.u64();
@@ -266,62 +266,62 @@ function takeGroupCheckpoint(source: ByteSource): GroupCheckpoint {
     termRuns.push({ from: source.u64(), term: source.u64() });
   }
   const memberships: MembershipAt[] = [];
-  for (let left = source.u32(); left > 0; left--) memberships.push(takeMembershipAt(source));
+  for (let left = source.u32(); left > 0; left--) memberships.push(decodeMembershipAt(source));
   const bounds = { firstIndex, lastIndex, appliedDurable };
   return { ...owner, generation, hardState, ...bounds, termRuns, memberships };
 }
 
-interface Owner {
+interface RecordOwner {
   readonly group: GroupId;
   readonly replica: ReplicaId;
 }
 
-function putOwner(owner: Owner, sink: ByteSink): void {
+function encodeOwner(owner: RecordOwner, sink: ByteSink): void {
   sink.u32(owner.group);
   sink.u32(owner.replica);
 }
 
-function takeOwner(source: ByteSource): Owner {
+function decodeOwner(source: ByteSource): RecordOwner {
   return { group: groupId(source.u32()), replica: replicaId(source.u32()) };
 }
 
-function putHardState(hardState: HardState, sink: ByteSink): void {
+function encodeHardState(hardState: HardState, sink: ByteSink): void {
   sink.u64(hardState.term);
   sink.u32(hardState.vote);
   sink.u64(hardState.commit);
 }
 
-function takeHardState(source: ByteSource): HardState {
+function decodeHardState(source: ByteSource): HardState {
   const term = source.u64();
   const vote = source.u32();
   return { term, vote: vote === 0 ? noReplica : replicaId(vote), commit: source.u64() };
 }
 
-function putMembership(membership: Membership, sink: ByteSink): void {
+function encodeSizedMembership(membership: Membership, sink: ByteSink): void {
   const bytes = encodeMembership(membership);
   sink.u32(bytes.length);
   sink.raw(bytes);
 }
 
-function takeMembership(source: ByteSource): Membership {
+function decodeSizedMembership(source: ByteSource): Membership {
   return decodeMembership(source.raw(source.u32()));
 }
 
-function putMembershipAt(at: MembershipAt, sink: ByteSink): void {
+function encodeMembershipAt(at: MembershipAt, sink: ByteSink): void {
   sink.u64(at.index);
-  putMembership(at.membership, sink);
+  encodeSizedMembership(at.membership, sink);
 }
 
-function takeMembershipAt(source: ByteSource): MembershipAt {
-  return { index: source.u64(), membership: takeMembership(source) };
+function decodeMembershipAt(source: ByteSource): MembershipAt {
+  return { index: source.u64(), membership: decodeSizedMembership(source) };
 }
 
-function takeSnapshotMeta(source: ByteSource): SnapshotMeta {
-  return { index: source.u64(), term: source.u64(), membership: takeMembershipAt(source) };
+function decodeSnapshotMeta(source: ByteSource): SnapshotMeta {
+  return { index: source.u64(), term: source.u64(), membership: decodeMembershipAt(source) };
 }
 
 /** Encodes consecutive entries. Only the index of the first one is stored. */
-function putEntries(entries: readonly Entry[], sink: ByteSink): void {
+function encodeEntries(entries: readonly Entry[], sink: ByteSink): void {
   const first = entries[0]?.index ?? 0;
   sink.u32(entries.length);
   sink.u64(first);
@@ -335,19 +335,19 @@ function putEntries(entries: readonly Entry[], sink: ByteSink): void {
   }
 }
 
-function takeEntries(source: ByteSource): readonly Entry[] {
+function decodeEntries(source: ByteSource): readonly Entry[] {
   const count = source.u32();
   const first = source.u64();
   const entries: Entry[] = [];
   for (let i = 0; i < count; i++) {
     const term = source.u64();
-    const kind = entryKind(source.u8());
+    const kind = toEntryKind(source.u8());
     entries.push({ index: first + i, term, kind, data: source.raw(source.u32()) });
   }
   return entries;
 }
 
-function entryKind(value: number): EntryKind {
+function toEntryKind(value: number): EntryKind {
   switch (value) {
     case EntryKind.noop:
     case EntryKind.command:

@@ -17,7 +17,7 @@ import { decodeRecord, encodeRecord } from './record.js';
 import type { LogRecord } from './record.js';
 import { scanSegment } from './scan.js';
 import type { SegmentScan } from './scan.js';
-import { createSegment, segmentIdOf, segmentName } from './segment.js';
+import { createSegment, parseSegmentId, segmentName } from './segment.js';
 import type { Segment } from './segment.js';
 import { SegmentSet } from './segment-set.js';
 import type { RaftLogOptions } from './types.js';
@@ -39,7 +39,7 @@ export async function recoverLog(
   try {
     return await recovery.run(mustExist);
   } catch (error) {
-    await recovery.abandon();
+    await recovery.closeFiles();
     throw error;
   }
 }
@@ -67,28 +67,32 @@ class Recovery {
   }
 
   async run(mustExist: boolean): Promise<RecoveredLog> {
-    const ids = await this.segmentIds();
+    const ids = await this.listSegmentIds();
     for (const id of ids) await this.replaySegment(id, id === ids.at(-1));
     if (mustExist && this.opened.length === 0)
-      throw this.damage(1, 0, 'the log is missing, though this node has run: is its disk mounted?');
-    this.proveComplete();
+      throw this.createDamageError(
+        1,
+        0,
+        'the log is missing, though this node has run: is its disk mounted?',
+      );
+    this.checkAllEntriesFound();
     await this.repair();
-    if (this.opened.length === 0) this.opened.push(await this.createFirst());
+    if (this.opened.length === 0) this.opened.push(await this.createFirstSegment());
     const segments = new SegmentSet(this.disk, this.directory, this.opened);
     return { segments, state: this.state, writeNumber: this.writeNumber };
   }
 
-  async abandon(): Promise<void> {
+  async closeFiles(): Promise<void> {
     for (const segment of this.opened) await segment.file.close();
     await this.unfinished?.file.close();
   }
 
-  private async segmentIds(): Promise<readonly number[]> {
+  private async listSegmentIds(): Promise<readonly number[]> {
     const names = await this.disk.list(this.directory);
-    const ids = names.flatMap((name) => segmentIdOf(name) ?? []).sort((a, b) => a - b);
+    const ids = names.flatMap((name) => parseSegmentId(name) ?? []).sort((a, b) => a - b);
     ids.forEach((id, i) => {
       const expected = (ids[0] ?? 0) + i;
-      if (id !== expected) throw this.damage(expected, 0, 'this segment is missing');
+      if (id !== expected) throw this.createDamageError(expected, 0, 'this segment is missing');
     });
     return ids;
   }
@@ -100,9 +104,10 @@ class Recovery {
     this.opened.push(segment);
     const bytes = await file.read(0, await file.size());
     const scan = this.scan(bytes, id);
-    this.refuseDamage(scan, id, isLast);
+    this.throwIfCorrupt(scan, id, isLast);
     if (scan.validEnd === 0) {
-      if (id > 1 && this.opened.length === 1) throw this.damage(id - 1, 0, 'it is missing');
+      if (id > 1 && this.opened.length === 1)
+        throw this.createDamageError(id - 1, 0, 'it is missing');
       this.unfinished = this.opened.pop();
       return;
     }
@@ -118,41 +123,41 @@ class Recovery {
     try {
       return scanSegment(bytes, id);
     } catch (error) {
-      throw this.damage(id, 0, error);
+      throw this.createDamageError(id, 0, error);
     }
   }
 
   /** Throws if the scan found corruption. Only a torn last write in the last segment is tolerated (D11). */
-  private refuseDamage(scan: SegmentScan, id: number, isLast: boolean): void {
+  private throwIfCorrupt(scan: SegmentScan, id: number, isLast: boolean): void {
     if (scan.problem === undefined) return;
     const { offset, reason, laterFrame } = scan.problem;
     if (laterFrame !== undefined) {
       const later = `a valid frame of a later write stands at ${laterFrame}`;
-      throw this.damage(id, offset, `${reason}, and ${later}`);
+      throw this.createDamageError(id, offset, `${reason}, and ${later}`);
     }
-    if (!isLast) throw this.damage(id, offset, `${reason}, in a sealed segment`);
+    if (!isLast) throw this.createDamageError(id, offset, `${reason}, in a sealed segment`);
   }
 
   private replayFrame(frame: Frame, id: number): void {
     const { offset, length } = frame;
     try {
-      this.followWrite(frame);
+      this.checkWriteSequence(frame);
       const record = decodeRecord(frame.kind, frame.payload);
-      if (frame.writeStart === 0) this.followCheckpoint(record, frame.payload);
+      if (frame.writeStart === 0) this.replayCheckpoint(record, frame.payload);
       else this.state.apply(record, { segment: id, offset, length });
     } catch (error) {
-      throw this.damage(id, offset, error);
+      throw this.createDamageError(id, offset, error);
     }
   }
 
   /** Checks that the frame continues the current write or starts the next one in sequence. */
-  private followWrite({ offset, writeStart, writeNumber }: Frame): void {
+  private checkWriteSequence({ offset, writeStart, writeNumber }: Frame): void {
     const isNext = writeNumber === this.writeNumber + 1;
     const begins = writeStart === offset || writeStart === 0;
-    const goesOn = writeNumber === this.writeNumber && writeStart === this.writeStart;
+    const continuesWrite = writeNumber === this.writeNumber && writeStart === this.writeStart;
     const isOldest = this.writeNumber === 0 && writeStart === 0;
     assert(
-      isOldest || goesOn || (isNext && begins),
+      isOldest || continuesWrite || (isNext && begins),
       `write ${writeNumber} (from ${writeStart}) after write ${this.writeNumber}`,
     );
     this.writeNumber = writeNumber;
@@ -160,7 +165,7 @@ class Recovery {
   }
 
   /** Loads the checkpoint of the oldest segment. Each later checkpoint must equal the replayed state. */
-  private followCheckpoint(record: LogRecord, payload: Buffer): void {
+  private replayCheckpoint(record: LogRecord, payload: Buffer): void {
     assert(record.kind === 'checkpoint', 'a segment begins with a checkpoint');
     if (this.opened.length === 1) {
       this.state.load(record);
@@ -173,17 +178,21 @@ class Recovery {
   }
 
   /** Checks that every entry of every group was found in some segment. */
-  private proveComplete(): void {
+  private checkAllEntriesFound(): void {
     for (const { group, firstIndex, lastIndex, runs } of this.state.allGroups()) {
       for (let i = 0; i < runs.length; i++) {
         if (runs.segmentAt(i) !== droppedSegment) continue;
-        const last = i + 1 < runs.length ? runs.fromAt(i + 1) - 1 : lastIndex;
-        const missing = `entries [${runs.fromAt(i)}, ${last}] of group ${group}`;
+        const last = i + 1 < runs.length ? runs.firstIndexAt(i + 1) - 1 : lastIndex;
+        const missing = `entries [${runs.firstIndexAt(i)}, ${last}] of group ${group}`;
         const log = `its log is [${firstIndex}, ${lastIndex}]`;
         const oldest = this.opened[0]?.id ?? 1;
-        throw this.damage(oldest, 0, `${missing} are in no segment from here on; ${log}`);
+        throw this.createDamageError(
+          oldest,
+          0,
+          `${missing} are in no segment from here on; ${log}`,
+        );
       }
-      const begins = runs.length === 0 ? lastIndex + 1 : runs.fromAt(0);
+      const begins = runs.length === 0 ? lastIndex + 1 : runs.firstIndexAt(0);
       assert(begins === firstIndex, `group ${group} begins at ${begins}, not ${firstIndex}`);
     }
   }
@@ -207,7 +216,7 @@ class Recovery {
     await this.disk.syncDirectory(this.directory);
   }
 
-  private createFirst(): Promise<Segment> {
+  private createFirstSegment(): Promise<Segment> {
     this.writeNumber = 1;
     const checkpoint = this.state.checkpoint();
     return createSegment(
@@ -216,10 +225,10 @@ class Recovery {
     );
   }
 
-  private damage(id: number, offset: number, why: unknown): RaftLogDamaged {
-    if (why instanceof RaftLogDamaged) return why;
+  private createDamageError(id: number, offset: number, cause: unknown): RaftLogDamaged {
+    if (cause instanceof RaftLogDamaged) return cause;
     const file = join(this.directory, segmentName(id));
-    const reason = why instanceof Error ? why.message : String(why);
-    return new RaftLogDamaged({ file, offset, reason, cause: why });
+    const reason = cause instanceof Error ? cause.message : String(cause);
+    return new RaftLogDamaged({ file, offset, reason, cause });
   }
 }

@@ -8,8 +8,8 @@
  */
 import assert from 'node:assert/strict';
 import type { Entry, GroupId, LogIndex, ReplicaId } from '../../raft/index.js';
-import { entriesIn } from './entry-reader.js';
-import type { FramePlace } from './frame-runs.js';
+import { decodeFrameEntries } from './entry-reader.js';
+import type { FrameLocation } from './frame-runs.js';
 import type { LogState } from './log-state.js';
 import { entryBytes } from './record.js';
 import type { RelocationRecord } from './record.js';
@@ -18,14 +18,14 @@ import type { SegmentSet } from './segment-set.js';
 import type { LogWriter } from './writer.js';
 
 /** The amount relocated in one write. Appends may have to wait for it, for about 2 ms. */
-const pieceBytesMax = 1_048_576;
+const chunkBytesMax = 1_048_576;
 
 /** A live frame of the segment being emptied. */
 interface LiveFrame {
   readonly group: GroupId;
   readonly replica: ReplicaId;
   readonly from: LogIndex;
-  readonly place: FramePlace;
+  readonly location: FrameLocation;
 }
 
 type ReadFrame = LiveFrame & { readonly entries: readonly Entry[] };
@@ -38,18 +38,18 @@ const manySegments = 16;
  * bytes are dead. The second condition prevents endless copying. At most one byte is copied per three freed,
  * or per one freed when there are many segments.
  */
-export function relocationDue(
+export function shouldRelocate(
   segments: SegmentSet,
   state: LogState,
   heldSegmentsMax: number,
 ): boolean {
   const held = segments.length - 1;
   const factor = held > manySegments ? 2 : 4;
-  return held > heldSegmentsMax && segments.bytes >= factor * state.use.bytes;
+  return held > heldSegmentsMax && segments.bytes >= factor * state.usage.bytes;
 }
 
 /** Relocates all live entries out of `oldest`. Rejects if the log fails. */
-export async function emptySegment(
+export async function relocateSegment(
   oldest: Segment,
   log: {
     readonly segments: SegmentSet;
@@ -58,48 +58,55 @@ export async function emptySegment(
   },
 ): Promise<void> {
   const { segments, state, writer } = log;
-  for (const piece of piecesOf(liveFrames(state, oldest.id))) {
-    const still = piece.filter((frame) => isLive(state, frame));
-    const frames = await segments.readFrames(still.map(({ place }) => place));
-    const read = still.map((frame, i) => ({
+  for (const chunk of splitIntoChunks(findLiveFrames(state, oldest.id))) {
+    const stillLive = chunk.filter((frame) => isLive(state, frame));
+    const frames = await segments.readFrames(stillLive.map(({ location }) => location));
+    const read = stillLive.map((frame, i) => ({
       ...frame,
-      entries: entriesIn(frames[i], { file: oldest.path, place: frame.place, owner: frame }),
+      entries: decodeFrameEntries(frames[i], {
+        file: oldest.path,
+        location: frame.location,
+        owner: frame,
+      }),
     }));
     await new Promise<void>((resolve, reject) => {
-      const records = (): readonly RelocationRecord[] => relocationOf(state, read);
+      const records = (): readonly RelocationRecord[] => buildRelocationRecords(state, read);
       writer.enqueueFirst({ records, onDurable: resolve, onLost: reject });
     });
   }
-  assert(state.use.of(oldest.id) === 0, `segment ${oldest.id} is still used after its relocation`);
+  assert(
+    state.usage.liveBytes(oldest.id) === 0,
+    `segment ${oldest.id} is still used after its relocation`,
+  );
 }
 
-function liveFrames(state: LogState, segment: number): readonly LiveFrame[] {
+function findLiveFrames(state: LogState, segment: number): readonly LiveFrame[] {
   const live: LiveFrame[] = [];
   for (const { group, replica, runs } of state.allGroups()) {
     for (let i = 0; i < runs.length; i++) {
       if (runs.segmentAt(i) !== segment) continue;
-      live.push({ group, replica, from: runs.fromAt(i), place: runs.placeAt(i) });
+      live.push({ group, replica, from: runs.firstIndexAt(i), location: runs.locationAt(i) });
     }
   }
   return live;
 }
 
-function piecesOf(frames: readonly LiveFrame[]): readonly (readonly LiveFrame[])[] {
-  const pieces: LiveFrame[][] = [];
+function splitIntoChunks(frames: readonly LiveFrame[]): readonly (readonly LiveFrame[])[] {
+  const chunks: LiveFrame[][] = [];
   let bytes = Infinity;
   for (const frame of frames) {
-    if (bytes + frame.place.length > pieceBytesMax) {
-      pieces.push([]);
+    if (bytes + frame.location.length > chunkBytesMax) {
+      chunks.push([]);
       bytes = 0;
     }
-    pieces.at(-1)?.push(frame);
-    bytes += frame.place.length;
+    chunks.at(-1)?.push(frame);
+    bytes += frame.location.length;
   }
-  return pieces;
+  return chunks;
 }
 
 /** Returns the range of entries that are still read from this frame, or undefined if there are none. */
-function liveRange(
+function findLiveRange(
   state: LogState,
   frame: LiveFrame,
 ): { readonly from: LogIndex; readonly last: LogIndex } | undefined {
@@ -109,28 +116,31 @@ function liveRange(
   const { runs } = index;
   const i = from > index.lastIndex ? -1 : runs.find(from);
   if (i < 0) return undefined;
-  const { segment, offset } = runs.placeAt(i);
-  if (segment !== frame.place.segment || offset !== frame.place.offset) return undefined;
-  return { from, last: i + 1 < runs.length ? runs.fromAt(i + 1) - 1 : index.lastIndex };
+  const { segment, offset } = runs.locationAt(i);
+  if (segment !== frame.location.segment || offset !== frame.location.offset) return undefined;
+  return { from, last: i + 1 < runs.length ? runs.firstIndexAt(i + 1) - 1 : index.lastIndex };
 }
 
 function isLive(state: LogState, frame: LiveFrame): boolean {
-  return liveRange(state, frame) !== undefined;
+  return findLiveRange(state, frame) !== undefined;
 }
 
 /** Builds relocation records for the entries that are still live, merging adjacent frames of one group. */
-function relocationOf(state: LogState, frames: readonly ReadFrame[]): readonly RelocationRecord[] {
+function buildRelocationRecords(
+  state: LogState,
+  frames: readonly ReadFrame[],
+): readonly RelocationRecord[] {
   const records: { group: GroupId; replica: ReplicaId; entries: Entry[] }[] = [];
   let bytes = 0;
   for (const frame of frames) {
-    const range = liveRange(state, frame);
+    const range = findLiveRange(state, frame);
     if (range === undefined) continue;
     const { group, replica } = frame;
     const entries = frame.entries.filter((e) => e.index >= range.from && e.index <= range.last);
     const added = entries.reduce((sum, entry) => sum + entryBytes(entry), 0);
     const last = records.at(-1);
     const joins = last?.group === group && last.entries.at(-1)?.index === range.from - 1;
-    if (joins && bytes + added <= joinedBytesMax) {
+    if (joins && bytes + added <= mergedBytesMax) {
       last.entries.push(...entries);
       bytes += added;
     } else {
@@ -142,4 +152,4 @@ function relocationOf(state: LogState, frames: readonly ReadFrame[]): readonly R
 }
 
 /** The size limit of a merged frame. Reading one entry verifies its whole frame, so frames stay small. */
-const joinedBytesMax = 65_536;
+const mergedBytesMax = 65_536;

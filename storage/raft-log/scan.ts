@@ -4,7 +4,7 @@
  */
 import { findLaterWrite, readFrame } from './frame.js';
 import type { Frame } from './frame.js';
-import { headerProblem, segmentHeaderBytes, segmentSeed } from './segment.js';
+import { findHeaderProblem, segmentHeaderBytes, segmentSeed } from './segment.js';
 
 export interface SegmentScan {
   /** The frames up to the first bad one. */
@@ -26,7 +26,7 @@ export interface ScanProblem {
 export function scanSegment(bytes: Buffer, id: number): SegmentScan {
   const seed = segmentSeed(id);
   const frames: Frame[] = [];
-  let problem = headerProblem(bytes, id);
+  let problem = findHeaderProblem(bytes, id);
   let end = problem === undefined ? segmentHeaderBytes : 0;
   while (problem === undefined && (end < bytes.length || frames.length === 0)) {
     const frame = readFrame(bytes, { offset: end, base: 0, seed });

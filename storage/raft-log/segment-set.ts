@@ -8,10 +8,10 @@ import type { Disk } from './disk.js';
 import { RaftLogDamaged } from './failure.js';
 import { frameHeaderBytes, readFrame } from './frame.js';
 import type { Frame } from './frame.js';
-import type { FramePlace } from './frame-runs.js';
+import type { FrameLocation } from './frame-runs.js';
 import { segmentName, segmentSeed } from './segment.js';
 import type { Segment } from './segment.js';
-import type { SegmentUse } from './segment-use.js';
+import type { SegmentUsage } from './segment-use.js';
 
 /** Nearby frames are read together up to this size, which is cheaper than another thread-pool call. */
 const spanBytesMax = 262_144;
@@ -35,7 +35,7 @@ export class SegmentSet {
   }
 
   /** Returns the path of a segment, even if it has been deleted. */
-  pathOf(id: number): string {
+  getPath(id: number): string {
     return join(this.directory, segmentName(id));
   }
 
@@ -63,15 +63,15 @@ export class SegmentSet {
    * Deletes the sealed segments without live entries, oldest first. Each deletion is synced before the next,
    * so that a power failure cannot leave a gap in the sequence.
    */
-  async dropUnused(use: SegmentUse): Promise<void> {
+  async dropUnused(usage: SegmentUsage): Promise<void> {
     for (;;) {
       const oldest = this.oldestSealed;
-      if (oldest === undefined || use.of(oldest.id) > 0) return;
+      if (oldest === undefined || usage.liveBytes(oldest.id) > 0) return;
       this.segments.shift();
       await this.disk.remove(oldest.path);
       await this.disk.syncDirectory(this.directory);
       oldest.closing = true;
-      await closeUnread(oldest);
+      await closeIfIdle(oldest);
     }
   }
 
@@ -79,8 +79,11 @@ export class SegmentSet {
    * Reads and verifies the frames at `locations`. Throws RaftLogDamaged on a checksum mismatch. The frames
    * must be live at the time of the call, but their segments may be deleted during the read.
    */
-  async readFrames(places: readonly FramePlace[]): Promise<readonly Frame[]> {
-    const spans = spansOf(places).map((span) => ({ span, segment: this.segmentOf(span) }));
+  async readFrames(locations: readonly FrameLocation[]): Promise<readonly Frame[]> {
+    const spans = mergeIntoSpans(locations).map((span) => ({
+      span,
+      segment: this.findSegment(span),
+    }));
     for (const { segment } of spans) segment.readers++;
     try {
       const frames: Frame[] = [];
@@ -89,7 +92,7 @@ export class SegmentSet {
     } finally {
       for (const { segment } of spans) {
         segment.readers--;
-        await closeUnread(segment);
+        await closeIfIdle(segment);
       }
     }
   }
@@ -98,11 +101,11 @@ export class SegmentSet {
   async close(): Promise<void> {
     for (const segment of this.segments) {
       segment.closing = true;
-      await closeUnread(segment);
+      await closeIfIdle(segment);
     }
   }
 
-  private segmentOf(span: Span): Segment {
+  private findSegment(span: Span): Segment {
     const segment = this.segments[span.segment - (this.segments[0]?.id ?? 0)];
     assert(segment?.id === span.segment, `no segment ${span.segment}`);
     return segment;
@@ -116,26 +119,26 @@ interface Span {
   end: number;
   /** The size of the requested frames. The rest of the span belongs to other groups. */
   wantedBytes: number;
-  readonly places: FramePlace[];
+  readonly locations: FrameLocation[];
 }
 
-async function closeUnread(segment: Segment): Promise<void> {
+async function closeIfIdle(segment: Segment): Promise<void> {
   if (segment.closing && segment.readers === 0) await segment.file.close();
 }
 
-function spansOf(places: readonly FramePlace[]): readonly Span[] {
+function mergeIntoSpans(locations: readonly FrameLocation[]): readonly Span[] {
   const spans: Span[] = [];
-  for (const place of places) {
-    const { segment, offset, length } = place;
+  for (const location of locations) {
+    const { segment, offset, length } = location;
     const last = spans.at(-1);
     const end = offset + length;
     const joins = last?.segment === segment && offset >= last.end;
     if (joins && end - last.start <= spanBytesMax) {
       last.end = end;
       last.wantedBytes += length;
-      last.places.push(place);
+      last.locations.push(location);
     } else {
-      spans.push({ segment, start: offset, end, wantedBytes: length, places: [place] });
+      spans.push({ segment, start: offset, end, wantedBytes: length, locations: [location] });
     }
   }
   return spans;
@@ -146,7 +149,7 @@ async function readSpan(segment: Segment, span: Span): Promise<readonly Frame[]>
   const seed = segmentSeed(segment.id);
   // If the span is mostly frames of other groups, copy the payloads so that they do not retain its buffer.
   const sparse = 2 * span.wantedBytes < bytes.length;
-  return span.places.map(({ offset, length }) => {
+  return span.locations.map(({ offset, length }) => {
     const frame = readFrame(bytes, { offset, base: span.start, seed });
     if (typeof frame === 'string' || frame.length !== length || length < frameHeaderBytes) {
       const reason = typeof frame === 'string' ? frame : `a frame of ${frame.length} bytes`;

@@ -39,7 +39,7 @@ export function segmentName(id: number): string {
 }
 
 /** Returns the segment id in a file name, or undefined for other files. */
-export function segmentIdOf(name: string): number | undefined {
+export function parseSegmentId(name: string): number | undefined {
   const digits = namePattern.exec(name)?.[1];
   return digits === undefined ? undefined : Number(digits);
 }
@@ -60,7 +60,7 @@ export function encodeSegmentHeader(id: number): Buffer {
  * Returns why the segment header is invalid, or undefined if it is valid. Throws for a valid header of
  * another version or another segment, because a renamed or copied file is not a torn write.
  */
-export function headerProblem(bytes: Buffer, id: number): string | undefined {
+export function findHeaderProblem(bytes: Buffer, id: number): string | undefined {
   if (bytes.length < segmentHeaderBytes) return `${bytes.length} bytes are no segment header`;
   if (!bytes.subarray(0, magic.length).equals(magic)) return 'not a Raft log segment';
   const checksum = crc32(bytes.subarray(0, checksumAt));
@@ -79,7 +79,7 @@ export function headerProblem(bytes: Buffer, id: number): string | undefined {
  * before any write in it can be acknowledged.
  */
 export async function createSegment(
-  place: { readonly disk: Disk; readonly directory: string },
+  target: { readonly disk: Disk; readonly directory: string },
   content: {
     readonly id: number;
     readonly writeNumber: number;
@@ -93,11 +93,11 @@ export async function createSegment(
   encodeRecord(checkpoint, sink);
   const write = { seed: segmentSeed(id), writeStart: 0, writeNumber };
   endFrame(sink, { start, offset: start, kind: RecordKind.checkpoint }, write);
-  const path = join(place.directory, segmentName(id));
-  const file = await place.disk.create(path);
+  const path = join(target.directory, segmentName(id));
+  const file = await target.disk.create(path);
   await file.writeDurably(sink.written(), 0);
   // Without this a power cut could lose the whole file, and every entry acknowledged in it.
-  await place.disk.syncDirectory(place.directory);
+  await target.disk.syncDirectory(target.directory);
   return { id, path, file, size: sink.length, readers: 0, closing: false };
 }
 

@@ -16,9 +16,9 @@ import { createSegment, segmentSeed } from './segment.js';
 import type { SegmentSet } from './segment-set.js';
 
 /** The approximate size limit of one batch, which bounds how long later appends wait. */
-const turnBytesMax = 4_194_304;
+const batchBytesMax = 4_194_304;
 /** Preallocation pays off only if it covers at least this many writes of the current size. */
-const writesAheadMin = 8;
+const preallocatedWritesMin = 8;
 
 /** A queued write, whose records become durable in the same batch. */
 export interface PendingWrite {
@@ -32,7 +32,7 @@ export interface PendingWrite {
 }
 
 /** A write whose records are computed from the durable state only when its batch starts. */
-export interface LateWrite {
+export interface DeferredWrite {
   readonly records: () => readonly LogRecord[];
   readonly onDurable: () => void;
   readonly onLost: (error: Error) => void;
@@ -48,7 +48,7 @@ export interface WriterOptions {
   /** Schedules the write loop to start after the current synchronous code. */
   readonly schedule: (run: () => void) => void;
   /** Called after each batch has become durable. */
-  readonly onTurn: () => void;
+  readonly onBatchDurable: () => void;
   readonly onWrite?: ((bytes: number) => () => void) | undefined;
   /** Called on the first failure. Nothing is written or acknowledged afterwards. */
   readonly onFailure: (cause: unknown) => Error;
@@ -62,7 +62,7 @@ export class LogWriter {
   private readonly options: WriterOptions;
   private readonly sink = new ByteSink(65_536);
   private queue: PendingWrite[] = [];
-  private first: LateWrite | undefined;
+  private priorityWrite: DeferredWrite | undefined;
   private writeNumber: number;
   /** The end of the preallocated zeros in the active segment. None are left once the frames reach it. */
   private zerosEnd = 0;
@@ -80,18 +80,18 @@ export class LogWriter {
       return;
     }
     this.queue.push(write);
-    this.wake();
+    this.startLoop();
   }
 
   /** Queues a write ahead of all others. Only one such write may be pending. */
-  enqueueFirst(write: LateWrite): void {
-    assert(this.first === undefined, 'one relocation at a time');
+  enqueueFirst(write: DeferredWrite): void {
+    assert(this.priorityWrite === undefined, 'one relocation at a time');
     if (this.failure !== undefined) {
       write.onLost(this.failure);
       return;
     }
-    this.first = write;
-    this.wake();
+    this.priorityWrite = write;
+    this.startLoop();
   }
 
   /** Fails the log permanently. Returns false if it had already failed. */
@@ -101,8 +101,8 @@ export class LogWriter {
     this.failure = failure;
     const lost = this.queue;
     this.queue = [];
-    this.first?.onLost(failure);
-    this.first = undefined;
+    this.priorityWrite?.onLost(failure);
+    this.priorityWrite = undefined;
     for (const write of lost) write.onLost?.(failure);
     return true;
   }
@@ -115,7 +115,7 @@ export class LogWriter {
     await file.truncateDurably(size).catch((error: unknown) => this.fail(error));
   }
 
-  private wake(): void {
+  private startLoop(): void {
     if (this.loop !== undefined) return;
     this.loop = new Promise((resolve) => {
       this.options.schedule(() => {
@@ -127,8 +127,11 @@ export class LogWriter {
   /** Writes batches until the queue is empty. Never rejects. */
   private async run(): Promise<void> {
     try {
-      while (this.failure === undefined && (this.queue.length > 0 || this.first !== undefined)) {
-        await this.turn();
+      while (
+        this.failure === undefined &&
+        (this.queue.length > 0 || this.priorityWrite !== undefined)
+      ) {
+        await this.writeNextBatch();
       }
     } catch (error) {
       this.fail(error);
@@ -137,11 +140,11 @@ export class LogWriter {
     this.loop = undefined;
   }
 
-  private async turn(): Promise<void> {
-    if (this.options.segments.active.size >= this.options.segmentBytes) await this.roll();
-    const first = this.takeFirst();
+  private async writeNextBatch(): Promise<void> {
+    if (this.options.segments.active.size >= this.options.segmentBytes) await this.rotateSegment();
+    const priorityWrite = this.takePriorityWrite();
     const writes = this.takeQueued();
-    const all = first === undefined ? writes : [first, ...writes];
+    const all = priorityWrite === undefined ? writes : [priorityWrite, ...writes];
     try {
       await this.writeAll(all);
     } catch (error) {
@@ -155,21 +158,21 @@ export class LogWriter {
       return;
     }
     for (const write of all) write.onDurable();
-    this.options.onTurn();
+    this.options.onBatchDurable();
   }
 
-  private takeFirst(): PendingWrite | undefined {
-    const { first } = this;
-    if (first === undefined) return undefined;
-    const records = first.records();
-    this.first = undefined;
-    return { records, bytes: 0, onDurable: first.onDurable, onLost: first.onLost };
+  private takePriorityWrite(): PendingWrite | undefined {
+    const { priorityWrite } = this;
+    if (priorityWrite === undefined) return undefined;
+    const records = priorityWrite.records();
+    this.priorityWrite = undefined;
+    return { records, bytes: 0, onDurable: priorityWrite.onDurable, onLost: priorityWrite.onLost };
   }
 
   private takeQueued(): readonly PendingWrite[] {
     const { queue } = this;
     let count = 0;
-    for (let bytes = 0; count < queue.length && bytes < turnBytesMax; count++) {
+    for (let bytes = 0; count < queue.length && bytes < batchBytesMax; count++) {
       bytes += queue[count]?.bytes ?? 0;
     }
     this.queue = queue.slice(count);
@@ -188,7 +191,7 @@ export class LogWriter {
     };
     const records: LogRecord[] = [];
     const offsets: number[] = [];
-    this.sink.clear(turnBytesMax);
+    this.sink.clear(batchBytesMax);
     for (const { records: added } of writes) {
       for (const record of added) {
         const start = beginFrame(this.sink);
@@ -201,11 +204,11 @@ export class LogWriter {
     }
     if (records.length === 0) return;
     const bytes = this.sink.length;
-    this.addZeros(writeStart + bytes);
+    this.preallocateZeros(writeStart + bytes);
     const durable = this.options.onWrite?.(bytes);
     await active.file.writeDurably(this.sink.written(), writeStart);
     durable?.();
-    this.wrote(bytes);
+    this.countWrite(bytes);
     active.size = writeStart + bytes;
     offsets.push(active.size);
     for (let i = 0; i < records.length; i++) {
@@ -221,15 +224,15 @@ export class LogWriter {
    * file size nor its block map, and take half as long. Recovery truncates zeros like a torn write, which it
    * allows only in the last segment, so they never extend beyond `segmentBytes`.
    */
-  private addZeros(end: number): void {
+  private preallocateZeros(end: number): void {
     const { aheadBytesMax, segmentBytes } = this.options;
     const zeros = Math.min(aheadBytesMax, segmentBytes - end, Math.floor(end / 2));
-    if (end <= this.zerosEnd || zeros < writesAheadMin * this.sink.length) return;
+    if (end <= this.zerosEnd || zeros < preallocatedWritesMin * this.sink.length) return;
     this.sink.zeros(zeros);
     this.zerosEnd = end + zeros;
   }
 
-  private async roll(): Promise<void> {
+  private async rotateSegment(): Promise<void> {
     const { segments, state } = this.options;
     const next = await createSegment(segments, {
       id: segments.active.id + 1,
@@ -238,10 +241,10 @@ export class LogWriter {
     });
     segments.add(next);
     this.zerosEnd = 0;
-    this.wrote(next.size);
+    this.countWrite(next.size);
   }
 
-  private wrote(bytes: number): void {
+  private countWrite(bytes: number): void {
     this.writeNumber++;
     this.syncs++;
     this.writtenBytes += bytes;

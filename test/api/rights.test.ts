@@ -140,11 +140,11 @@ for (const kind of endpointKinds)
       // Behind it on the same connection: its headers have arrived.
       await new RawCall(session, rpc.status.path, body, bearer('boss')).closed;
       state.rights = { ...rights, tokens: [] };
-      control.follow();
+      control.reload();
       for (const call of late) call.end(body);
       await Promise.all(late.map(({ closed }) => closed));
       state.rights = rights;
-      control.follow();
+      control.reload();
       session.destroy();
       await port.close();
       const statuses = late.map(({ status }) => status);

@@ -53,7 +53,7 @@ describe('taking connections with TLS', () => {
     });
     const options = { credentials, mode: 'require', nodeName: 'node.quorate' } as const;
     ports = new TlsPorts({ ...options, clock, log: silentLog });
-    front = ports.inFrontOf(echo, { sockets: {}, callers });
+    front = ports.createListener(echo, { sockets: {}, callers });
     front.listen(0, '127.0.0.1');
     await once(front, 'listening');
   }
@@ -118,7 +118,7 @@ describe('taking connections with TLS', () => {
     await listen('nodes');
     const closed = once(dial().resume(), 'close');
     await until(() => taken.length === 1);
-    clock.wallOffsetMs = credentials.endsMs - 1001;
+    clock.wallOffsetMs = credentials.expiresAtMs - 1001;
     clock.jump(1000);
     assert.equal(taken[0]?.destroyed, false);
     clock.jump(1000);

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { Caller, type Access } from '../../src/auth/access.js';
+import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import type { Identity } from '../../src/auth/identity.js';
-import { Prefixes } from '../../src/auth/prefixes.js';
-import { noRights, type Rights } from '../../src/auth/rights.js';
+import { PrefixSet } from '../../src/auth/prefixes.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
 import type { KvError } from '../../src/errors.js';
 import { toKvError } from '../../src/wire/status.js';
 import { rightsOf, TestControl, tokenOf } from './some-rights.js';
@@ -28,7 +28,7 @@ describe('a set of prefixes', () => {
           (prefix) =>
             key('').equals(Buffer.from(prefix)) || Buffer.from(name).indexOf(prefix) === 0,
         );
-        expect(new Prefixes(prefixes).cover(name)).to.equal(begins);
+        expect(new PrefixSet(prefixes).covers(name)).to.equal(begins);
       }),
     );
   });
@@ -41,7 +41,7 @@ describe('access control', () => {
     boss: { operate: true },
   };
 
-  const accessOf = (user: string): Access => {
+  const accessOf = (user: string): UserPermissions => {
     const access = new Caller(new TestControl({ rights: rightsOf(users) }), noOne).access(
       tokenOf(user),
     );
@@ -51,10 +51,10 @@ describe('access control', () => {
 
   it('gives users the rights of their roles, and names a missing one with its remedy', () => {
     const ann = accessOf('ann');
-    ann.needKey('read', key('b/1'));
-    ann.needKey('write', key('a/'));
+    ann.requireKey('read', key('b/1'));
+    ann.requireKey('write', key('a/'));
     const missing = errorOf(() => {
-      ann.needKey('write', key('b/1'));
+      ann.requireKey('write', key('b/1'));
     });
     expect(missing).to.include({ code: 'KV_FORBIDDEN', outcome: 'notApplied' });
     expect(missing.message)
@@ -62,10 +62,10 @@ describe('access control', () => {
       .and.include('--write PREFIX (quorate auth role set;');
     // All keys, and those of which only some are covered.
     for (const prefix of ['', 'a', 'c/']) expect(ann.covers('read', key(prefix))).to.equal(false);
-    accessOf('all').needKey('read', key(''));
-    accessOf('boss').need('operate');
+    accessOf('all').requireKey('read', key(''));
+    accessOf('boss').require('operate');
     for (const right of ['operate', 'backup', 'node'] as const)
-      expect(errorOf(() => accessOf('all').need(right)).code).to.equal('KV_FORBIDDEN');
+      expect(errorOf(() => accessOf('all').require(right)).code).to.equal('KV_FORBIDDEN');
   });
 
   it('knows users by token or certificate, and nodes by certificate alone', () => {
@@ -103,9 +103,9 @@ describe('access control', () => {
     const control = new TestControl(state);
     const caller = new Caller(control, noOne);
     const user = (): string | undefined => caller.access(tokenOf('ann'))?.user;
-    const change = (rights: Rights): void => {
+    const change = (rights: Permissions): void => {
       state.rights = rights;
-      control.follow();
+      control.reload();
     };
     expect(user()).to.equal('ann');
     state.nowMs = 1000;
@@ -137,7 +137,9 @@ describe('access control', () => {
         'KV_UNAVAILABLE',
       );
     expect(new Caller(control, () => ({ kind: 'node' })).access()).to.equal(undefined);
-    expect(new Caller(new TestControl({ rights: noRights }), noOne).access()).to.equal(undefined);
+    expect(new Caller(new TestControl({ rights: emptyPermissions }), noOne).access()).to.equal(
+      undefined,
+    );
   });
 });
 

@@ -33,7 +33,7 @@ describe('credentials', () => {
     copy(other, 'tls.key');
     assert.throws(open, /tls.key is not the key of .*tls.crt: copy both/);
     copy(other, 'tls.crt');
-    assert.equal(typeof open().endsMs, 'number');
+    assert.equal(typeof open().expiresAtMs, 'number');
     truncateSync(join(directory, 'tls.key'), 50);
     assert.throws(open, /tls.key is damaged.*quorate cert/);
     truncateSync(join(directory, 'tls.crt'), 50);
@@ -72,11 +72,11 @@ describe('credentials', () => {
     const clock = new ManualClock();
     const lines: string[] = [];
     const credentials = open();
-    const { context, endsMs } = credentials;
+    const { context, expiresAtMs: endsMs } = credentials;
     let changes = 0;
     credentials.onChange.push(() => changes++);
     let onLine = (): void => undefined;
-    const stop = credentials.follow(clock, (level, _, message) => {
+    const stop = credentials.watch(clock, (level, _, message) => {
       lines.push(`${level} ${message}`);
       onLine();
     });
@@ -95,7 +95,7 @@ describe('credentials', () => {
     clock.jump(10_000);
     await new Promise<void>((resolve) => (onLine = resolve));
     assert.notEqual(credentials.context, context);
-    assert.ok(credentials.endsMs > endsMs);
+    assert.ok(credentials.expiresAtMs > endsMs);
     assert.equal(changes, 1);
     assert.equal(lines[1], 'info new certificate in use');
     stop();
@@ -110,6 +110,6 @@ describe('credentials', () => {
     next.remove();
     assert.throws(open, /not issued/);
     writeFileSync(join(directory, 'ca.crt'), both.join(''));
-    assert.equal(typeof open().endsMs, 'number');
+    assert.equal(typeof open().expiresAtMs, 'number');
   });
 });

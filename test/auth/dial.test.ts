@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { createServer as createPlain, type AddressInfo, type Server, type Socket } from 'node:net';
 import { createSecureContext, createServer, TLSSocket } from 'node:tls';
-import { onceConnected, tlsDial, type TlsDialOptions } from '../../src/auth/dial.js';
+import { onceConnected, createTlsDialer, type TlsDialOptions } from '../../src/auth/dial.js';
 import { Certificates, pemOf } from './certificates.js';
 
 describe('dialling', () => {
@@ -51,7 +51,7 @@ describe('dialling', () => {
 
   it('reaches a node at any address, by the name in its certificate', async () => {
     const address = await listen(withTls(await certificates.node()));
-    const socket = tlsDial(options)(address);
+    const socket = createTlsDialer(options)(address);
     assert.equal(await outcome(socket), 'TLS');
     socket.destroy();
   });
@@ -69,7 +69,7 @@ describe('dialling', () => {
       ] as const;
       for (const [directory, text] of cases) {
         const address = await listen(withTls(directory));
-        const dial = tlsDial({ ...options, mode: 'prefer' });
+        const dial = createTlsDialer({ ...options, mode: 'prefer' });
         assert.match(await outcome(dial(address)), text);
         assert.match(await outcome(dial(address)), text);
       }
@@ -81,7 +81,7 @@ describe('dialling', () => {
   it('dials without TLS after a refusal if it prefers TLS, and with TLS again after that', async () => {
     const plain = refusing();
     const address = await listen(plain);
-    const dial = tlsDial({ ...options, mode: 'prefer' });
+    const dial = createTlsDialer({ ...options, mode: 'prefer' });
     assert.match(await outcome(dial(address)), /disconnected|ECONNRESET/);
     const socket = dial(address);
     assert.equal(await outcome(socket), 'plain');
@@ -97,7 +97,7 @@ describe('dialling', () => {
 
   it('never dials without TLS if it requires TLS', async () => {
     const address = await listen(refusing());
-    const dial = tlsDial(options);
+    const dial = createTlsDialer(options);
     for (let turn = 0; turn < 3; turn++)
       assert.match(await outcome(dial(address)), /disconnected|ECONNRESET/);
   });

@@ -8,7 +8,7 @@ import {
 } from 'node:http2';
 import { Socket, type AddressInfo } from 'node:net';
 import { connect, createServer, type Server, type TLSSocket } from 'node:tls';
-import { identityIn, identityOf, type Identity } from '../../src/auth/identity.js';
+import { parseIdentity, identifyPeer, type Identity } from '../../src/auth/identity.js';
 import { Certificates, pemOf } from './certificates.js';
 
 const node: Identity = { kind: 'node' };
@@ -50,16 +50,16 @@ describe('identity', () => {
     const who = identity?.kind ?? 'nobody';
     it(`a certificate for ${names.join(' and ')} is that of ${who}`, async () => {
       const { cert } = pemOf(await certificates.node(names[0], names.slice(1)));
-      assert.deepEqual(identityIn(new X509Certificate(cert)), identity);
+      assert.deepEqual(parseIdentity(new X509Certificate(cert)), identity);
     });
   }
 
   it('a cluster with a name of its own takes only that for its nodes', async () => {
     const certificate = new X509Certificate(pemOf(await certificates.node('node.orders')).cert);
-    assert.deepEqual(identityIn(certificate, 'node.orders'), node);
-    assert.equal(identityIn(certificate), undefined);
+    assert.deepEqual(parseIdentity(certificate, 'node.orders'), node);
+    assert.equal(parseIdentity(certificate), undefined);
     const wildcard = new X509Certificate(pemOf(await certificates.node('*.orders.example')).cert);
-    assert.equal(identityIn(wildcard, 'node.orders.example'), undefined);
+    assert.equal(parseIdentity(wildcard, 'node.orders.example'), undefined);
   });
 
   /** Connects, and returns what the server makes of that. */
@@ -71,7 +71,7 @@ describe('identity', () => {
     const ticket = once(client.resume(), 'session') as Promise<[Buffer]>;
     const [socket] = await accepted;
     const met = {
-      identity: identityOf(socket),
+      identity: identifyPeer(socket),
       authorized: socket.authorized,
       isResumed: socket.isSessionReused(),
       session: session ?? (await ticket)[0],
@@ -121,12 +121,12 @@ describe('identity', () => {
     });
     const [session] = (await once(http2, 'session')) as [ServerHttp2Session];
     const expiresAtMs = Date.parse(new X509Certificate(own.cert).validTo);
-    assert.deepEqual(identityOf(session.socket), { ...alice, expiresAtMs });
+    assert.deepEqual(identifyPeer(session.socket), { ...alice, expiresAtMs });
     client.destroy();
     http2.close();
   });
 
   it('a connection without TLS has no identity', () => {
-    assert.equal(identityOf(new Socket()), undefined);
+    assert.equal(identifyPeer(new Socket()), undefined);
   });
 });

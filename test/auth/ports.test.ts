@@ -13,7 +13,7 @@ import { nodeId } from '../../raft/index.js';
 import { QuorateNode } from '../../src/node/node.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { silentLog } from '../../src/observe/log.js';
-import { helloFrame } from '../../src/transport/outgoing-connection.js';
+import { encodeHelloFrame } from '../../src/transport/outgoing-connection.js';
 import { Certificates, pemOf } from './certificates.js';
 
 const portNames = ['client', 'redis', 'http', 'peer'] as const;
@@ -31,7 +31,7 @@ const greetings: Readonly<Record<PortName, string | Uint8Array>> = {
   client: Buffer.concat([preface, settingsFrame([])]),
   redis: 'PING\r\n',
   http: 'GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n',
-  peer: helloFrame({ own, node: nodeId(1), clock: systemClock }, 'raft'),
+  peer: encodeHelloFrame({ own, node: nodeId(1), clock: systemClock }, 'raft'),
 };
 
 /** Begin of the answers: an HTTP/2 SETTINGS frame, and a frame of the peer protocol. */

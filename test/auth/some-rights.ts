@@ -1,17 +1,17 @@
 /** Access control for tests: what each user may do, and a token for each. */
-import { AccessControl, hashOf } from '../../src/auth/access.js';
+import { AccessControl, hashToken } from '../../src/auth/access.js';
 import type { Identity } from '../../src/auth/identity.js';
-import { noRights, type Rights, type Role } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions, type Role } from '../../src/auth/rights.js';
 
 type Allowed = Partial<Pick<Role, 'read' | 'write' | 'backup' | 'operate'>>;
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');
 
 /** Their users have roles and tokens of their own names. */
-export function rightsOf(allowed: Readonly<Record<string, Allowed>>, expiresAtMs = 0): Rights {
+export function rightsOf(allowed: Readonly<Record<string, Allowed>>, expiresAtMs = 0): Permissions {
   const entries = Object.entries(allowed);
   return {
-    ...{ ...noRights, version: 1, enabled: true },
+    ...{ ...emptyPermissions, version: 1, enabled: true },
     roles: entries.map(([name, { read = [], write = [], backup = false, operate = false }]) => ({
       ...{ name, backup, operate },
       read: read.map(base64),
@@ -20,7 +20,7 @@ export function rightsOf(allowed: Readonly<Record<string, Allowed>>, expiresAtMs
     users: entries.map(([name]) => ({ name, roles: [name] })),
     tokens: entries.map(([name]) => ({
       ...{ id: name, user: name, expiresAtMs },
-      hash: hashOf(tokenOf(name)).toString('hex'),
+      hash: hashToken(tokenOf(name)).toString('hex'),
     })),
   };
 }
@@ -31,18 +31,18 @@ export class TestControl extends AccessControl {
   readonly refusals: string[];
 
   constructor(state: {
-    rights: Rights | undefined;
+    rights: Permissions | undefined;
     isOld?: boolean;
     nowMs?: number;
     identity?: Identity;
   }) {
     const refusals: string[] = [];
     super({
-      rights: () => state.rights,
+      permissions: () => state.rights,
       isCurrent: () => state.isOld !== true,
-      identityOf: () => state.identity,
+      identify: () => state.identity,
       wallMs: () => state.nowMs ?? 0,
-      onRefused: (user, reason) => refusals.push(`${user}: ${reason}`),
+      onDenied: (user, reason) => refusals.push(`${user}: ${reason}`),
     });
     this.refusals = refusals;
   }

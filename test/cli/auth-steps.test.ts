@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { topologyReply } from '../../src/api/admin-service.js';
-import { noRights, type Rights } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
 import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
 import { changePermissions } from '../../src/meta/rights.js';
 import type { PermissionCommand } from '../../src/meta/rights-commands.js';
@@ -8,7 +8,7 @@ import { emptyTopology } from '../../src/meta/topology.js';
 
 describe('the first rights of a cluster', () => {
   it('are completed by a repetition when the first attempt ended halfway', async () => {
-    let rights: Rights = noRights;
+    let rights: Permissions = emptyPermissions;
     let failing: PermissionCommand['kind'] | undefined = 'setUser';
     const client: Parameters<typeof startRights>[0] = {
       topology: () => Promise.resolve(topologyReply({ ...emptyTopology, level: 4 })),

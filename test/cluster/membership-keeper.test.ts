@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import {
   isJoint,
   isVoter,
-  membershipOf,
+  createMembership,
   nodeId,
   noReplica,
   replicaId,
@@ -61,7 +61,7 @@ function stepIn(situation: Situation): MembershipStep | undefined {
   const { voters, learners = [], leader = voters[0] ?? 1, wanted, down = [] } = situation;
   const { behind = {}, nextReplicaId = idMax + 11 } = situation;
   const status = statusOf(
-    membershipOf(voters.map(member), learners.map(member)),
+    createMembership(voters.map(member), learners.map(member)),
     replicaId(leader),
   );
   const progress = status.progress.map((peer) => ({
@@ -92,7 +92,7 @@ function handsOverTo(id: number): MembershipStep {
   return { kind: 'handOver', to: replicaId(id) };
 }
 
-const joint = enterChange(membershipOf([1, 2, 3].map(member)), {
+const joint = enterChange(createMembership([1, 2, 3].map(member)), {
   addVoters: [member(4)],
   addLearners: [],
   remove: [],
@@ -187,7 +187,7 @@ const table: readonly (readonly [string, Situation, MembershipStep | undefined])
     {
       voters: [1, 2, 3],
       wanted: [1, 2, 4],
-      status: { membership: { index: 90, membership: joint ?? membershipOf([]) } },
+      status: { membership: { index: 90, membership: joint ?? createMembership([]) } },
     },
     undefined,
   ],
@@ -247,7 +247,7 @@ describe('the members of a shard', () => {
       fc.property(ids, ids, ids, fc.nat(), (voters, learners, wanted, seed) => {
         const learning = learners.filter((id) => !voters.includes(id));
         const leader = replicaId(voters[seed % voters.length] ?? 1);
-        const model = new Model(membershipOf(voters.map(member), learning.map(member)), leader);
+        const model = new Model(createMembership(voters.map(member), learning.map(member)), leader);
         const replicas = wanted.map(member).map(({ id, node }) => ({ replica: id, node }));
         const facts = { replicas, nextReplicaId: idMax + 1, isConnected: () => true };
         let steps = 0;

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import {
   groupId,
-  membershipOf,
+  createMembership,
   newGroupState,
   nodeId,
   RawNode,
@@ -176,14 +176,14 @@ describe('D07: the member list that a recovered shard reports', () => {
 
   it('has all committed members, also those added since the recovery', () => {
     const members = [memberOn(1), memberOn(2, 1_000_010), memberOn(4, 1_000_011)];
-    const told = topologyAfter(topology, membershipOf(members));
+    const told = topologyAfter(topology, createMembership(members));
     expect(replicasIn(told)).to.have.members([1, 1_000_010, 1_000_011]);
     expect(replicasIn(told)[0]).to.equal(1);
     expect(told.next.replica).to.equal(1_000_012);
   });
 
   it('is withheld while its members change', () => {
-    const membership = membershipOf([memberOn(1), memberOn(2, 10)]);
+    const membership = createMembership([memberOn(1), memberOn(2, 10)]);
     const pending = topologyAfter(topology, membership, { commitIndex: 6 });
     expect(pending).to.equal(topology);
     const joint = { ...membership, outgoing: [replicaId(1)] };
@@ -192,13 +192,13 @@ describe('D07: the member list that a recovered shard reports', () => {
 
   it('has no more members than wanted: it omits the replaced replica, or the new one while that is a learner', () => {
     const voters = [memberOn(1), memberOn(2), memberOn(3), memberOn(4, 10)];
-    expect(replicasIn(topologyAfter(topology, membershipOf(voters)))).to.deep.equal([1, 10, 3]);
-    const building = membershipOf(voters.slice(0, 3), voters.slice(3));
+    expect(replicasIn(topologyAfter(topology, createMembership(voters)))).to.deep.equal([1, 10, 3]);
+    const building = createMembership(voters.slice(0, 3), voters.slice(3));
     expect(replicasIn(topologyAfter(topology, building))).to.deep.equal([1, 3, 2]);
   });
 
   it('omits a member on a node that the metadata group has forgotten', () => {
     const members = [memberOn(1), memberOn(99, 20)];
-    expect(replicasIn(topologyAfter(topology, membershipOf(members)))).to.deep.equal([1]);
+    expect(replicasIn(topologyAfter(topology, createMembership(members)))).to.deep.equal([1]);
   });
 });

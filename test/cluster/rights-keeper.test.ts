@@ -1,16 +1,16 @@
 import { expect } from 'chai';
-import { noRights, type Rights } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
 import { PermissionCache } from '../../src/cluster/rights-keeper.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-const rightsAt = (version: number): Rights => ({ ...noRights, version });
+const rightsAt = (version: number): Permissions => ({ ...emptyPermissions, version });
 const nextTurn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 
 describe('the rights that a node knows', () => {
-  const state = { wanted: 0, answer: noRights };
+  const state = { wanted: 0, answer: emptyPermissions };
   const clock = new ManualClock();
 
-  const keeper = (kept?: Rights): PermissionCache =>
+  const keeper = (kept?: Permissions): PermissionCache =>
     new PermissionCache({
       ...{ clock, stored: kept, log: () => undefined, write: () => undefined },
       requiredVersion: () => state.wanted,
@@ -19,7 +19,7 @@ describe('the rights that a node knows', () => {
     });
 
   it('stay those of before until it has a change', async () => {
-    Object.assign(state, { wanted: 0, answer: noRights });
+    Object.assign(state, { wanted: 0, answer: emptyPermissions });
     const node = keeper();
     node.refresh();
     state.wanted = 5;
@@ -35,7 +35,7 @@ describe('the rights that a node knows', () => {
   });
 
   it('are missing where they were changed before it came', async () => {
-    Object.assign(state, { wanted: 5, answer: noRights });
+    Object.assign(state, { wanted: 5, answer: emptyPermissions });
     const node = keeper();
     node.refresh();
     await nextTurn();

@@ -126,7 +126,7 @@ export class ShardNode {
   async recoverable(): Promise<{ replica: number | undefined; floor: number }> {
     const log = await this.openLog(this.disk.copy(), () => undefined);
     const found = log.recovered.find(({ group }) => group === shardId);
-    return { replica: found?.replica, floor: log.removedFloor(shardId) };
+    return { replica: found?.replica, floor: log.highestRemovedReplica(shardId) };
   }
 
   /** Reads everything that the engine has of a replica, including its marks. */

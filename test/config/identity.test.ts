@@ -51,7 +51,7 @@ describe('the identity of a data directory', () => {
     const id = Buffer.alloc(16, 7);
     Identity.open({ directory, clusterId: 'c', nodeId: 1 }).remember(2, id);
     const again = Identity.open({ directory, clusterId: 'c', nodeId: 1 });
-    expect(Buffer.from(again.known(2) ?? [])).to.deep.equal(id);
-    expect(again.known(3)).to.equal(undefined);
+    expect(Buffer.from(again.findDirectoryId(2) ?? [])).to.deep.equal(id);
+    expect(again.findDirectoryId(3)).to.equal(undefined);
   });
 });

@@ -2,7 +2,7 @@
  * A state machine that forgets nothing: each command is written under the next number, so that a
  * command applied twice, skipped or out of order can be seen in the data for ever.
  */
-import { machineKey, machineRange } from '../../storage/index.js';
+import { stateMachineKey, stateMachineRange } from '../../storage/index.js';
 import type { Engine, EngineBatch, KeyRange } from '../../storage/index.js';
 import type { Entry } from '../../raft/index.js';
 import type { Applied, Leadership, StateMachine } from '../../src/group/state-machine.js';
@@ -32,7 +32,7 @@ export class Ledger implements StateMachine<LedgerResult> {
   constructor(engine: Engine, prefix: Uint8Array) {
     this.engine = engine;
     this.prefix = prefix;
-    this.range = machineRange(prefix);
+    this.range = stateMachineRange(prefix);
   }
 
   async load(): Promise<void> {
@@ -48,7 +48,7 @@ export class Ledger implements StateMachine<LedgerResult> {
     await this.onApply(commands, nextTurn);
     const results = commands.map((command) => {
       this.pending++;
-      batch.put(machineKey(this.prefix, numberOf(this.pending)), command.data);
+      batch.put(stateMachineKey(this.prefix, numberOf(this.pending)), command.data);
       return { number: this.pending, text: Buffer.from(command.data).toString() };
     });
     return { results, clears: [] };

@@ -2,8 +2,8 @@ import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
 import {
   MemoryEngine,
-  putAppliedMark,
-  readAppliedMark,
+  putAppliedMarker,
+  readAppliedMarker,
   replicaPrefix,
 } from '../../storage/index.js';
 import { randomFrom, SimulatedDisk } from '../storage/raft-log/simulated-disk.js';
@@ -33,7 +33,7 @@ describe('a replica that restarts', () => {
         texts.push(...(await cluster.writeMany(`${round}-`, 7, 200)));
         const node = cluster.node((round % 3) + 1);
         node.cutPower(cluster.random);
-        const { index } = await readAppliedMark(node.engine, prefixOf(node));
+        const { index } = await readAppliedMarker(node.engine, prefixOf(node));
         await node.start();
         // One entry of each term is the leader's no-op: never more commands than entries.
         expect(node.ledger().length).to.be.at.most(index);
@@ -98,7 +98,7 @@ describe('a replica that restarts', () => {
       const node = await firstFollower(cluster);
       node.kill();
       const batch = node.engine.batch();
-      putAppliedMark(batch, prefixOf(node), { term: 99, index: 99 });
+      putAppliedMarker(batch, prefixOf(node), { term: 99, index: 99 });
       await node.engine.write(batch, { sync: true });
       const error = await node.start().then(
         () => undefined,
@@ -171,7 +171,7 @@ describe('a replica that restarts', () => {
         for (const node of cluster.nodes) {
           const { firstIndex } = node.group().status();
           node.cutPower(cluster.random);
-          const { index } = await readAppliedMark(node.engine, prefixOf(node));
+          const { index } = await readAppliedMarker(node.engine, prefixOf(node));
           expect(index).to.be.at.least(firstIndex - 1);
           await node.start();
         }
@@ -189,7 +189,7 @@ describe('a replica that restarts', () => {
       // Unsynced changes gather, and stay below what one mark covers.
       expect(node.engine.unsyncedLength).to.be.greaterThan(0);
       node.cutPower(() => 0);
-      const { index } = await readAppliedMark(node.engine, prefixOf(node));
+      const { index } = await readAppliedMarker(node.engine, prefixOf(node));
       expect(index).to.be.greaterThan(150);
     }));
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
-import { readAppliedMark, readRestoringMark, replicaPrefix } from '../../storage/index.js';
+import { readAppliedMarker, readRestoringMarker, replicaPrefix } from '../../storage/index.js';
 import { SnapshotInterrupted } from '../../src/transport/transport.js';
 import {
   propose,
@@ -273,8 +273,8 @@ async function cutPowerAtStep(
   }
   if (node.running !== undefined) cut();
   const prefix = replicaPrefix(groupId(1), replicaId(node.id));
-  if ((await readRestoringMark(node.engine, prefix)) !== undefined) return 'marked';
-  const { index } = await readAppliedMark(node.engine, prefix);
+  if ((await readRestoringMarker(node.engine, prefix)) !== undefined) return 'marked';
+  const { index } = await readAppliedMarker(node.engine, prefix);
   const { lastIndex } = await node.recoverableLog();
   if (index > lastIndex) return 'installed';
   return index < 10 ? 'before' : 'after';

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
-import { machineKey, MemoryEngine, replicaPrefix } from '../../storage/index.js';
+import { stateMachineKey, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
 import { encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
 import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
@@ -49,7 +49,7 @@ describe('D16: the cluster level in the topology', () => {
     const engine = new MemoryEngine();
     const machine = new MetaMachine(engine, replicaPrefix(groupId(0), replicaId(1)));
     const batch = engine.batch();
-    const key = machineKey(replicaPrefix(groupId(0), replicaId(1)), 'later/1');
+    const key = stateMachineKey(replicaPrefix(groupId(0), replicaId(1)), 'later/1');
     batch.put(key, Buffer.from('no JSON'));
     await engine.write(batch, { sync: false });
     await machine.load();

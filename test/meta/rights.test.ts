@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
-import { noRights, type Rights } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import {
   encodeMetaCommand,
@@ -30,7 +30,7 @@ const history: readonly PermissionCommand[] = [
   { kind: 'removeRole', name: 'other' },
 ];
 
-function after(commands: readonly MetaCommand[], rights = noRights): Rights {
+function after(commands: readonly MetaCommand[], rights = emptyPermissions): Permissions {
   let state = { topology: clusterOf(3), rights };
   for (const command of commands) {
     const { result, ...next } = applyCommand(state.topology, { command }, state.rights);
@@ -43,7 +43,7 @@ function after(commands: readonly MetaCommand[], rights = noRights): Rights {
   return state.rights;
 }
 
-function refusal(command: MetaCommand, rights: Rights): string {
+function refusal(command: MetaCommand, rights: Permissions): string {
   const { result, ...next } = applyCommand(clusterOf(3), { command }, rights);
   expect(next.rights).to.equal(rights);
   return result.kind === 'refused' ? result.reason : result.kind;

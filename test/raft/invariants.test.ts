@@ -8,9 +8,9 @@ import {
   checkMember,
   checkMembershipForm,
   checkMessage,
-  checkPromise,
+  checkDurableBeforeSend,
   checkRestart,
-  everyQuorum,
+  holdsForQuorum,
 } from '../../raft/invariants.js';
 import type { DurableState, Invariant, LogTerms } from '../../raft/invariants.js';
 
@@ -260,7 +260,7 @@ describe('the promises of a member', () => {
     hintTerm: 0,
   };
   const broken = (message: Message, disk: DurableState): Invariant | undefined =>
-    violation(() => checkPromise(message, disk));
+    violation(() => checkDurableBeforeSend(message, disk));
 
   it('R01 unsynced-vote: include a vote only when it is durable', () => {
     expect(broken(granted, durable(3, 2, 9))).to.equal(undefined);
@@ -304,40 +304,40 @@ describe('the invariants of a group', () => {
     by: RaftStatus,
     terms: LogTerms,
     durable: (id: ReplicaId) => boolean = everywhere,
-  ): void => group.commitAdvanced(by, terms, by.membership.membership, durable);
+  ): void => group.checkCommitAdvance(by, terms, by.membership.membership, durable);
 
   it('election safety: refuse two leaders in a term', () => {
     const group = new GroupInvariants();
-    group.leads(leader(1), log());
-    group.leads(leader(1), log());
-    group.leads(leader(2, { term: 4 }), log());
-    expect(violation(() => group.leads(leader(2), log()))).to.equal('election safety');
+    group.checkLeader(leader(1), log());
+    group.checkLeader(leader(1), log());
+    group.checkLeader(leader(2, { term: 4 }), log());
+    expect(violation(() => group.checkLeader(leader(2), log()))).to.equal('election safety');
   });
 
   it('log matching: refuse a different entry or predecessor at the same index and term', () => {
     const group = new GroupInvariants();
-    group.appended(entry(5, 3, 'x'), 2);
-    group.appended(entry(5, 3, 'x'), 2);
-    group.appended(entry(5, 4, 'y'), 3);
-    expect(violation(() => group.appended(entry(5, 3, 'z'), 2))).to.equal('log matching');
-    expect(violation(() => group.appended(entry(5, 3, 'x'), 1))).to.equal('log matching');
+    group.checkAppended(entry(5, 3, 'x'), 2);
+    group.checkAppended(entry(5, 3, 'x'), 2);
+    group.checkAppended(entry(5, 4, 'y'), 3);
+    expect(violation(() => group.checkAppended(entry(5, 3, 'z'), 2))).to.equal('log matching');
+    expect(violation(() => group.checkAppended(entry(5, 3, 'x'), 1))).to.equal('log matching');
   });
 
   it('leader completeness: refuse a leader without the committed entries of earlier terms', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 2 }), log(3, 3));
-    group.leads(leader(2, { term: 5 }), log(3, 3, 5));
-    const late = (): void => group.leads(leader(3, { term: 6 }), log(3));
+    group.checkLeader(leader(2, { term: 5 }), log(3, 3, 5));
+    const late = (): void => group.checkLeader(leader(3, { term: 6 }), log(3));
     expect(violation(late)).to.equal('leader completeness');
-    const other = (): void => group.leads(leader(3, { term: 7 }), log(3, 4));
+    const other = (): void => group.checkLeader(leader(3, { term: 7 }), log(3, 4));
     expect(violation(other)).to.equal('leader completeness');
   });
 
   it('leader completeness: require only entries of earlier terms that are not compacted', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { term: 5, commitIndex: 2 }), log(3, 5));
-    group.leads(leader(2, { term: 4 }), log(3, 4));
-    group.leads(leader(3, { term: 6, firstIndex: 4 }), log());
+    group.checkLeader(leader(2, { term: 4 }), log(3, 4));
+    group.checkLeader(leader(3, { term: 6, firstIndex: 4 }), log());
   });
 
   it('durable quorum: refuse a commit without a majority on both sides', () => {
@@ -358,8 +358,8 @@ describe('the invariants of a group', () => {
   it('R07 commit-past-verified: refuse a commit that no leader made, or that has another entry', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 2 }), log(3, 3));
-    group.appliedBy(replicaId(1), entry(1, 3));
-    group.appliedBy(replicaId(1), entry(2, 3));
+    group.checkApplied(replicaId(1), entry(1, 3));
+    group.checkApplied(replicaId(1), entry(2, 3));
     commit(group, status({ commitIndex: 2 }), log(3, 3));
     const beyond = (): void => commit(group, status({ commitIndex: 3 }), log(3, 3, 3));
     expect(violation(beyond)).to.equal('commit known to a leader');
@@ -372,20 +372,20 @@ describe('the invariants of a group', () => {
   it('state machine safety: refuse a different entry at an applied index, or an uncommitted one', () => {
     const group = new GroupInvariants();
     commit(group, leader(1, { commitIndex: 1 }), log(3));
-    group.appliedBy(replicaId(1), entry(1, 3, 'x'));
-    group.appliedBy(replicaId(2), entry(1, 3, 'x'));
+    group.checkApplied(replicaId(1), entry(1, 3, 'x'));
+    group.checkApplied(replicaId(2), entry(1, 3, 'x'));
     const apply = (one: Entry): Invariant | undefined =>
-      violation(() => group.appliedBy(replicaId(3), one));
+      violation(() => group.checkApplied(replicaId(3), one));
     expect(apply(entry(1, 3, 'y'))).to.equal('state machine safety');
     expect(apply(entry(1, 2, 'x'))).to.equal('state machine safety');
     expect(apply(entry(2, 3, 'z'))).to.equal('commit known to a leader');
-    expect(group.appliedAt(1)).to.deep.equal(entry(1, 3, 'x'));
+    expect(group.findAppliedEntry(1)).to.deep.equal(entry(1, 3, 'x'));
     expect(group.applied).to.have.length(1);
   });
 
   it('define a quorum as a majority on each side', () => {
     const of = (form: Membership, ...having: number[]): boolean =>
-      everyQuorum(form, (id) => having.includes(id));
+      holdsForQuorum(form, (id) => having.includes(id));
     expect(of(membership({ incoming: [1, 2] }), 1)).to.equal(false);
     expect(of(membership({ incoming: [1, 2, 3] }), 1, 3)).to.equal(true);
     expect(of(membership({ incoming: [1, 2, 3, 4] }), 1, 2)).to.equal(false);

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
-import { membershipOf } from '../../raft/index.js';
+import { createMembership } from '../../raft/index.js';
 import { LoneMember, members, stateWith } from './lone-member.js';
 
 describe('the lease of a group with learners (thesis §6.4.1, §4.2.1)', () => {
   it('is renewed only by answers of voters', () => {
-    const membership = membershipOf(members(1, 2, 3), members(4, 5));
+    const membership = createMembership(members(1, 2, 3), members(4, 5));
     const options = { leaseTicks: 6, checkQuorum: true, promoteLagMax: -1 };
     const member = new LoneMember(options, stateWith([], { membership }));
     member.lead([2, 3]);

@@ -109,7 +109,7 @@ describe('the Raft log in memory', () => {
                 );
                 break;
               case 'apply':
-                log.applyingIndex = Math.max(log.applyingIndex, log.appliable);
+                log.applyingIndex = Math.max(log.applyingIndex, log.applicableIndex);
                 log.appliedTo(log.applyingIndex);
                 break;
               case 'compact': {
@@ -160,7 +160,7 @@ describe('the Raft log in memory', () => {
     expect(log.appliedIndex).to.be.at.most(Math.min(log.commitIndex, log.persistedIndex));
     for (const term of [0, 1, 2, 5]) {
       const agreed = model.entries.filter((held) => held.term <= term).at(-1)?.index ?? model.base;
-      expect(log.lastAtOrBelowTerm(model.last, term)).to.equal(agreed);
+      expect(log.findConflictByTerm(model.last, term)).to.equal(agreed);
     }
   }
 
@@ -198,7 +198,7 @@ describe('the Raft log in memory', () => {
     expect(log).to.include({ lastIndex: 3, commitIndex: 2, appliedIndex: 2, applyingIndex: 2 });
     expect(log.takeUnpersisted(), 'the log on disk must not have a gap').to.have.length(3);
     log.commitTo(3);
-    expect(log.appliable, 'the image is durable, the entry behind it is not').to.equal(2);
+    expect(log.applicableIndex, 'the image is durable, the entry behind it is not').to.equal(2);
     expect(() => log.skipTo(4)).to.throw(RaftInvariantError);
   });
 

@@ -6,7 +6,7 @@
 import {
   EntryKind,
   RawNode,
-  membershipOf,
+  createMembership,
   newGroupState,
   nodeId,
   replicaId,
@@ -50,7 +50,7 @@ export const ids = (...numbers: number[]): ReplicaId[] => numbers.map((id) => re
 export const members = (...numbers: number[]): Member[] =>
   numbers.map((id) => ({ id: replicaId(id), node: nodeId(id) }));
 
-export const voters = (...numbers: number[]): Membership => membershipOf(members(...numbers));
+export const voters = (...numbers: number[]): Membership => createMembership(members(...numbers));
 
 /** A command entry; its payload is its own place, so that two different entries differ. */
 export function entry(index: number, term: number): Entry {

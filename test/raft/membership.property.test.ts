@@ -1,9 +1,9 @@
 /** Changes of membership: what must hold for any of them, and their bytes. */
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { decodeMembership, encodeMembership, isJoint, membershipOf } from '../../raft/index.js';
+import { decodeMembership, encodeMembership, isJoint, createMembership } from '../../raft/index.js';
 import type { Membership, ReplicaId } from '../../raft/index.js';
-import { checkMembershipForm, everyQuorum } from '../../raft/invariants.js';
+import { checkMembershipForm, holdsForQuorum } from '../../raft/invariants.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
 import { ids, members } from './lone-member.js';
 
@@ -39,7 +39,7 @@ function quorums(membership: Membership): number[] {
   const found: number[] = [];
   for (let set = 0; set < 1 << numbers.length; set++) {
     const holds = (id: ReplicaId): boolean => ((set >> (id - 1)) & 1) === 1;
-    if (everyQuorum(membership, holds)) found.push(set);
+    if (holdsForQuorum(membership, holds)) found.push(set);
   }
   // Only the smallest ones matter: a larger one shares whatever a smaller one shares.
   return found.filter((set) => !found.some((other) => other < set && (other & set) === other));
@@ -48,14 +48,14 @@ function quorums(membership: Membership): number[] {
 describe('a membership', () => {
   it('leaves a joint configuration without the voters that were removed', () => {
     const removal = { addVoters: [], addLearners: [], remove: ids(3) };
-    const joint = enterChange(membershipOf(members(1, 2, 3)), removal);
-    expect(joint && leaveJoint(joint)).to.deep.equal(membershipOf(members(1, 2)));
+    const joint = enterChange(createMembership(members(1, 2, 3)), removal);
+    expect(joint && leaveJoint(joint)).to.deep.equal(createMembership(members(1, 2)));
   });
 
   it('always shares a member between any quorum of it and any quorum of the next one', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
-        const list = chain(membershipOf(members(...voters)), wanted);
+        const list = chain(createMembership(members(...voters)), wanted);
         for (let at = 1; at < list.length; at++) {
           const [before, after] = [list[at - 1], list[at]];
           if (before === undefined || after === undefined) continue;
@@ -73,7 +73,7 @@ describe('a membership', () => {
   it('is valid and has voters after any change', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
-        for (const one of chain(membershipOf(members(...voters)), wanted)) {
+        for (const one of chain(createMembership(members(...voters)), wanted)) {
           checkMembershipForm(one);
           expect(one.incoming.length).to.be.above(0);
           expect(one.autoLeave).to.equal(isJoint(one));
@@ -85,7 +85,7 @@ describe('a membership', () => {
   it('needs a joint configuration unless only learners change', () => {
     fc.assert(
       fc.property(some(1), change, (voters, wanted) => {
-        const start = membershipOf(members(...voters));
+        const start = createMembership(members(...voters));
         const entered = enterChange(start, wanted);
         if (entered === undefined) return;
         const same = String(entered.incoming) === String(start.incoming);
@@ -99,7 +99,7 @@ describe('a membership', () => {
   it('has exactly the wanted members after a change', () => {
     fc.assert(
       fc.property(some(1), change, (voters, wanted) => {
-        const start = membershipOf(members(...voters));
+        const start = createMembership(members(...voters));
         const entered = enterChange(start, wanted);
         if (entered === undefined) return;
         const end = isJoint(entered) ? leaveJoint(entered) : entered;
@@ -116,7 +116,7 @@ describe('a membership', () => {
   it('is decoded as it was encoded', () => {
     fc.assert(
       fc.property(some(1), changes, (voters, wanted) => {
-        for (const one of chain(membershipOf(members(...voters)), wanted)) {
+        for (const one of chain(createMembership(members(...voters)), wanted)) {
           expect(decodeMembership(encodeMembership(one))).to.deep.equal(one);
         }
       }),
@@ -124,12 +124,12 @@ describe('a membership', () => {
   });
 
   it('is decoded as it was encoded if the replica still waits for its first log', () => {
-    const nobody = membershipOf([]);
+    const nobody = createMembership([]);
     expect(decodeMembership(encodeMembership(nobody))).to.deep.equal(nobody);
   });
 
   it('is valid when it is decoded from any bytes, or a RangeError refuses them', () => {
-    const start = encodeMembership(membershipOf(members(1, 2, 3), members(4)));
+    const start = encodeMembership(createMembership(members(1, 2, 3), members(4)));
     const damage = fc.array(fc.tuple(fc.nat(start.length - 1), fc.nat(255)), {
       minLength: 1,
       maxLength: 3,
@@ -154,7 +154,7 @@ describe('a membership', () => {
   });
 
   it('begins with a version when it is encoded, and an unknown version is refused (D16)', () => {
-    const bytes = encodeMembership(membershipOf(members(1)));
+    const bytes = encodeMembership(createMembership(members(1)));
     expect(bytes[0]).to.equal(1);
     bytes[0] = 2;
     expect(() => decodeMembership(bytes)).to.throw(RangeError, 'version 2');

@@ -4,11 +4,11 @@ import {
   RaftInvariantError,
   isJoint,
   isVoter,
-  membershipOf,
+  createMembership,
   noReplica,
   replicaId,
 } from '../../raft/index.js';
-import type { MembershipChange, ProposeVerdict, RaftOptions } from '../../raft/index.js';
+import type { MembershipChange, ProposeResult, RaftOptions } from '../../raft/index.js';
 import {
   LoneMember,
   append,
@@ -20,13 +20,13 @@ import {
   voters,
 } from './lone-member.js';
 
-function change(member: LoneMember, wanted: Partial<MembershipChange>): ProposeVerdict {
+function change(member: LoneMember, wanted: Partial<MembershipChange>): ProposeResult {
   const basedOn = member.node.status().membership.index;
   const nothing = { basedOn, addVoters: [], addLearners: [], remove: [] };
   return member.do((node) => node.proposeMembership({ ...nothing, ...wanted }));
 }
 
-function reasonOf(verdict: ProposeVerdict): string {
+function reasonOf(verdict: ProposeResult): string {
   return verdict.kind === 'refused' ? verdict.reason : verdict.kind;
 }
 
@@ -149,7 +149,7 @@ describe('paper: a membership change', () => {
   }
 
   it('D01: cannot move a learner to another node by making it a voter', () => {
-    const membership = membershipOf(members(1, 2), members(3));
+    const membership = createMembership(members(1, 2), members(3));
     const member = new LoneMember({ promoteLagMax: -1 }, stateWith([], { membership }));
     member.lead([2]);
     const moved = members(9).map(({ node }) => ({ id: replicaId(3), node }));
@@ -175,7 +175,7 @@ describe('paper: a membership change', () => {
 
   describe('learners (thesis §4.2.1)', () => {
     it('count neither for commits nor for votes', () => {
-      const membership = membershipOf(members(1, 2, 3), members(4, 5));
+      const membership = createMembership(members(1, 2, 3), members(4, 5));
       const member = new LoneMember({ promoteLagMax: -1 }, stateWith([], { membership }));
       member.do((node) => node.campaign());
       for (const from of [4, 5]) member.answer(from, { type: 'voteReply', granted: true });
@@ -216,7 +216,7 @@ describe('paper: a membership change', () => {
     });
 
     it('receive entries like followers, but their answers keep no leader in office', () => {
-      const membership = membershipOf(members(1, 2, 3), members(4, 5));
+      const membership = createMembership(members(1, 2, 3), members(4, 5));
       const options = { promoteLagMax: -1, checkQuorum: true };
       const member = new LoneMember(options, stateWith([], { membership }));
       member.lead([2, 3]);

@@ -1,6 +1,6 @@
 /** Reads, leases, transfer and snapshots: thesis §6.4, §3.10, paper §7, §8; rules D03, D08, D13, D15. */
 import { expect } from 'chai';
-import { RaftInvariantError, membershipOf, noReplica, replicaId } from '../../raft/index.js';
+import { RaftInvariantError, createMembership, noReplica, replicaId } from '../../raft/index.js';
 import type { Body } from './lone-member.js';
 import {
   LoneMember,
@@ -99,7 +99,7 @@ describe('paper: reads', () => {
 
     it('is not confirmed by learners, and needs both majorities of a joint configuration', () => {
       const joint = {
-        ...membershipOf(members(1, 2, 3), members(6)),
+        ...createMembership(members(1, 2, 3), members(6)),
         outgoing: voters(1, 4, 5).incoming,
         members: members(1, 2, 3, 4, 5, 6),
       };
@@ -206,14 +206,14 @@ describe('paper: reads', () => {
     it('R30: ages while the process is paused, and is valid only in its term', () => {
       const member = leased();
       expect(member.node.leaseValid(0)).to.equal(false);
-      member.node.elapse(6);
+      member.node.reportMissedTicks(6);
       expect(isLeased(member)).to.equal(false);
     });
 
     it('D03: binds followers also after a stalled event loop', () => {
       const member = new LoneMember({ preVote: true, checkQuorum: true });
       member.step(message(2, 1, heartbeat()));
-      member.node.elapse(100);
+      member.node.reportMissedTicks(100);
       member.tick(9);
       member.take();
       member.step(message(3, 2, preVote([0, 0])));
@@ -226,12 +226,12 @@ describe('paper: reads', () => {
 
     it('D03: leaves the silence after a restart and waiting reads alone after a stalled event loop', () => {
       const member = new LoneMember({ checkQuorum: true, silentTicks: 5 });
-      member.node.elapse(100);
+      member.node.reportMissedTicks(100);
       member.step(message(3, 1, vote([0, 0])));
       expect(member.take()).to.deep.equal([]);
       member.step(message(2, 1, heartbeat()));
       member.do((node) => node.readIndex('a'));
-      member.node.elapse(100);
+      member.node.reportMissedTicks(100);
       member.tick(1);
       expect(member.reads).to.deep.equal([]);
     });
@@ -244,7 +244,7 @@ describe('paper: reads', () => {
         member.do((node) => node.propose(Uint8Array.of(1)));
         member.acknowledge(2);
         member.acknowledge(3);
-        member.node.elapse(1000);
+        member.node.reportMissedTicks(1000);
         member.tick(39);
         expect(member.node.isLeader).to.equal(true);
         member.tick(2);

@@ -104,7 +104,7 @@ describe('paper: replication', () => {
         commitIndex: 0,
         dropped: { commitBeyondLog: 1 },
       });
-      expect(member.node.forgottenIndex).to.equal(9);
+      expect(member.node.lostAcknowledgedIndex).to.equal(9);
     });
 
     it('R05: answers an append below its commit index with that index', () => {

@@ -35,7 +35,7 @@ describe('the progress of a follower', () => {
             case 'send': {
               if (peer.isPaused(messagesMax, bytesMax)) break;
               const last = peer.next - 1 + taken.count;
-              peer.sent(last, taken.bytes);
+              peer.recordSent(last, taken.bytes);
               if (state === 'replicate') flying.push({ last, bytes: taken.bytes });
               expect(peer.next, 'a probe moves nothing').to.equal(
                 state === 'replicate' ? last + 1 : last + 1 - taken.count,
@@ -44,7 +44,7 @@ describe('the progress of a follower', () => {
             }
             case 'ack': {
               const index = Math.max(0, peer.next - 1 - taken.back);
-              expect(peer.acknowledged(index)).to.equal(index > match);
+              expect(peer.recordAcknowledged(index)).to.equal(index > match);
               match = Math.max(match, index);
               flying = flying.filter(({ last }) => last > index);
               break;
@@ -80,7 +80,7 @@ describe('the progress of a follower', () => {
 
   it('waits for the answer to a probe, and for entries from disk', () => {
     const peer = new Progress(replicaId(2), 5, false);
-    peer.sent(5, 10);
+    peer.recordSent(5, 10);
     expect(peer.isPaused(messagesMax, bytesMax)).to.equal(true);
     peer.becomeReplicate();
     expect(peer.isPaused(messagesMax, bytesMax)).to.equal(false);

@@ -1,7 +1,7 @@
 /** The deciding rules against counting. fast-check prints seed and counterexample on failure. */
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { committedIndex, membershipOf, voteResult } from '../../raft/index.js';
+import { committedIndex, createMembership, voteResult } from '../../raft/index.js';
 import type { Membership, ReplicaId } from '../../raft/index.js';
 import { ids, members } from './lone-member.js';
 
@@ -11,7 +11,7 @@ const someIds = (minLength: number): fc.Arbitrary<number[]> => fc.subarray(numbe
 const memberships: fc.Arbitrary<Membership> = fc
   .tuple(someIds(1), fc.oneof(fc.constant<number[]>([]), someIds(1)))
   .map(([incoming, outgoing]) => ({
-    ...membershipOf(members(...incoming)),
+    ...createMembership(members(...incoming)),
     outgoing: ids(...outgoing),
     members: members(...numbers.filter((id) => incoming.includes(id) || outgoing.includes(id))),
   }));
@@ -60,6 +60,6 @@ describe('a quorum', () => {
   });
 
   it('commits nothing without members', () => {
-    expect(committedIndex(membershipOf([]), () => 9)).to.equal(0);
+    expect(committedIndex(createMembership([]), () => 9)).to.equal(0);
   });
 });

@@ -7,7 +7,7 @@ const seeds = fc.nat(0xffff_ffff);
 
 function drawn(seed: number, bound: number, count: number): number[] {
   const random = new Random(seed);
-  return Array.from({ length: count }, () => random.below(bound));
+  return Array.from({ length: count }, () => random.nextInt(bound));
 }
 
 describe('random numbers from a seed', () => {
@@ -31,7 +31,7 @@ describe('random numbers from a seed', () => {
   });
 
   it('give members with neighbouring seeds different election timeouts', () => {
-    const first = Array.from({ length: 1000 }, (_, seed) => new Random(seed).below(10));
+    const first = Array.from({ length: 1000 }, (_, seed) => new Random(seed).nextInt(10));
     for (let value = 0; value < 10; value++) {
       const share = first.filter((one) => one === value).length / first.length;
       expect(share, `share of ${value}`).to.be.within(0.06, 0.14);

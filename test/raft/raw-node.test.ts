@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import {
   RaftInvariantError,
   RawNode,
-  membershipOf,
+  createMembership,
   newGroupState,
   noReplica,
   replicaId,
@@ -71,7 +71,7 @@ describe('a raw node', () => {
     });
 
     it('waits for its first append if it knows no members yet', () => {
-      const member = new LoneMember({}, newGroupState(membershipOf([])));
+      const member = new LoneMember({}, newGroupState(createMembership([])));
       member.tick(100);
       expect(member.take()).to.deep.equal([]);
       member.step(message(2, 1, append([0, 0], [entry(1, 1)], 1)));
@@ -175,8 +175,8 @@ describe('a raw node', () => {
       expect(() => node.persisted(undefined)).to.throw(RaftInvariantError);
       expect(() => node.applied(2)).to.throw(RaftInvariantError);
       expect(() => node.compacted(3)).to.throw(RaftInvariantError);
-      expect(() => node.elapse(-1)).to.throw(RaftInvariantError);
-      expect(() => node.elapse(0.5)).to.throw(RaftInvariantError);
+      expect(() => node.reportMissedTicks(-1)).to.throw(RaftInvariantError);
+      expect(() => node.reportMissedTicks(0.5)).to.throw(RaftInvariantError);
     });
 
     it('D12: break an invariant if entries to apply are not on disk', () => {
@@ -194,7 +194,7 @@ describe('a raw node', () => {
       const before = node.status();
       node.snapshotSent({ to: replicaId(2), index: 1, ok: false });
       node.entriesFetched({ purpose: 'send', to: replicaId(2), from: 1 }, []);
-      node.unreachable(replicaId(9));
+      node.reportUnreachable(replicaId(9));
       const membership = { index: 0, membership: voters(1, 2, 3) };
       node.restored({ index: 5, term: 1, membership }, true);
       expect(node.status()).to.deep.equal(before);
@@ -206,9 +206,12 @@ describe('a raw node', () => {
       const membership = { index: 0, membership: voters(1, 2, 3) };
       const snapshot = { index: 1, term: 1, membership };
       const member = leader();
-      expect(member.node.snapshotMessage(replicaId(2), snapshot)).to.include({ term: 1, to: 2 });
+      expect(member.node.createSnapshotMessage(replicaId(2), snapshot)).to.include({
+        term: 1,
+        to: 2,
+      });
       member.step(message(2, 2, heartbeat()));
-      expect(member.node.snapshotMessage(replicaId(3), snapshot)).to.equal(undefined);
+      expect(member.node.createSnapshotMessage(replicaId(3), snapshot)).to.equal(undefined);
     });
 
     it('name the leader when it refuses changes and transfers', () => {

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { replicaId } from '../../raft/index.js';
-import { Lease, ReadRounds } from '../../raft/read-index.js';
+import { Lease, ReadIndexQueue } from '../../raft/read-index.js';
 
 const self = replicaId(1);
 
@@ -27,7 +27,7 @@ describe('the heartbeat rounds of reads (thesis §6.4)', () => {
   it('R34: complete each read once, in order, with the commit index of its own round', () => {
     fc.assert(
       fc.property(fc.array(step, { maxLength: 60 }), (steps) => {
-        const rounds = new ReadRounds();
+        const rounds = new ReadIndexQueue();
         let waiting: Asked[] = [];
         let round = 0;
         let commit = 0;
@@ -38,7 +38,7 @@ describe('the heartbeat rounds of reads (thesis §6.4)', () => {
           } else if (taken.kind === 'round') {
             round++;
             commit += taken.committed;
-            if (rounds.hasGathered) rounds.begin(round, commit);
+            if (rounds.hasQueued) rounds.beginRound(round, commit);
             for (const read of waiting.filter((one) => one.round === undefined)) {
               Object.assign(read, { round, index: commit });
             }
@@ -51,9 +51,9 @@ describe('the heartbeat rounds of reads (thesis §6.4)', () => {
             waiting = waiting.filter((one) => !due.includes(one));
           }
           expect(rounds.length).to.equal(waiting.length);
-          expect(rounds.hasGathered).to.equal(waiting.some((one) => one.round === undefined));
+          expect(rounds.hasQueued).to.equal(waiting.some((one) => one.round === undefined));
         });
-        expect(rounds.takeAll().map(({ context }) => context)).to.deep.equal(
+        expect(rounds.removeAll().map(({ context }) => context)).to.deep.equal(
           waiting.map(({ context }) => context),
         );
         expect(rounds.length).to.equal(0);
@@ -78,11 +78,11 @@ describe('the lease (thesis §6.4.1)', () => {
         let newest = -1;
         for (const { waits, confirms } of taken) {
           tick += waits;
-          lease.roundSent(sentAt.length, tick);
+          lease.onRoundSent(sentAt.length, tick);
           sentAt.push(tick);
           if (confirms !== undefined) {
             const round = sentAt.length - 1 - confirms;
-            if (round >= 0) lease.roundConfirmed(round);
+            if (round >= 0) lease.onRoundConfirmed(round);
             newest = Math.max(newest, round);
           }
           const until = newest < 0 ? 0 : (sentAt[newest] ?? 0) + leaseTicks;
@@ -90,9 +90,9 @@ describe('the lease (thesis §6.4.1)', () => {
             expect(lease.isValid(at), `at ${at}`).to.equal(leaseTicks > 0 && at < until);
           }
         }
-        lease.end();
-        lease.roundSent(sentAt.length, tick);
-        lease.roundConfirmed(sentAt.length);
+        lease.revoke();
+        lease.onRoundSent(sentAt.length, tick);
+        lease.onRoundConfirmed(sentAt.length);
         expect(lease.isValid(tick), 'D03: ended for good').to.equal(false);
       }),
       { numRuns: 500 },

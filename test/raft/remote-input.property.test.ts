@@ -3,7 +3,7 @@
  * break an invariant of its own. fast-check prints seed and counterexample on failure.
  */
 import fc from 'fast-check';
-import { EntryKind, encodeMembership, membershipOf, noReplica } from '../../raft/index.js';
+import { EntryKind, encodeMembership, createMembership, noReplica } from '../../raft/index.js';
 import type { Entry, Message } from '../../raft/index.js';
 import { describeMessage } from '../../raft/describe.js';
 import { checkMember } from '../../raft/invariants.js';
@@ -22,8 +22,8 @@ const context = fc.constantFrom('a', 'b', '', 'x'.repeat(300));
 const payload = fc.oneof(
   fc.constant(new Uint8Array(0)),
   fc.uint8Array({ maxLength: 4 }),
-  fc.constant(encodeMembership(membershipOf(members(1, 2, 4)))),
-  fc.constant(encodeMembership(membershipOf(members(1, 2), members(3)))),
+  fc.constant(encodeMembership(createMembership(members(1, 2, 4)))),
+  fc.constant(encodeMembership(createMembership(members(1, 2), members(3)))),
 );
 
 const kinds = Object.values(EntryKind);

@@ -2,11 +2,11 @@
  * The vocabulary of the scenario files: one function per command. Docs: `scenarios/README.md`.
  */
 import { RaftInvariantError, noReplica, replicaId } from '../../raft/index.js';
-import type { ProposeVerdict, RaftOptions } from '../../raft/index.js';
+import type { ProposeResult, RaftOptions } from '../../raft/index.js';
 import {
   describeMembership,
   describeMessage,
-  describePlace,
+  describeEntryId,
   describeReplica,
 } from '../../raft/describe.js';
 import { defaultOptions, member } from './scenario-group.js';
@@ -68,10 +68,10 @@ function optionsOf(words: readonly string[]): Partial<RaftOptions> {
   return options;
 }
 
-function printVerdict(group: ScenarioGroup, id: number, verdict: ProposeVerdict): void {
+function printVerdict(group: ScenarioGroup, id: number, verdict: ProposeResult): void {
   switch (verdict.kind) {
     case 'appended':
-      group.print(`${id} appended ${describePlace(verdict.index, verdict.term)}`);
+      group.print(`${id} appended ${describeEntryId(verdict.index, verdict.term)}`);
       return;
     case 'notLeader':
       group.print(`${id} not leader, leader=${describeReplica(verdict.leader)}`);
@@ -200,7 +200,7 @@ const commands: Readonly<Record<string, Command>> = {
   destroy: (group, words) => group.remove(numberAt(words, 0)),
   campaign: (group, words) => group.member(numberAt(words, 0)).input((node) => node.campaign()),
   rehearse: (group, words) =>
-    group.member(numberAt(words, 0)).input((node) => node.rehearseCampaign()),
+    group.member(numberAt(words, 0)).input((node) => node.campaignWithPreVote()),
   elect: (group, words) => {
     const id = numberAt(words, 0);
     quietly(group, () => {
@@ -221,7 +221,7 @@ const commands: Readonly<Record<string, Command>> = {
     group.tick(idsOf(group, words[0]), words[1] === undefined ? 1 : numberAt(words, 1)),
   elapse: (group, words) => {
     for (const id of idsOf(group, words[0])) {
-      group.member(id).input((node) => node.elapse(numberAt(words, 1)));
+      group.member(id).input((node) => node.reportMissedTicks(numberAt(words, 1)));
     }
   },
   deliver: (group, words) => group.deliver(group.network.take(selectorOf(words))),
@@ -281,7 +281,7 @@ const commands: Readonly<Record<string, Command>> = {
   unreachable: (group, words) =>
     group
       .member(numberAt(words, 0))
-      .input((node) => node.unreachable(replicaId(numberAt(words, 1)))),
+      .input((node) => node.reportUnreachable(replicaId(numberAt(words, 1)))),
   'say-persisted': (group, words) =>
     group.member(numberAt(words, 0)).input((node) => node.persisted(placeOf(words[1]))),
   'say-applied': (group, words) =>

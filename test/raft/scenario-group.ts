@@ -1,5 +1,5 @@
 /** All members of a scenario, the network between them, and the laws they must keep. */
-import { membershipOf, nodeId, replicaId } from '../../raft/index.js';
+import { createMembership, nodeId, replicaId } from '../../raft/index.js';
 import type {
   Generation,
   LogIndex,
@@ -70,13 +70,13 @@ export class ScenarioGroup {
   /** The first members, all started: `voters` and `learners` are numbers of replica and node. */
   begin(voters: readonly number[], learners: readonly number[]): void {
     const named = (ids: readonly number[]): Member[] => ids.map((id) => member(id, id));
-    const membership = membershipOf(named(voters), named(learners));
+    const membership = createMembership(named(voters), named(learners));
     for (const id of [...voters, ...learners]) this.add(id, membership);
   }
 
   /** A replica that knows nothing yet, as the host creates it on order of the metadata group. */
   create(id: number, generation: Generation): void {
-    this.add(id, membershipOf([]), generation);
+    this.add(id, createMembership([]), generation);
   }
 
   /** Forced recovery: a member that is down becomes the only voter of a higher generation. */

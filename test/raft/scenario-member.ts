@@ -22,10 +22,10 @@ import {
   describeEntry,
   describeFetch,
   describeMessage,
-  describePlace,
+  describeEntryId,
   describeReplica,
   describeSnapshot,
-  persistLines,
+  describePersistBatch,
 } from '../../raft/describe.js';
 import { ScenarioDisk } from './scenario-disk.js';
 import type { Image, PersistBatch } from './scenario-disk.js';
@@ -129,7 +129,7 @@ export class ScenarioMember {
   receive(message: Message, generation: Generation, image: Image | undefined): void {
     if (message.type === 'snapshot' && image !== undefined) {
       const { index, term } = message.snapshot;
-      this.arrived.set(describePlace(index, term), image);
+      this.arrived.set(describeEntryId(index, term), image);
     }
     this.input((node) => node.step(message, generation));
   }
@@ -200,7 +200,7 @@ export class ScenarioMember {
       membership: wanted.membership,
     };
     if (ok) {
-      const image = this.arrived.get(describePlace(wanted.index, wanted.term));
+      const image = this.arrived.get(describeEntryId(wanted.index, wanted.term));
       if (image === undefined) throw new Error(`no image for ${describeSnapshot(wanted)}`);
       this.disk.install(image);
       this.committed = [];
@@ -214,7 +214,7 @@ export class ScenarioMember {
   /** The image of now, as a snapshot message to `to`. False if the core has none to send. */
   sendSnapshot(to: ReplicaId): boolean {
     const image = this.disk.image;
-    const message = this.running.snapshotMessage(to, image.at);
+    const message = this.running.createSnapshotMessage(to, image.at);
     if (message !== undefined) this.around.send(message, this.running.generation, image);
     this.settle();
     return message !== undefined;
@@ -223,8 +223,8 @@ export class ScenarioMember {
   /** What stands on the disk, what is being written, and what the core knows, for `log`. */
   logLines(): readonly string[] {
     const { base, entries, hardState, restoring } = this.disk;
-    const lines = persistLines({ hardState, entries, logReset: undefined });
-    const pending = this.batch === undefined ? [] : persistLines(this.batch);
+    const lines = describePersistBatch({ hardState, entries, logReset: undefined });
+    const pending = this.batch === undefined ? [] : describePersistBatch(this.batch);
     return [
       `after ${describeSnapshot(base)}${restoring ? ' restoring' : ''}`,
       ...lines.map((line) => line.replace('persist ', '  ')),
@@ -255,7 +255,7 @@ export class ScenarioMember {
   }
 
   private writeBatch(batch: PersistBatch): ReturnType<ScenarioDisk['write']> {
-    for (const line of persistLines(batch)) this.print(line.replace('persist', 'persists'));
+    for (const line of describePersistBatch(batch)) this.print(line.replace('persist', 'persists'));
     return this.disk.write(batch);
   }
 

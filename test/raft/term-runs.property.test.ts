@@ -61,7 +61,7 @@ describe('the ranges of equal terms', () => {
           expect(list.map((_, at) => runs.at(base + at))).to.deep.equal(list);
           expect(runs.lastTerm).to.equal(list.at(-1));
           for (let at = 0; at < list.length; at++) {
-            expect(runs.startOf(base + at)).to.equal(base + list.indexOf(list[at] ?? -1));
+            expect(runs.findRunStart(base + at)).to.equal(base + list.indexOf(list[at] ?? -1));
           }
         }
       }),

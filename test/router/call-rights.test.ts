@@ -2,7 +2,7 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { protoFiles, protoFolder } from '../../proto/definitions.js';
-import { Caller, type Access } from '../../src/auth/access.js';
+import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import {
   callRights,
   checkOperation,
@@ -49,7 +49,7 @@ function callsOfService(text: string): readonly string[] {
   );
 }
 
-const may = (user: string): Access => {
+const may = (user: string): UserPermissions => {
   const rights = rightsOf({ reader: { read: ['k'] }, writer: { write: ['k'] } });
   const caller = new Caller(new TestControl({ rights }), () => undefined);
   const access = caller.access(tokenOf(user));

@@ -40,10 +40,10 @@ async function applySplit(
 
 /** An engine that reads only one value at a time. */
 class ShortSightedEngine extends MemoryEngine {
-  override getSome(
+  override getManyWithinBytes(
     keys: readonly Uint8Array[],
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
-    return super.getSome(keys, 1);
+    return super.getManyWithinBytes(keys, 1);
   }
 }
 

@@ -1,6 +1,6 @@
 /** Collections with a record for each element: their indexes, their end, and their way to another shard. */
 import { expect } from 'chai';
-import { machineKey, MemoryEngine } from '../../storage/index.js';
+import { stateMachineKey, MemoryEngine } from '../../storage/index.js';
 import { encodeExpire, type Due } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { GarbageElements } from '../../src/shard/garbage-collector.js';
@@ -144,7 +144,7 @@ describe('collections with a record for each element', () => {
 
 describe('a shard that holds what older programs do not know', () => {
   const versionOf = async ({ engine, prefix }: Replica): Promise<number | undefined> => {
-    const [summary] = await engine.getMany([machineKey(prefix, 'summary')]);
+    const [summary] = await engine.getMany([stateMachineKey(prefix, 'summary')]);
     return summary?.[0];
   };
 

@@ -24,14 +24,14 @@ class CountingEngine extends MemoryEngine {
     return this.looks.reduce((sum, each) => sum + each, 0);
   }
 
-  override async getSome(
-    ...[wanted, bytesMax]: Parameters<MemoryEngine['getSome']>
+  override async getManyWithinBytes(
+    ...[wanted, bytesMax]: Parameters<MemoryEngine['getManyWithinBytes']>
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.looks.length > 0) await this.between();
     const { looks } = this;
     // The engine in memory looks at all of them first.
     this.looks = [];
-    const values = await super.getSome(wanted, bytesMax);
+    const values = await super.getManyWithinBytes(wanted, bytesMax);
     this.looks = [...looks, bytesOf(values)];
     return values;
   }

@@ -17,11 +17,11 @@ class CountingEngine extends MemoryEngine {
   bytesOfTurn = 0;
   readonly turns: number[] = [];
 
-  override async getSome(
+  override async getManyWithinBytes(
     wanted: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
-    const values = await super.getSome(wanted, bytesMax);
+    const values = await super.getManyWithinBytes(wanted, bytesMax);
     for (const value of values) this.bytesOfTurn += value?.byteLength ?? 0;
     return values;
   }
@@ -98,11 +98,11 @@ class CopyingEngine extends MemoryEngine {
     this.collect = runInNewContext('gc') as () => void;
   }
 
-  override async getSome(
+  override async getManyWithinBytes(
     wanted: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
-    const values = await super.getSome(wanted, bytesMax);
+    const values = await super.getManyWithinBytes(wanted, bytesMax);
     return values.map((value) => {
       if (value === undefined || value === null || value.byteLength < valueBytes) return value;
       const copy = Uint8Array.from(value);

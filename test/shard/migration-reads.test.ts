@@ -123,9 +123,9 @@ describe('reads while a slot moves', () => {
     for (const move of [frozen, given]) {
       const { two, source } = await served();
       const { engine } = two.source;
-      const getSome = engine.getSome.bind(engine);
-      engine.getSome = async (keys, bytesMax): ReturnType<typeof getSome> => {
-        engine.getSome = getSome;
+      const getSome = engine.getManyWithinBytes.bind(engine);
+      engine.getManyWithinBytes = async (keys, bytesMax): ReturnType<typeof getSome> => {
+        engine.getManyWithinBytes = getSome;
         const values = await getSome(keys, bytesMax);
         await move(two);
         return values;

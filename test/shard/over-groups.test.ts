@@ -5,7 +5,7 @@ import {
   instanceRange,
   MemoryEngine,
   RaftLog,
-  readAppliedMark,
+  readAppliedMarker,
   replicaPrefix,
   type EngineBatch,
   type KeyRange,
@@ -117,7 +117,7 @@ describe('shard over real groups', () => {
     await clock.settle();
     const once = ['write', 'clear begins', 'clear ends', 'applied'];
     expect(engine.steps).to.deep.equal([...once, ...once]);
-    expect((await readAppliedMark(engine, prefix)).index).to.equal(group.appliedIndex);
+    expect((await readAppliedMarker(engine, prefix)).index).to.equal(group.appliedIndex);
     await host.close();
   });
 

@@ -4,12 +4,12 @@ import {
   exportSnapshot,
   hashReplica,
   importSnapshot,
-  machineKey,
+  stateMachineKey,
   type KeyKind,
   kindRange,
   MemoryEngine,
-  putAppliedMark,
-  readAppliedMark,
+  putAppliedMarker,
+  readAppliedMarker,
   replicaPrefix,
   type Engine,
   type KeyRange,
@@ -84,7 +84,7 @@ export class Replica {
   static async load(engine: Engine, replica = 1, make: MakeMachine = wholeShard): Promise<Replica> {
     const loaded = Replica.fresh(engine, replica, make);
     await loaded.machine.load();
-    loaded.index = (await readAppliedMark(engine, loaded.prefix)).index;
+    loaded.index = (await readAppliedMarker(engine, loaded.prefix)).index;
     return loaded;
   }
 
@@ -103,7 +103,7 @@ export class Replica {
       () => this.room,
     );
     const last = entries[entries.length - 1];
-    if (last !== undefined) putAppliedMark(batch, this.prefix, last);
+    if (last !== undefined) putAppliedMarker(batch, this.prefix, last);
     await this.engine.write(batch, { sync: false });
     this.machine.written();
     this.clears = clears;
@@ -189,7 +189,7 @@ export class Replica {
   /** Writes the state of a slot into the engine, as a migration would have left it. */
   async setSlotState(slot: Slot, state: SlotState): Promise<void> {
     const batch = this.engine.batch();
-    batch.put(machineKey(this.prefix, `slot/${slot}`), encodeSlotState(state));
+    batch.put(stateMachineKey(this.prefix, `slot/${slot}`), encodeSlotState(state));
     await this.engine.write(batch, { sync: false });
     await this.machine.load();
   }

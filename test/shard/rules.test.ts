@@ -5,8 +5,8 @@ import {
   instanceRange,
   KeyKind,
   MemoryEngine,
-  putInstalled,
-  readAppliedMark,
+  putInstalledMarker,
+  readAppliedMarker,
   replicaPrefix,
   replicaRange,
   slotKey,
@@ -310,14 +310,14 @@ describe('state machine of a shard: versions, crashes and owners', () => {
       members: none,
       autoLeave: false,
     };
-    putInstalled(end, copy.prefix, {
+    putInstalledMarker(end, copy.prefix, {
       index: leader.index,
       term: 1,
       membership: { index: 0, membership },
     });
     await engine.write(end, { sync: true });
     const restarted = await Replica.load(engine.crash(), 2);
-    expect(await readAppliedMark(restarted.engine, restarted.prefix)).to.include({ index: 3 });
+    expect(await readAppliedMarker(restarted.engine, restarted.prefix)).to.include({ index: 3 });
     await restarted.apply(log.slice(restarted.index));
     await leader.apply(log.slice(3));
     expect(await texts(restarted, ['k'])).to.deep.equal(['4']);

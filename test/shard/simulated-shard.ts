@@ -3,7 +3,7 @@
  * with crashes that lose what was not synced, and with snapshots of one another, taken at any moment.
  */
 import { expect } from 'chai';
-import { MemoryEngine, putAppliedMark } from '../../storage/index.js';
+import { MemoryEngine, putAppliedMarker } from '../../storage/index.js';
 import type { Slot } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
@@ -109,7 +109,7 @@ export class SimulatedShard {
     const copy = await original.copyTo(new MemoryEngine(), at + 2);
     if (copy.index > 0) {
       const batch = copy.engine.batch();
-      putAppliedMark(batch, copy.prefix, entryOf(Buffer.alloc(0), copy.index));
+      putAppliedMarker(batch, copy.prefix, entryOf(Buffer.alloc(0), copy.index));
       await copy.engine.write(batch, { sync: true });
     }
     this.others[at] = copy;

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import {
   decodeSlotKey,
   KeyKind,
-  machineKey,
+  stateMachineKey,
   type Pair,
   type SlotKeyParts,
 } from '../../storage/index.js';
@@ -66,7 +66,7 @@ function isAlive({ instance, kind, userKey }: SlotKeyParts, state: SlotState): b
 /** Every pair of the slots' area: all slots, instances and kinds. */
 export async function slotPairs(replica: Replica): Promise<readonly Pair[]> {
   const { engine, prefix, machine } = replica;
-  const end = machineKey(prefix, '').subarray(0, prefix.byteLength + 2);
+  const end = stateMachineKey(prefix, '').subarray(0, prefix.byteLength + 2);
   const view = engine.iterate({ start: machine.range.start, end, pageBytesMax: 1 << 28 });
   const page = await view.next();
   await view.close();

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { afterPrefix, machineKey, MemoryEngine, type Pair } from '../../storage/index.js';
+import { prefixUpperBound, stateMachineKey, MemoryEngine, type Pair } from '../../storage/index.js';
 import { decodeCommand, encodeJournal, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { cases } from '../support/cases.js';
@@ -12,8 +12,8 @@ const puts = (count: number): Write[] =>
   Array.from({ length: count }, (_, n) => write(put(`k${n}`, 'v')));
 
 async function stored({ engine, prefix }: Replica, name: string): Promise<readonly Pair[]> {
-  const start = machineKey(prefix, name);
-  const pages = engine.iterate({ start, end: afterPrefix(start), pageBytesMax: 1 << 24 });
+  const start = stateMachineKey(prefix, name);
+  const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: 1 << 24 });
   const page = await pages.next();
   await pages.close();
   return page;

@@ -2,9 +2,9 @@
  * A run of one seed over raft cores: a storm of faults while clients work, then everything heals
  * and the group must become whole again. Every check that fails ends the run with its reason.
  */
-import { isMember, membershipOf, nodeId, replicaId } from '../../raft/index.js';
+import { isMember, createMembership, nodeId, replicaId } from '../../raft/index.js';
 import type { Generation, Member, Membership, ReplicaId } from '../../raft/index.js';
-import { everyQuorum } from '../../raft/invariants.js';
+import { holdsForQuorum } from '../../raft/invariants.js';
 import { Convergence } from './convergence.js';
 import { Coverage, covered } from './coverage.js';
 import type { CoverageCounts } from './coverage.js';
@@ -112,7 +112,7 @@ export class CoreSim implements World {
     if (this.trace.isRead) this.trace.line(`plan ${describePlan(plan)}`);
     const named = (count: number, from: number): Member[] =>
       Array.from({ length: count }, (_, at) => memberOf(from + at));
-    const membership = membershipOf(named(plan.voters, 1), named(plan.learners, 1 + plan.voters));
+    const membership = createMembership(named(plan.voters, 1), named(plan.learners, 1 + plan.voters));
     for (const { id } of membership.members) this.addReplica(id, membership);
     if (plan.disk.slowest > 1) {
       const slow = this.random.pick([...this.members.values()]);
@@ -155,7 +155,7 @@ export class CoreSim implements World {
 
   createReplica(): Member {
     const added = memberOf(this.members.size + 1);
-    this.addReplica(added.id, membershipOf([]));
+    this.addReplica(added.id, createMembership([]));
     return added;
   }
 
@@ -165,10 +165,10 @@ export class CoreSim implements World {
     for (const member of this.members.values()) {
       if (member.isDestroyed || member.generation < this.generation) continue;
       for (const { membership } of member.disk.memberships()) {
-        if (!everyQuorum(membership, survives)) return false;
+        if (!holdsForQuorum(membership, survives)) return false;
       }
       const running = member.core?.status().membership.membership;
-      if (running !== undefined && !everyQuorum(running, survives)) return false;
+      if (running !== undefined && !holdsForQuorum(running, survives)) return false;
     }
     return true;
   }

@@ -18,7 +18,7 @@ import {
   GroupInvariants,
   checkMember,
   checkMessage,
-  checkPromise,
+  checkDurableBeforeSend,
   checkRestart,
 } from '../../raft/invariants.js';
 import type { Coverage } from './coverage.js';
@@ -83,7 +83,7 @@ export class GroupChecks {
   generationBegins({ disk, engine }: CheckedMember, before: Generation): readonly Entry[] {
     const { invariants, hashes } = this.of(before);
     const index = Math.max(disk.hardState.commit, engine.state.index);
-    const next = invariants.after({
+    const next = invariants.afterRecovery({
       // The last entry is the recovery's own: the earlier generation may have another one of its term.
       holds: (place) => place.index < disk.lastIndex && disk.holds(place),
       commit: { index, term: disk.termAt(index) ?? 0 },
@@ -128,7 +128,7 @@ export class GroupChecks {
     if (status.role === 'leader') {
       if (before?.role !== 'leader' || before.term !== status.term) this.countElection(status);
       if (status.transferTo !== noReplica) this.transfer = status;
-      this.of(status.generation).invariants.leads(status, core);
+      this.of(status.generation).invariants.checkLeader(status, core);
     }
     if (before !== undefined) {
       if (status.commitIndex > before.commitIndex) this.checkCommit(status, before, core);
@@ -149,7 +149,7 @@ export class GroupChecks {
   /** A message leaves its sender. */
   sent(member: CheckedMember, message: Message): void {
     checkMessage(message, this.options);
-    checkPromise(message, member.disk);
+    checkDurableBeforeSend(message, member.disk);
     if (message.type === 'appendReply' && !message.rejected)
       this.checkAcknowledged(member, message);
   }
@@ -181,14 +181,14 @@ export class GroupChecks {
     }
     const { invariants } = this.of(member.disk.generation);
     for (const entry of batch.entries) {
-      invariants.appended(entry, previous);
+      invariants.checkAppended(entry, previous);
       previous = entry.term;
     }
   }
 
   applied(member: CheckedMember, entry: Entry, state: EngineState): void {
     const { invariants, hashes } = this.of(member.disk.generation);
-    invariants.appliedBy(member.id, entry);
+    invariants.checkApplied(member.id, entry);
     const durable = member.disk.holds(entry);
     if (!durable) throw new Error(`D12: ${member.id} applied ${entry.index} before it was durable`);
     const known = hashes[state.index];
@@ -214,7 +214,12 @@ export class GroupChecks {
     // Whoever led before the event committed as a leader, also if it stepped down by that commit.
     const led = before?.role === 'leader' && before.term === status.term;
     const judged: RaftStatus = led ? { ...status, role: 'leader' } : status;
-    this.of(status.generation).invariants.commitAdvanced(judged, core, membership, this.durablyHas);
+    this.of(status.generation).invariants.checkCommitAdvance(
+      judged,
+      core,
+      membership,
+      this.durablyHas,
+    );
   }
 
   private readonly durablyHas = (id: ReplicaId, place: EntryId): boolean =>

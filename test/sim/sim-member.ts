@@ -15,7 +15,7 @@ import type {
   Ready,
   ReplicaId,
 } from '../../raft/index.js';
-import { describeMessage, persistLines } from '../../raft/describe.js';
+import { describeMessage, describePersistBatch } from '../../raft/describe.js';
 import type { Coverage } from './coverage.js';
 import type { CheckedMember, GroupChecks } from './group-checks.js';
 import type { ReadEnd, WriteEnd } from './waiting-clients.js';
@@ -283,7 +283,7 @@ export class SimMember implements CheckedMember {
         if (image !== undefined) this.snapshots.arrived(image);
         node.step(message, generation);
         // These disks keep what was synced: nobody may be taken for one that has forgotten.
-        assert.equal(node.forgottenIndex, 0);
+        assert.equal(node.lostAcknowledgedIndex, 0);
         return;
       }
       const before = node.status();
@@ -416,7 +416,7 @@ export class SimMember implements CheckedMember {
       return;
     }
     if (this.trace.isRead) {
-      this.trace.line(`${this.id} writes ${persistLines(batch).join(', ')}`);
+      this.trace.line(`${this.id} writes ${describePersistBatch(batch).join(', ')}`);
     }
     this.later(this.syncMs(), () => this.syncEnds(batch));
   }

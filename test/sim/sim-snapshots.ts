@@ -104,7 +104,7 @@ export class SimSnapshots {
     if (image === undefined) return;
     const { index, term } = image.state;
     const meta: SnapshotMeta = { index, term, membership: image.membership };
-    const message = node.snapshotMessage(to, meta);
+    const message = node.createSnapshotMessage(to, meta);
     if (message === undefined) return;
     this.coverage.count('snapshot sent');
     const start = member.startsSoFar();

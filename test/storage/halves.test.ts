@@ -1,11 +1,11 @@
 import { execFileSync } from 'node:child_process';
 import { expect } from 'chai';
-import { fromHalves } from '../../storage/halves.js';
+import { joinUint64 } from '../../storage/halves.js';
 
 describe('a number from two halves', () => {
   it('is exact on both sides of 31 and 32 bits', () => {
     for (const value of [0, 2 ** 31 - 1, 2 ** 31, 2 ** 32 - 1, 2 ** 32, Number.MAX_SAFE_INTEGER])
-      expect(fromHalves(Math.floor(value / 2 ** 32), value % 2 ** 32)).to.equal(value);
+      expect(joinUint64(Math.floor(value / 2 ** 32), value % 2 ** 32)).to.equal(value);
   });
 
   it('is a small integer of V8 when the Raft log reads a term', () => {

@@ -113,7 +113,7 @@ describe('the Raft log', () => {
     await log.close();
     const { log: again } = await openLog(disk);
     expect(again.recovered).to.have.length(1);
-    again.forgetRecovered();
+    again.releaseRecovered();
     expect(again.recovered).to.deep.equal([]);
   });
 
@@ -259,13 +259,13 @@ describe('the Raft log', () => {
     await createGroup(log, 1, 5);
     await appended(log, { group: group(1), entries: commands(1, 4, 1) });
     await log.removeGroup(group(1));
-    expect(log.removedFloor(group(1))).to.equal(5);
+    expect(log.highestRemovedReplica(group(1))).to.equal(5);
     await log.close();
 
     const { log: again } = await openLog(disk);
     expect(again.recovered).to.deep.equal([]);
-    expect(again.removedFloor(group(1))).to.equal(5);
-    expect(again.removedFloor(group(2))).to.equal(noReplica);
+    expect(again.highestRemovedReplica(group(1))).to.equal(5);
+    expect(again.highestRemovedReplica(group(2))).to.equal(noReplica);
     for (const id of [4, 5]) {
       const outcome = await createGroup(again, 1, id).then(
         () => 'created',

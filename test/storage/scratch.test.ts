@@ -1,16 +1,16 @@
 import { expect } from 'chai';
-import { MemoryEngine, scratchBytes } from '../../storage/index.js';
+import { MemoryEngine, allocateScratch } from '../../storage/index.js';
 
 describe('scratch bytes', () => {
   it('never overlap, at any size', () => {
     const sizes = Array.from({ length: 250 }, (_, n) => (n * 1237) % 10_000);
-    const pieces = sizes.map((size, n) => scratchBytes(size).fill(n));
+    const pieces = sizes.map((size, n) => allocateScratch(size).fill(n));
     for (const [n, size] of sizes.entries())
       expect(pieces[n]?.equals(Buffer.alloc(size, n)), `piece ${n}`).to.equal(true);
   });
 
   it('are not kept by the memory engine', async () => {
-    const [engine, piece] = [new MemoryEngine(), scratchBytes(8).fill(1)];
+    const [engine, piece] = [new MemoryEngine(), allocateScratch(8).fill(1)];
     const batch = engine.batch();
     batch.put(piece, piece);
     await engine.write(batch, { sync: false });

@@ -5,7 +5,7 @@ import {
   FrameParser,
   FrameWriter,
   frameBytesMax,
-  frameOf,
+  encodeFrame,
   smallFrameBytesMax,
   type Frame,
 } from '../../src/transport/frame.js';
@@ -13,12 +13,12 @@ import { MalformedMessage } from '../../src/transport/message-codec.js';
 
 interface Sent {
   readonly kind: FrameKind;
-  readonly rest: Uint8Array;
+  readonly body: Uint8Array;
 }
 
 const anyFrame: fc.Arbitrary<Sent> = fc.record({
   kind: fc.constantFrom(...Object.values(FrameKind)),
-  rest: fc.oneof(
+  body: fc.oneof(
     fc.uint8Array({ maxLength: 40 }),
     fc.integer({ min: 0, max: 9000 }).map((length) => Buffer.alloc(length, length)),
   ),
@@ -27,7 +27,7 @@ const anyFrames = fc.array(anyFrame, { minLength: 1, maxLength: 8 });
 const anySizes = fc.array(fc.integer({ min: 1, max: 5000 }), { minLength: 1, maxLength: 20 });
 
 const streamOf = (frames: readonly Sent[]): Buffer =>
-  Buffer.concat(frames.map(({ kind, rest }) => frameOf(kind, rest)));
+  Buffer.concat(frames.map(({ kind, body }) => encodeFrame(kind, body)));
 
 /** Pieces of the given sizes, over and over, until the stream is used up. */
 function* piecesOf(stream: Buffer, sizes: readonly number[]): Generator<Buffer> {
@@ -38,9 +38,9 @@ function* piecesOf(stream: Buffer, sizes: readonly number[]): Generator<Buffer> 
   }
 }
 
-const asSent = ({ kind, rest }: Frame | Sent): { kind: number; rest: string } => ({
+const asSent = ({ kind, body }: Frame | Sent): { kind: number; body: string } => ({
   kind,
-  rest: Buffer.from(rest).toString('hex'),
+  body: Buffer.from(body).toString('hex'),
 });
 
 describe('frames', () => {
@@ -59,7 +59,7 @@ describe('frames', () => {
 
   it('are complete with their last byte if they arrive byte by byte', () => {
     const parser = new FrameParser();
-    const frame = frameOf(FrameKind.messages, Buffer.from('abc'));
+    const frame = encodeFrame(FrameKind.messages, Buffer.from('abc'));
     let taken = 0;
     for (let at = 0; at < frame.byteLength; at++) {
       expect(taken).to.equal(0);
@@ -82,8 +82,8 @@ describe('frames', () => {
           expect(error).to.be.instanceOf(MalformedMessage);
         }
         let [whole, end] = [0, 0];
-        for (const { rest } of frames) {
-          end += 9 + rest.byteLength;
+        for (const { body } of frames) {
+          end += 9 + body.byteLength;
           if (end <= place) whole++;
         }
         expect(taken).to.deep.equal(frames.slice(0, whole).map(asSent));
@@ -111,8 +111,8 @@ describe('frames', () => {
   it('may be longer as soon as the limit is raised, even within one chunk', () => {
     const parser = new FrameParser(100);
     const stream = streamOf([
-      { kind: FrameKind.hello, rest: Buffer.alloc(50) },
-      { kind: FrameKind.messages, rest: Buffer.alloc(5000) },
+      { kind: FrameKind.hello, body: Buffer.alloc(50) },
+      { kind: FrameKind.messages, body: Buffer.alloc(5000) },
     ]);
     const kinds: number[] = [];
     parser.push(stream, ({ kind }) => {
@@ -126,12 +126,12 @@ describe('frames', () => {
     fc.assert(
       fc.property(anyFrames, (frames) => {
         const writer = new FrameWriter();
-        for (const { kind, rest } of frames) {
+        for (const { kind, body } of frames) {
           expect(writer.isEmpty).to.equal(true);
           writer.begin(kind);
-          writer.payload.raw(rest);
+          writer.payload.raw(body);
           expect(writer.isEmpty).to.equal(false);
-          expect(writer.end().equals(frameOf(kind, rest))).to.equal(true);
+          expect(writer.end().equals(encodeFrame(kind, body))).to.equal(true);
         }
       }),
     );

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { connect } from 'node:net';
 import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
-import { FrameKind, frameOf } from '../../src/transport/frame.js';
+import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
 import { host, numbered, openSockets, Stage, until, type TestNode } from './stage.js';
 
@@ -85,7 +85,7 @@ describe('garbage on the peer port', () => {
         const body = Array.from({ length: random.integer(0, 79) }, () => random.integer(0, 255));
         // Every other one gets past the version, to a type.
         if (n % 2 === 0) body.splice(0, 2, 1, random.integer(0, 13));
-        peer.socket.write(frameOf(kind, Buffer.from(body)));
+        peer.socket.write(encodeFrame(kind, Buffer.from(body)));
       }
       peer.send(FrameKind.hello);
       await until(`it is closed (seed ${seed}, visit ${visit})`, () => peer.closed);

@@ -26,7 +26,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     const reply = await peer.reply();
     expect(reply).to.include({ accepted: true, code: '', nodeId: 1 });
     expect(Buffer.from(reply.directoryId)).to.deep.equal(directoryOf(1));
-    expect(node.registry.known(2)).to.deep.equal(directoryOf(2));
+    expect(node.registry.findDirectoryId(2)).to.deep.equal(directoryOf(2));
     expect(peer.closed).to.equal(false);
   });
 
@@ -172,7 +172,7 @@ describe('D16, D40, R24: the handshake between nodes', () => {
     await until('both tried again', () => one.lines.length > 4);
     expect([one.isConnected(2), wiped.isConnected(1)]).to.deep.equal([false, false]);
     expect([one.receiver.frames, wiped.receiver.frames]).to.deep.equal([[], []]);
-    expect(knowing.known(2)).to.deep.equal(directoryOf(2));
+    expect(knowing.findDirectoryId(2)).to.deep.equal(directoryOf(2));
     expect([errors(one), errors(wiped)], 'each says it once').to.deep.equal([1, 1]);
   });
 

@@ -25,14 +25,14 @@ describe('D16: the cluster level between nodes', () => {
 
   it('excludes a program that does not support it, with TOO_OLD, before its identity is stored', async () => {
     const node = await stage.node(1, { peers: { 2: 1 } });
-    node.transport.follow(node.addresses, 4);
+    node.transport.updatePeers(node.addresses, 4);
     for (const level of [undefined, 3]) {
       const peer = await stage.rawPeer(node.port);
       peer.hello(level === undefined ? {} : { level });
       const reply = await peer.reply();
       expect(reply).to.include({ accepted: false, code: 'TOO_OLD' });
       expect(reply.message).to.contain('knows cluster level 3, and this cluster has level 4');
-      expect(node.registry.known(2)).to.equal(undefined);
+      expect(node.registry.findDirectoryId(2)).to.equal(undefined);
     }
     const peer = await stage.rawPeer(node.port);
     peer.hello({ level: 4 });
@@ -46,9 +46,9 @@ describe('D16: the cluster level between nodes', () => {
     const three = await stage.node(3, { peers: { 1: one.port }, level: 3 });
     one.addresses.set(three.id, { host: '127.0.0.1', port: old.port });
     old.reply = { nodeId: 3, directoryId: Buffer.alloc(16, 3) };
-    one.transport.follow(one.addresses, 3);
+    one.transport.updatePeers(one.addresses, 3);
     await until('all are connected', () => one.isConnected(3) && three.isConnected(1));
-    one.transport.follow(one.addresses, 4);
+    one.transport.updatePeers(one.addresses, 4);
     await until('both connections have ended', () => !one.isConnected(3) && !three.isConnected(1));
     await until('both have tried again', () => tooOld(one).length > 1 && tooOld(three).length > 0);
     expect(tooOld(three), 'it says so once').to.have.length(1);

@@ -7,7 +7,7 @@ import {
   encodeMessage,
   encodeSnapshotMeta,
   MalformedMessage,
-  wellFormed,
+  decodeOrReject,
 } from '../../src/transport/message-codec.js';
 import type { GroupMessage } from '../../src/transport/transport.js';
 import { anyMessage, anyMessageOf, anySnapshotMeta, messageTypes } from './arbitraries.js';
@@ -154,7 +154,7 @@ describe('the head of a snapshot as bytes', () => {
         expect(decodeSnapshotMeta(new ByteReader(bytes))).to.deep.equal(meta);
         const cut = bytes.subarray(0, Math.floor(where * (bytes.byteLength - 1)));
         const read = (): unknown =>
-          wellFormed('head', () => decodeSnapshotMeta(new ByteReader(cut)));
+          decodeOrReject('head', () => decodeSnapshotMeta(new ByteReader(cut)));
         expect(read).to.throw(MalformedMessage);
       }),
     );

@@ -8,7 +8,7 @@ import { groupId, nodeId, replicaId, type Message, type NodeId } from '../../raf
 import type { TlsPorts } from '../../src/auth/accept.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';
-import { FrameKind, FrameParser, frameOf, type Frame } from '../../src/transport/frame.js';
+import { FrameKind, FrameParser, encodeFrame, type Frame } from '../../src/transport/frame.js';
 import {
   helloCodec,
   helloReplyCodec,
@@ -90,7 +90,7 @@ export class TestRegistry implements DirectoryRegistry {
   readonly directories = new Map<number, Uint8Array>();
   full = false;
 
-  known(node: number): Uint8Array | undefined {
+  findDirectoryId(node: number): Uint8Array | undefined {
     return this.directories.get(node);
   }
 
@@ -198,7 +198,7 @@ export class RawPeer {
   }
 
   send(kind: number, rest: Uint8Array = Buffer.alloc(0)): void {
-    this.socket.write(frameOf(kind as FrameKind, rest));
+    this.socket.write(encodeFrame(kind as FrameKind, rest));
   }
 
   hello(fields: Partial<Hello> = {}): void {
@@ -218,7 +218,7 @@ export class RawPeer {
   /** Waits for the first frame. */
   async reply(): Promise<HelloReply> {
     await until('a reply to the hello', () => this.frames.length > 0 || this.closed);
-    return helloReplyCodec.decode(this.frames[0]?.rest ?? Buffer.alloc(0));
+    return helloReplyCodec.decode(this.frames[0]?.body ?? Buffer.alloc(0));
   }
 }
 
@@ -244,7 +244,7 @@ export class FakePeer {
     return (this.server.address() as AddressInfo).port;
   }
 
-  private onFrame(peer: RawPeer, { kind, rest }: Frame): void {
+  private onFrame(peer: RawPeer, { kind, body: rest }: Frame): void {
     const reply: HelloReply = {
       accepted: true,
       code: '',

@@ -2,7 +2,7 @@ import { createServer } from 'node:net';
 import { expect } from 'chai';
 import { KiB, MiB } from '../../src/bytes.js';
 import { systemClock, type Clock } from '../../src/observe/clock.js';
-import { FrameKind, frameOf } from '../../src/transport/frame.js';
+import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
   bulky,
@@ -376,7 +376,7 @@ describe('the transport over TCP', () => {
       deaf.hello();
       await deaf.reply();
       deaf.socket.pause();
-      const ping = frameOf(FrameKind.ping, Buffer.alloc(8));
+      const ping = encodeFrame(FrameKind.ping, Buffer.alloc(8));
       const pings = Buffer.concat(Array.from({ length: 20_000 }, () => ping));
       for (let n = 0; n < 100 && node.figure('malformed') < 2; n++) {
         deaf.socket.write(pings);

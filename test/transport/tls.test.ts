@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { createSecureContext } from 'node:tls';
 import { TlsPorts } from '../../src/auth/accept.js';
 import { Credentials } from '../../src/auth/credentials.js';
-import { tlsDial } from '../../src/auth/dial.js';
+import { createTlsDialer } from '../../src/auth/dial.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { silentLog } from '../../src/observe/log.js';
 import { Certificates, pemOf } from '../auth/certificates.js';
@@ -25,7 +25,7 @@ describe('the transport with TLS', () => {
     const credentials = new Credentials(anyNode, () => Date.now());
     const options = { credentials, mode: 'require', nodeName: 'node.quorate' } as const;
     return {
-      dial: tlsDial({ credentials: { context: createSecureContext(pemOf(anyNode)) } }),
+      dial: createTlsDialer({ credentials: { context: createSecureContext(pemOf(anyNode)) } }),
       tls: new TlsPorts({ ...options, clock: systemClock, log: silentLog }),
     };
   }

@@ -12,7 +12,7 @@ import {
 import type { AddressInfo, Server, ServerOpts, Socket } from 'node:net';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { serviceDefinition } from '../../../proto/definitions.js';
-import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
+import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { toKvError } from '../../wire/status.js';
@@ -210,7 +210,7 @@ function closableOf(session: Http2Session): ClosableConnection {
 
 const refusal = Buffer.concat([
   settingsFrame([]),
-  goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsOnly),
+  goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsRequiredMessage),
 ]);
 
 /** The server that listens for `server`: itself, if the port takes no TLS. */
@@ -220,7 +220,7 @@ export function clientFront(
   sockets: ServerOpts,
 ): Server {
   const terms = { sockets, callers: 'anyone', protocols: ['h2'], refusal } as const;
-  const front = tls?.inFrontOf(server, terms) ?? server;
+  const front = tls?.createListener(server, terms) ?? server;
   budget?.watch(front);
   return front;
 }

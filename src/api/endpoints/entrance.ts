@@ -3,7 +3,7 @@
  * right to the call.
  */
 import type { Socket } from 'node:net';
-import { Caller, CertificateExpired, type Access } from '../../auth/access.js';
+import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
 import type { Identity } from '../../auth/identity.js';
 import type { Cancel } from '../../observe/clock.js';
 import { checkCall, isOpen } from '../../router/rpc-permissions.js';
@@ -50,15 +50,15 @@ export class Entrance {
     this.terms = terms;
     this.socket = socket;
     this.connection = connection;
-    this.caller =
-      accessControl && new Caller(accessControl, () => accessControl.identityOf(socket));
+    this.caller = accessControl && new Caller(accessControl, () => accessControl.identify(socket));
     // A certificate is a login, so its holder keeps its connection also before its first call.
-    if (accessControl?.isOn === true && this.caller?.isKnown(undefined) === true) this.admit();
+    if (accessControl?.isEnabled === true && this.caller?.isAuthenticated(undefined) === true)
+      this.admit();
   }
 
   /** Undefined: the caller may do everything. Throws KvError for a call that is refused. */
-  enter({ path, cluster, authorization }: Arrival): Access | undefined {
-    if (!this.hasLoggedIn && this.terms.accessControl?.isOn === true)
+  enter({ path, cluster, authorization }: Arrival): UserPermissions | undefined {
+    if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
       this.stopLooking ??= this.watchCongestion();
     const foreign =
       cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
@@ -69,13 +69,13 @@ export class Entrance {
     return access;
   }
 
-  private logIn(caller: Caller, authorization: string | undefined): Access | undefined {
+  private logIn(caller: Caller, authorization: string | undefined): UserPermissions | undefined {
     try {
       const access = caller.access(authorization);
       if (!this.isAdmitted) this.admit();
       return access;
     } catch (error) {
-      const isRejected = authorization === undefined && caller.who()?.kind === 'rejected';
+      const isRejected = authorization === undefined && caller.getIdentity()?.kind === 'rejected';
       if (isRejected || error instanceof CertificateExpired) this.leave();
       throw error;
     }
@@ -85,7 +85,7 @@ export class Entrance {
   private admit(): void {
     this.hasLoggedIn = true;
     this.stopLooking?.();
-    const holder = this.caller?.who()?.kind === 'node' ? 'node' : 'client';
+    const holder = this.caller?.getIdentity()?.kind === 'node' ? 'node' : 'client';
     const budget = this.terms.accessControl?.options.budget;
     this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
   }
@@ -116,13 +116,14 @@ export class Entrance {
   /** Tells whether a call that `enter` has let in comes without the login that the cluster requires. */
   isAnonymous({ path, authorization }: Arrival): boolean {
     const { caller, terms } = this;
-    if (caller === undefined || terms.accessControl?.isOn !== true || !isOpen(path)) return false;
-    return !caller.isKnown(authorization);
+    if (caller === undefined || terms.accessControl?.isEnabled !== true || !isOpen(path))
+      return false;
+    return !caller.isAuthenticated(authorization);
   }
 
   /** For `identityHeader`. */
   get identity(): string {
-    return textOf(this.caller?.who());
+    return textOf(this.caller?.getIdentity());
   }
 }
 

@@ -22,7 +22,7 @@ import type {
   ScanRequest,
   WatchRequest,
 } from '../../../proto/messages.js';
-import { Caller, type Access, type AccessControl } from '../../auth/access.js';
+import { Caller, type UserPermissions, type AccessControl } from '../../auth/access.js';
 import type { Clock } from '../../observe/clock.js';
 import { checkCall } from '../../router/rpc-permissions.js';
 import type { Deadlines, Expiring } from '../../router/deadlines.js';
@@ -101,7 +101,7 @@ export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
 function accessOf(
   metadata: Metadata,
   { accessControl }: GrpcServerOptions,
-): () => Access | undefined {
+): () => UserPermissions | undefined {
   if (accessControl === undefined) return () => undefined;
   const first = (name: string): string | undefined => metadata.get(name)[0]?.toString();
   const caller = new Caller(accessControl, () => identityIn(first(identityHeader)));
@@ -198,7 +198,7 @@ type Callback = Parameters<handleUnaryCall<Uint8Array, Uint8Array>>[1];
 class GrpcCall implements CallContext, Expiring {
   readonly deadlineMs: number;
   readonly forwarded: boolean;
-  access: Access | undefined;
+  access: UserPermissions | undefined;
   ended = false;
   mayHaveApplied = false;
   private readonly deadlines: Deadlines;
@@ -261,7 +261,7 @@ function adminImplementation(options: GrpcServerOptions): UntypedServiceImplemen
       // The request may come long after its headers, which were checked before.
       const access = accessOf(metadata, options)();
       if (access !== undefined) checkCall(access, call.getPath());
-      if (accessControl?.isOn === true && changing.has(name) && !isForwarded)
+      if (accessControl?.isEnabled === true && changing.has(name) && !isForwarded)
         onChange?.(access?.user, name, request);
       return method(request, isForwarded);
     };
@@ -284,7 +284,7 @@ type ReplyStream<T> = ServerWritableStream<object, T> | ServerDuplexStream<objec
 
 class StreamSink<T extends object> implements ReplySink<T> {
   ended = false;
-  readonly access: () => Access | undefined;
+  readonly access: () => UserPermissions | undefined;
   private readonly stream: ReplyStream<T>;
   private readonly deadlines: Deadlines;
   private readonly clock: Clock;

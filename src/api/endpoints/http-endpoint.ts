@@ -1,7 +1,7 @@
 /** The HTTP port: metrics for machines, health for load balancers. */
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo, Server as NetServer, Socket } from 'node:net';
-import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
+import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import type { Address } from '../../config/address.js';
 import { formatAddress } from '../../config/address.js';
@@ -21,7 +21,7 @@ export interface HttpEndpointOptions {
   readonly budget?: ConnectionBudget;
 }
 
-const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsOnly}: use https\n`;
+const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsRequiredMessage}: use https\n`;
 
 /** One read can bring thousands of pipelined requests, and each holds some KiB until its client takes the answer. */
 const pipelinedMax = 16;
@@ -47,7 +47,7 @@ export class HttpEndpoint {
 
   private constructor(server: Server, tls: TlsPorts | undefined) {
     this.front =
-      tls?.inFrontOf(server, { sockets: { noDelay: true }, callers: 'browsers', refusal }) ??
+      tls?.createListener(server, { sockets: { noDelay: true }, callers: 'browsers', refusal }) ??
       server;
     limitPipelining(server);
     server.on('connection', (socket: Socket) => {

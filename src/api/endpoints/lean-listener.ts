@@ -6,7 +6,7 @@ import { createServer, type AddressInfo, type Server, type Socket } from 'node:n
 import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import { callFieldsOf, type CallFields } from './call-fields.js';
 import {
   clientFront,
@@ -149,7 +149,7 @@ export class LeanListener implements OpenPort {
     const budget = this.requestBudget;
     const ended = onCall(head.path);
     const arrival = callFieldsOf(head);
-    let access: Access | undefined;
+    let access: UserPermissions | undefined;
     try {
       access = entrance.enter(arrival);
     } catch (error) {

@@ -1,7 +1,7 @@
 /** A Pipeline call that the lean listener serves itself. It ends with the statuses that grpc-js gives. */
 import { status as statusCodes } from '@grpc/grpc-js';
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import { KiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
 import type { Expiring } from '../../router/deadlines.js';
@@ -39,7 +39,7 @@ export interface PipelineStreamOptions {
   readonly stream: ServerStream;
   readonly terms: CallTerms;
   readonly budget: RequestBudget;
-  readonly access: () => Access | undefined;
+  readonly access: () => UserPermissions | undefined;
   /** Called once, with the name of the gRPC status. */
   readonly ended: (code: string) => void;
 }

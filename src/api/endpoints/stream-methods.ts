@@ -6,7 +6,7 @@ import type {
   ScanRequest,
   WatchRequest,
 } from '../../../proto/messages.js';
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { rpc } from '../../wire/rpc.js';
@@ -23,7 +23,7 @@ export interface ReplySink<T> {
    * Rights of the caller, asked for with each message because they may have changed; undefined: may do everything.
    * Throws KvError for a caller that is not known any more.
    */
-  access(): Access | undefined;
+  access(): UserPermissions | undefined;
 }
 
 export type PipelineSink = Omit<ReplySink<BatchReply>, 'flush'>;

@@ -3,7 +3,7 @@
  * answer. gRPC over HTTP/2 is a POST whose body is one framed message, answered by headers, one framed
  * message and trailers with the status.
  */
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
 import type { Expiring } from '../../router/deadlines.js';
 import { acceptedEncodings, decompress } from './compression.js';
@@ -95,9 +95,9 @@ export interface CallHead {
   readonly encoding: string | undefined;
   /** The header of this name is there. */
   readonly forwarded: boolean;
-  readonly access: Access | undefined;
+  readonly access: UserPermissions | undefined;
   /** Asks for `access` again: the request may come long after its headers. Throws KvError. Undefined: for no user. */
-  readonly accessNow: (() => Access | undefined) | undefined;
+  readonly accessNow: (() => UserPermissions | undefined) | undefined;
 }
 
 /** Replies of these bring values. */
@@ -109,7 +109,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   deadlineMs = 0;
   watchedAt = 0;
   forwarded = false;
-  access: Access | undefined;
+  access: UserPermissions | undefined;
   private accessNow: CallHead['accessNow'];
   ended = false;
   mayHaveApplied = false;

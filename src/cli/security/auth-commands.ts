@@ -1,7 +1,7 @@
 /** `quorate auth ...`: users, what they may do, and the tokens by which the cluster knows them. */
 import { Command } from 'commander';
-import { Access } from '../../auth/access.js';
-import type { Rights, Role } from '../../auth/rights.js';
+import { UserPermissions } from '../../auth/access.js';
+import type { Permissions, Role } from '../../auth/rights.js';
 import type { QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
 import { addToken, nodesWithoutTls } from './auth-steps.js';
@@ -70,8 +70,12 @@ function addSwitches(auth: Command): void {
 }
 
 /** Without one, only the folder of a node would help later. */
-function checkOperator(rights: Rights): void {
-  if (rights.users.some(({ name }) => new Access(name, rights, () => undefined).has('operate')))
+function checkOperator(rights: Permissions): void {
+  if (
+    rights.users.some(({ name }) =>
+      new UserPermissions(name, rights, () => undefined).has('operate'),
+    )
+  )
     return;
   throw new Unhealthy(
     'no user could change the cluster any more: give yourself a role with --operate (quorate auth role set, ' +
@@ -162,7 +166,7 @@ function addTest(auth: Command): void {
         const rights = await client.rights();
         if (!rights.users.some(({ name }) => name === user))
           throw new Unhealthy(`there is no user '${user}': see quorate auth list`);
-        const access = new Access(user, rights, () => undefined);
+        const access = new UserPermissions(user, rights, () => undefined);
         checkRight(access, right, key);
         const allowed = `user '${user}' may ${[right, key].filter(Boolean).join(' ')}`;
         if (flags.output === 'json') printJson({ user, right, key, allowed: true });
@@ -172,20 +176,20 @@ function addTest(auth: Command): void {
 }
 
 /** Throws with the text that the user would get. */
-function checkRight(access: Access, right: string, key: string | undefined): void {
+function checkRight(access: UserPermissions, right: string, key: string | undefined): void {
   const isOfKey = right === 'read' || right === 'write';
   const isOther = right === 'backup' || right === 'operate';
   if (!(isOfKey ? key !== undefined : isOther && key === undefined))
     throw new UsageError('name a right: read KEY, write KEY, backup or operate');
   try {
-    if (isOfKey) access.needKey(right, Buffer.from(key ?? ''));
-    else if (isOther) access.need(right);
+    if (isOfKey) access.requireKey(right, Buffer.from(key ?? ''));
+    else if (isOther) access.require(right);
   } catch (error) {
     throw new Unhealthy(messageOf(error));
   }
 }
 
-function printRights({ enabled, roles, users, tokens }: Rights): void {
+function printRights({ enabled, roles, users, tokens }: Permissions): void {
   console.log(`rights are ${enabled ? 'on' : 'off: everyone may do everything'}`);
   const others = ({ backup, operate }: Role): string =>
     [backup ? 'backup' : '', operate ? 'operate' : ''].filter(Boolean).join(', ');

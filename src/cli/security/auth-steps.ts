@@ -2,8 +2,8 @@
 import { randomBytes, X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { hashOf } from '../../auth/access.js';
-import { identityIn } from '../../auth/identity.js';
+import { hashToken } from '../../auth/access.js';
+import { parseIdentity } from '../../auth/identity.js';
 import type { QuorateClient } from '../../client/index.js';
 import { isSecondaryInstance } from '../../config/instance-label.js';
 import { dayMs } from '../duration.js';
@@ -37,7 +37,7 @@ export async function addToken(
   const id = randomBytes(6).toString('hex');
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
   const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
-  const hash = hashOf(token).toString('hex');
+  const hash = hashToken(token).toString('hex');
   await client.changeCluster({ kind: 'addToken', id, user, hash, expiresAtMs });
   return { id, user, token, expiresAtMs };
 }
@@ -100,6 +100,6 @@ export async function startNewRights(
 export function userOf(directory: string): string | undefined {
   const file = join(directory, 'tls.crt');
   if (!existsSync(file)) return undefined;
-  const identity = identityIn(new X509Certificate(readFileSync(file)));
+  const identity = parseIdentity(new X509Certificate(readFileSync(file)));
   return identity?.kind === 'user' ? identity.name : undefined;
 }

@@ -117,7 +117,7 @@ async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]
   );
 }
 
-function issued(directory: string, { days, force = false }: IssueFlags): issue.Issued {
+function issued(directory: string, { days, force = false }: IssueFlags): issue.CertificateOptions {
   const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: daysMax });
   return { directory, force, days: validityMs / dayMs };
 }

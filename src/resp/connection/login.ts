@@ -1,5 +1,5 @@
 /** Who a Redis client is: the user of its token, or of its certificate. */
-import type { Access, AccessControl } from '../../auth/access.js';
+import type { UserPermissions, AccessControl } from '../../auth/access.js';
 import { Caller, CertificateExpired } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
@@ -22,13 +22,13 @@ export class Login {
 
   /** False: every command is allowed, and there are no passwords. */
   get isNeeded(): boolean {
-    return this.control?.isOn === true;
+    return this.control?.isEnabled === true;
   }
 
   /** Undefined: may do everything. Throws KvError for an unknown client, also when its token was revoked. */
-  access(): Access | undefined {
+  access(): UserPermissions | undefined {
     const { control } = this;
-    if (control?.isOn !== true) return undefined;
+    if (control?.isEnabled !== true) return undefined;
     this.hasExpired = false;
     try {
       return this.callerAt(control).access(this.token);
@@ -41,11 +41,11 @@ export class Login {
   /** The client has valid credentials, or needs none. */
   get isKnown(): boolean {
     const { control } = this;
-    return control?.isOn !== true || this.callerAt(control).isKnown(this.token);
+    return control?.isEnabled !== true || this.callerAt(control).isAuthenticated(this.token);
   }
 
   private callerAt(control: AccessControl): Caller {
-    return (this.caller ??= new Caller(control, () => control.identityOf(this.socket)));
+    return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 
   /** Tells whether the token is that of this user. If not, the client stays who it was. */

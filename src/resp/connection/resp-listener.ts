@@ -1,6 +1,6 @@
 /** The port for Redis clients. */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
-import { tlsOnly, type TlsPorts } from '../../auth/accept.js';
+import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { formatAddress, type Address } from '../../config/address.js';
 import type { CommandContext } from '../command.js';
@@ -27,7 +27,7 @@ const sockets = {
   keepAliveInitialDelay: 60_000,
   allowHalfOpen: true,
 } as const;
-const refusal = `-ERR ${tlsOnly}\r\n`;
+const refusal = `-ERR ${tlsRequiredMessage}\r\n`;
 
 /** A client gets its last replies this long, ms. */
 const drainMs = 1000;
@@ -87,7 +87,7 @@ export class RespListener {
         admitted.delete(socket);
       });
     });
-    this.front = tls?.inFrontOf(server, { sockets, callers: 'anyone', refusal }) ?? server;
+    this.front = tls?.createListener(server, { sockets, callers: 'anyone', refusal }) ?? server;
     budget?.watch(this.front);
   }
 

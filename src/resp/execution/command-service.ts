@@ -2,7 +2,7 @@
  * What another node passes on: commands of Redis clients, because this node leads their slot, and messages for the clients
  * of this node.
  */
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { invalid } from '../../errors.js';
 import { checkKey } from '../../router/convert.js';
@@ -68,7 +68,7 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
 }
 
 /** Throws KvError. Of commands that this node does not know, the caller hears later. */
-function checkCommands(access: Access, all: readonly Argv[]): void {
+function checkCommands(access: UserPermissions, all: readonly Argv[]): void {
   for (const words of all) {
     const command = findCommand(words[0]);
     if (command !== undefined) checkCommand(access, command, words);

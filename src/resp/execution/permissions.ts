@@ -1,5 +1,5 @@
 /** The rights that a command needs. */
-import type { Access } from '../../auth/access.js';
+import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
 import { keysOf, type Argv, type Command, type CommandPermission } from '../command.js';
 import { errorReply } from '../protocol/errors.js';
@@ -32,31 +32,35 @@ function isRevealingOption(arg: Buffer): boolean {
 }
 
 /** Throws KvError if the user has no right to the command. */
-export function checkCommand(access: Access, command: Command, words: readonly Buffer[]): void {
+export function checkCommand(
+  access: UserPermissions,
+  command: Command,
+  words: readonly Buffer[],
+): void {
   const right = resolvePermission(command, words);
   switch (right) {
     case 'open':
     case 'user':
       return;
     case 'operate':
-      access.need('operate');
+      access.require('operate');
       return;
     case 'readAll':
     case 'writeAll':
-      access.needKey(right === 'readAll' ? 'read' : 'write', emptyPrefix);
+      access.requireKey(right === 'readAll' ? 'read' : 'write', emptyPrefix);
       return;
     case 'readPrefix':
       for (const prefix of command.findPrefixes?.(words.slice(1)) ?? [emptyPrefix])
-        access.needKey('read', prefix);
+        access.requireKey('read', prefix);
       return;
     case 'publish':
-      access.needKey('write', words[1] ?? emptyPrefix);
+      access.requireKey('write', words[1] ?? emptyPrefix);
       return;
     default:
   }
   const uses = keyUses[right];
   for (const [at, key] of keysOf(command, words).entries())
-    for (const use of at === 0 ? uses.first : uses.others) access.needKey(use, key);
+    for (const use of at === 0 ? uses.first : uses.others) access.requireKey(use, key);
 }
 
 const emptyPrefix = new Uint8Array();

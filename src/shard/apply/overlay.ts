@@ -4,7 +4,7 @@
  */
 import {
   hasKeyAt,
-  keyHash,
+  hashKey,
   slotKey,
   type Engine,
   type EngineBatch,
@@ -80,7 +80,10 @@ export class Overlay {
     const cells = this.takeUnread(names);
     if (cells.length === 0) return true;
     const wanted = cells.map(({ engineKey }) => engineKey);
-    const values = await this.options.engine.getSome(wanted, Math.max(1, this.bytesLeft));
+    const values = await this.options.engine.getManyWithinBytes(
+      wanted,
+      Math.max(1, this.bytesLeft),
+    );
     let isWhole = true;
     let n = 0;
     for (const cell of cells) {
@@ -143,7 +146,7 @@ export class Overlay {
   }
 
   private cellOf(name: RecordName): OwnCell {
-    const hash = keyHash(name.key) ^ name.slot;
+    const hash = hashKey(name.key) ^ name.slot;
     const next = this.cells.get(hash);
     for (let cell = next; cell !== undefined; cell = cell.next)
       if (isSame(cell.name, name)) return cell;

@@ -5,8 +5,8 @@
 import type { Entry } from '../../../raft/index.js';
 import {
   KeyKind,
-  machineKey,
-  machineRange,
+  stateMachineKey,
+  stateMachineRange,
   slotKey,
   type Engine,
   type EngineBatch,
@@ -108,9 +108,9 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.atEndOfTick = clock.atEndOfTick.bind(clock);
     this.engine = engine;
     this.prefix = prefix;
-    this.range = machineRange(prefix);
+    this.range = stateMachineRange(prefix);
     this.journal = new SlotJournal(prefix);
-    this.summaryKey = machineKey(prefix, 'summary');
+    this.summaryKey = stateMachineKey(prefix, 'summary');
   }
 
   get logTimeMs(): number {
@@ -195,7 +195,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.due.clear();
     const [summary, founding] = await this.engine.getMany([
       this.summaryKey,
-      machineKey(this.prefix, foundingName),
+      stateMachineKey(this.prefix, foundingName),
     ]);
     this.founding = founding === undefined ? undefined : decodeFounding(founding);
     this.visible = summary === undefined ? nothing : decodeSummary(summary);
@@ -253,7 +253,7 @@ export class ShardMachine implements StateMachine<CommandResult> {
     this.journal.writeTo(batch);
     if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
     if (state.founding !== undefined && state.founding !== founding)
-      batch.put(machineKey(prefix, foundingName), encodeFounding(state.founding));
+      batch.put(stateMachineKey(prefix, foundingName), encodeFounding(state.founding));
     this.working = state;
     return { results, clears: state.clears() };
   }

@@ -8,7 +8,12 @@
  *
  *   journal record = version u8, then for each state: slot u16, state as in slot-state.ts
  */
-import { afterPrefix, machineKey, type Engine, type EngineBatch } from '../../../storage/index.js';
+import {
+  prefixUpperBound,
+  stateMachineKey,
+  type Engine,
+  type EngineBatch,
+} from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
 import { anySlot, type Slot } from '../../slots/slot.js';
 import type { SlotStates } from '../migration/slot-lookup.js';
@@ -65,12 +70,17 @@ export class SlotJournal {
   /** Reads the state of every slot that has one. Only for a new journal. */
   async load(engine: Engine, nextTurn: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
-    await readNumbered(engine, machineKey(this.prefix, ownName), nextTurn, (slot, stored) => {
+    await readNumbered(engine, stateMachineKey(this.prefix, ownName), nextTurn, (slot, stored) => {
       states.set(anySlot(slot), decodeSlotState(stored));
     });
-    await readNumbered(engine, machineKey(this.prefix, journalName), nextTurn, (number, stored) => {
-      this.append({ number, slots: readStates(stored, states), bytes: stored.length });
-    });
+    await readNumbered(
+      engine,
+      stateMachineKey(this.prefix, journalName),
+      nextTurn,
+      (number, stored) => {
+        this.append({ number, slots: readStates(stored, states), bytes: stored.length });
+      },
+    );
     return states;
   }
 
@@ -94,7 +104,7 @@ export class SlotJournal {
   writeTo(batch: EngineBatch): void {
     if (this.own.size === 0) return;
     for (const [slot, stored] of this.own)
-      batch.put(machineKey(this.prefix, `${ownName}${slot}`), stored);
+      batch.put(stateMachineKey(this.prefix, `${ownName}${slot}`), stored);
     this.own.clear();
   }
 
@@ -127,7 +137,7 @@ export class SlotJournal {
   }
 
   private keyOf(number: number): Uint8Array {
-    return machineKey(this.prefix, `${journalName}${String(number).padStart(16, '0')}`);
+    return stateMachineKey(this.prefix, `${journalName}${String(number).padStart(16, '0')}`);
   }
 }
 
@@ -163,7 +173,7 @@ async function readNumbered(
   nextTurn: () => Promise<void>,
   take: (number: number, stored: Uint8Array) => void,
 ): Promise<void> {
-  const pages = engine.iterate({ start, end: afterPrefix(start), pageBytesMax: 256 * KiB });
+  const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: 256 * KiB });
   try {
     for (let page = await pages.next(), n = 0; page.length > 0; page = await pages.next(), n++) {
       if (n > 0) await nextTurn();

@@ -9,7 +9,7 @@
  *             sequence u64, hash u32, length u32 of the command, not after u64, result (length u32,
  *             bytes)
  */
-import { scratchBytes } from '../../../storage/index.js';
+import { allocateScratch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, u64At } from '../../bytes.js';
 import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
 import { birthBytes } from '../values/element-codec.js';
@@ -40,7 +40,7 @@ function check(found: number, known: number, what: string): void {
 
 export function encodeValue(value: StoredValue): Uint8Array {
   const headBytes = valueHeadBytes + (value.type === undefined ? 0 : 1);
-  const bytes = scratchBytes(headBytes + value.bytes.length);
+  const bytes = allocateScratch(headBytes + value.bytes.length);
   bytes[0] = version;
   bytes[1] = codeOfType(value.type);
   if (value.type !== undefined)

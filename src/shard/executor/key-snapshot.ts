@@ -73,7 +73,7 @@ export class NamedValues {
     const names = wanted.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix, atEndOfTick } = machine;
     const look = async (): Promise<readonly NamedValue[]> =>
-      (await engine.getSome(names, bytesMax)).map((bytes, n) => {
+      (await engine.getManyWithinBytes(names, bytesMax)).map((bytes, n) => {
         if (bytes === null) throw tooMuch();
         return { key: wanted[n] ?? noKey, stored: bytes && decodeValue(bytes) };
       });
@@ -81,7 +81,7 @@ export class NamedValues {
     if (!values.some(({ stored }) => stored?.isExpanded === true))
       return new NamedValues(now, values, history);
     const place = { slot, instance: state.instance };
-    const view = engine.view(instanceRange(prefix, place));
+    const view = engine.openSnapshot(instanceRange(prefix, place));
     try {
       // Once more, in the turn that shows their elements, too.
       return new NamedValues(now, await look(), history, { view, prefix, place, atEndOfTick });

@@ -6,9 +6,9 @@ import {
   decodeSlotKey,
   KeyKind,
   kindRange,
-  plainRest,
+  extractKeySuffix,
   slotKey,
-  type EngineView,
+  type EngineSnapshot,
   type SlotInstance,
 } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
@@ -24,7 +24,7 @@ const pairsPerTurn = 2000;
 
 /** Where the elements of one slot are read. */
 export interface ElementSource {
-  readonly view: EngineView;
+  readonly view: EngineSnapshot;
   readonly prefix: Uint8Array;
   readonly place: SlotInstance;
   /** Others get their turn first. */
@@ -154,7 +154,8 @@ export class StoredElements {
     let bytes = 0;
     const elements = found.map(({ key, value }) => {
       bytes += key.byteLength + value.byteLength;
-      const id = plainRest(key, all.start) ?? decodeSlotKey(key).userKey.subarray(birthBytes);
+      const id =
+        extractKeySuffix(key, all.start) ?? decodeSlotKey(key).userKey.subarray(birthBytes);
       const content = kind === KeyKind.score ? noBytes : bufferOf(contentOf(value));
       return { id: bufferOf(id), content };
     });

@@ -4,7 +4,7 @@
  * The engine steps over each deleted entry until it is compacted away, and a queue leaves all of them at one end. So the
  * head of the set keeps its first and last id, its *edges*, and no read goes beyond them.
  */
-import { afterPrefix } from '../../../storage/index.js';
+import { prefixUpperBound } from '../../../storage/index.js';
 import {
   beforeAll,
   behindAll,
@@ -56,7 +56,7 @@ export class StoredScores {
     this.changed = changed;
     this.edges = edges;
     this.rest = edges
-      ? { from: edges.first, to: Buffer.from(afterPrefix(edges.last)) }
+      ? { from: edges.first, to: Buffer.from(prefixUpperBound(edges.last)) }
       : { from: idOfCut(beforeAll), to: idOfCut(behindAll) };
   }
 

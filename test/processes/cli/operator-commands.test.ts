@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { join } from 'node:path';
 import { groupId, replicaId } from '../../../raft/index.js';
-import { machineRange, replicaPrefix, RocksEngine } from '../../../storage/index.js';
+import { stateMachineRange, replicaPrefix, RocksEngine } from '../../../storage/index.js';
 import type { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { bytes, followerOf, withCluster, type Fixture } from '../support/fixture.js';
 import { QuorateCommand } from '../support/quorate-command.js';
@@ -26,7 +26,7 @@ async function damage(cluster: LocalCluster, node: number, replica: number): Pro
     directory: join(cluster.node(node).directory, 'state'),
     memoryBytesMax: 16 * 1024 * 1024,
   });
-  const range = machineRange(replicaPrefix(groupId(1), replicaId(replica)));
+  const range = stateMachineRange(replicaPrefix(groupId(1), replicaId(replica)));
   const view = engine.iterate({ ...range, pageBytesMax: 1024 * 1024 });
   const pairs = await view.next();
   await view.close();

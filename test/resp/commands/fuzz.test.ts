@@ -86,12 +86,12 @@ describe('any command on the values of a slot', () => {
     );
     const outcomes = { done: 0, refused: 0 };
     for (let round = 0; round < 15_000; round++) {
-      const { name = '', arity = 1 } = slotCommands[random.below(slotCommands.length)] ?? {};
-      const length = Math.abs(arity) - 1 + (arity < 0 ? random.below(6) : 0);
+      const { name = '', arity = 1 } = slotCommands[random.nextInt(slotCommands.length)] ?? {};
+      const length = Math.abs(arity) - 1 + (arity < 0 ? random.nextInt(6) : 0);
       const word = (from: readonly string[]): Buffer =>
-        Buffer.from(from[random.below(from.length)] ?? '');
+        Buffer.from(from[random.nextInt(from.length)] ?? '');
       const picked = Array.from({ length }, (_, at) =>
-        at === 0 ? word(keys) : word([keys, numbers, numbers, options][random.below(4)] ?? keys),
+        at === 0 ? word(keys) : word([keys, numbers, numbers, options][random.nextInt(4)] ?? keys),
       );
       const command = [Buffer.from(name), ...picked];
       const said = command.join(' ');

@@ -5,7 +5,7 @@ import { randomChoice, type Choosable } from '../../../src/resp/commands/support
 describe('the choice of random elements', () => {
   const all = ['a', 'b', 'c', 'd'];
   const generator = new Random(1);
-  const random = (): number => generator.below(2 ** 30) / 2 ** 30;
+  const random = (): number => generator.nextInt(2 ** 30) / 2 ** 30;
   const from = (elements: readonly string[]): Choosable<string> => ({
     size: elements.length,
     byteLength: 2 * elements.length,

@@ -150,7 +150,7 @@ describe('a transaction of a Redis client', () => {
     try {
       const done: string[] = [];
       for (let step = 0; step < 3000; step++) {
-        const command = commands[random.below(commands.length)] ?? '';
+        const command = commands[random.nextInt(commands.length)] ?? '';
         done.push(command);
         const theirs = await real.send(command.split(' ').map((word) => Buffer.from(word)));
         expect(await client.ask(command), done.slice(-20).join('\n')).to.deep.equal(

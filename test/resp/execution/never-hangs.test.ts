@@ -53,15 +53,15 @@ class Run {
 
   async step(): Promise<void> {
     for (const names of this.again.splice(0)) this.wait(names);
-    for (let n = this.random.below(7); n >= 0; n--) this.anything();
-    if (this.random.below(12) === 0) {
-      await this.turns(this.random.below(4));
+    for (let n = this.random.nextInt(7); n >= 0; n--) this.anything();
+    if (this.random.nextInt(12) === 0) {
+      await this.turns(this.random.nextInt(4));
       this.served.group.stepDown({ kind: 'notApplied', reason: 'notLeader' });
-      await this.turns(this.random.below(4));
+      await this.turns(this.random.nextInt(4));
       this.served.group.lead();
     }
     await this.turns(60);
-    if (this.random.below(8) === 0) await this.movePin();
+    if (this.random.nextInt(8) === 0) await this.movePin();
     await this.check();
   }
 
@@ -70,22 +70,22 @@ class Run {
   }
 
   private one(): string {
-    return keys[this.random.below(keys.length)] ?? '';
+    return keys[this.random.nextInt(keys.length)] ?? '';
   }
 
   private anything(): void {
-    const kind = this.random.below(9);
-    if (kind < 3) this.wait(this.random.below(2) === 0 ? [this.one()] : [this.one(), this.one()]);
-    else if (kind < 5) this.push(1 + this.random.below(3));
+    const kind = this.random.nextInt(9);
+    if (kind < 3) this.wait(this.random.nextInt(2) === 0 ? [this.one()] : [this.one(), this.one()]);
+    else if (kind < 5) this.push(1 + this.random.nextInt(3));
     else if (kind < 6) this.pop();
-    else if (kind < 7) this.served.write(write(put(busyKey, String(this.random.below(100)))));
+    else if (kind < 7) this.served.write(write(put(busyKey, String(this.random.nextInt(100)))));
     else this.fail(kind === 7);
   }
 
   private push(count: number): void {
     const elements = Array.from({ length: count }, () => String(++this.pushed));
     const work = workOf(['RPUSH', this.one(), ...elements]);
-    const isBusy = !this.isPinned && this.random.below(2) === 0;
+    const isBusy = !this.isPinned && this.random.nextInt(2) === 0;
     const reading: Work<Replies> = {
       keys: [...work.keys, bytes(busyKey)],
       act: (keyspace) => {
@@ -111,7 +111,7 @@ class Run {
   /** Adds or takes an element, and then fails, or its caller is gone before that is logged. */
   private fail(isGone: boolean): void {
     const work = workOf(
-      this.random.below(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
+      this.random.nextInt(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
     );
     const call = new EndingCall();
     const act: Work<Replies>['act'] = async (keyspace) => {

@@ -193,7 +193,7 @@ describe('a Redis client of a cluster with rights', () => {
 
   beforeEach(async () => {
     state.rights = rightsOf(users);
-    control.follow();
+    control.reload();
     listener = await RespListener.open({
       address: { host: '127.0.0.1', port: 0 },
       limits: {
@@ -275,10 +275,10 @@ describe('a Redis client of a cluster with rights', () => {
     ]);
     expect(await codes('MULTI', 'SET w 1', 'GET r')).to.deep.equal(['OK', 'QUEUED', 'QUEUED']);
     state.rights = { ...state.rights, roles: [] };
-    control.follow();
+    control.reload();
     expect(await codes('EXEC', 'PING')).to.deep.equal(['-EXECABORT', 'PONG']);
     state.rights = { ...state.rights, tokens: [] };
-    control.follow();
+    control.reload();
     expect(await codes('PING')).to.deep.equal(['-NOAUTH']);
   });
 
@@ -288,7 +288,7 @@ describe('a Redis client of a cluster with rights', () => {
     listener.checkRights();
     const closed = new Promise((resolve) => client.socket.on('end', resolve));
     state.rights = { ...state.rights, tokens: [] };
-    control.follow();
+    control.reload();
     listener.checkRights();
     await closed;
   });
@@ -304,7 +304,7 @@ describe('a Redis client of a cluster with rights', () => {
       expect(await codes('PING')).to.deep.equal(['pong']);
       const closed = new Promise((resolve) => client.socket.on('end', resolve));
       state.rights = rightsOf({ ...users, both: { read: ['r'] } });
-      control.follow();
+      control.reload();
       listener.checkRights();
       await closed;
     });
@@ -317,7 +317,7 @@ describe('a Redis client of a cluster with rights', () => {
 
   it('needs no password while rights are off', async () => {
     state.rights = { ...state.rights, enabled: false };
-    control.follow();
+    control.reload();
     expect(await codes('GET r', 'AUTH x', 'AUTH default x', 'ACL WHOAMI')).to.deep.equal([
       'null',
       '-ERR',
@@ -328,13 +328,13 @@ describe('a Redis client of a cluster with rights', () => {
 
   it('is known by the token that it sent before rights were on', async () => {
     state.rights = { ...state.rights, enabled: false };
-    control.follow();
+    control.reload();
     expect(await codes(`AUTH default ${tokenOf('reader')}`, 'AUTH reader x')).to.deep.equal([
       'OK',
       '-WRONGPASS',
     ]);
     state.rights = rightsOf(users);
-    control.follow();
+    control.reload();
     expect(await codes('GET r', 'ACL WHOAMI')).to.deep.equal(['null', 'reader']);
   });
 });

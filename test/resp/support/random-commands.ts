@@ -68,12 +68,12 @@ async function compare(
   const random = new Random(seed);
   await real.send([Buffer.from('HELLO'), Buffer.from(String(version))]);
   await real.send([Buffer.from('FLUSHALL')]);
-  const one = (choices: readonly string[]): string => choices[random.below(choices.length)] ?? '';
+  const one = (choices: readonly string[]): string => choices[random.nextInt(choices.length)] ?? '';
   const expand = (text: string): readonly string[] =>
     text.split(' ').flatMap((word) => {
       const choices = words[word.replace(/\*$/, '')];
       if (choices === undefined) return [word];
-      const times = word.endsWith('*') ? random.below(4) : 1;
+      const times = word.endsWith('*') ? random.nextInt(4) : 1;
       return Array.from({ length: times }, () => expand(one(choices))).flat();
     });
   const drawn = Array.from({ length: count }, () => expand(one(commands)));

@@ -8,11 +8,11 @@ const numbersTo = (length: number): string[] => Array.from({ length }, (_, at) =
 
 /** A random change, of the list and of its model. */
 async function change(list: ListValue, model: string[], random: Random): Promise<void> {
-  const ends = [0, model.length, random.below(model.length + 1)];
-  const at = ends[random.below(3)] ?? 0;
-  const count = random.below(random.below(20) === 0 ? 700 : 6);
-  const added = Array.from({ length: random.below(6) }, () => 'x'.repeat(random.below(300)));
-  if (random.below(30) === 0) {
+  const ends = [0, model.length, random.nextInt(model.length + 1)];
+  const at = ends[random.nextInt(3)] ?? 0;
+  const count = random.nextInt(random.nextInt(20) === 0 ? 700 : 6);
+  const added = Array.from({ length: random.nextInt(6) }, () => 'x'.repeat(random.nextInt(300)));
+  if (random.nextInt(30) === 0) {
     const to = Math.min(model.length, at + 2 * count);
     await list.trim(at, to);
     model.splice(to);
@@ -21,7 +21,7 @@ async function change(list: ListValue, model: string[], random: Random): Promise
   const removed = await list.splice(Math.min(at, model.length), count, bytesOf(added));
   expect(removed.map(String)).to.deep.equal(model.splice(at, count, ...added));
   expect(list.size).to.equal(model.length);
-  const [from, to] = [random.below(model.length + 2), random.below(model.length + 2)];
+  const [from, to] = [random.nextInt(model.length + 2), random.nextInt(model.length + 2)];
   expect((await list.slice(from, to)).map(String)).to.deep.equal(model.slice(from, to));
 }
 
@@ -41,17 +41,17 @@ describe('the value of a list', () => {
       await change(list, model, random);
       const encoded = list.encode();
       expect(encoded.byteLength).to.equal(list.byteLength);
-      if (random.below(10) === 0) list = ListValue.decode(encoded);
+      if (random.nextInt(10) === 0) list = ListValue.decode(encoded);
     }
   });
 
   it('has them also where each element is stored by itself', async () => {
     const random = new Random(16);
     for (let list = 0; list < 4; list++) {
-      const model = numbersTo(random.below(2000));
+      const model = numbersTo(random.nextInt(2000));
       const collection = await storedList(model);
       for (let round = 0; round < 40; round++) {
-        for (let left = random.below(6); left > 0; left--)
+        for (let left = random.nextInt(6); left > 0; left--)
           await change(collection.value, model, random);
         await collection.store();
         const all = await collection.value.slice(0, model.length);

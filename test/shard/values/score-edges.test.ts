@@ -59,8 +59,8 @@ describe('a sorted set that serves as a queue', () => {
       await run(served, line);
 
     const ranges: KeyRange[] = [];
-    const view = engine.view.bind(engine);
-    engine.view = (whole) => {
+    const view = engine.openSnapshot.bind(engine);
+    engine.openSnapshot = (whole) => {
       const opened = view(whole);
       const page = opened.page.bind(opened);
       opened.page = (range) => {

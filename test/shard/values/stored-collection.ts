@@ -40,7 +40,7 @@ export class StoredCollection<T extends CollectionValue> {
   value: T;
   private readonly kind: CollectionClass<T>;
   private readonly engine = new MemoryEngine();
-  private view = this.engine.view(instanceRange(prefix, place));
+  private view = this.engine.openSnapshot(instanceRange(prefix, place));
   private births = 0;
   private head: StoredHead | undefined;
 
@@ -57,7 +57,7 @@ export class StoredCollection<T extends CollectionValue> {
     this.view.close();
     const birth = stored?.birth ?? this.newBirth();
     await this.write(type, birth, changes);
-    this.view = this.engine.view(instanceRange(prefix, place));
+    this.view = this.engine.openSnapshot(instanceRange(prefix, place));
     this.head = undefined;
     if (size === 0) {
       this.reopen();

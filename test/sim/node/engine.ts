@@ -3,7 +3,7 @@ import type {
   Engine,
   EngineBatch,
   EngineIterator,
-  EngineView,
+  EngineSnapshot,
   IterateOptions,
   KeyRange,
   MemoryEngine,
@@ -26,12 +26,12 @@ export class LivedEngine implements Engine {
     return this.inner.getMany(keys);
   }
 
-  async getSome(
+  async getManyWithinBytes(
     keys: readonly Uint8Array[],
     bytesMax: number,
   ): Promise<readonly (Uint8Array | undefined | null)[]> {
     if (this.life.isOver) return never();
-    return this.inner.getSome(keys, bytesMax);
+    return this.inner.getManyWithinBytes(keys, bytesMax);
   }
 
   iterate(options: IterateOptions): EngineIterator {
@@ -44,11 +44,11 @@ export class LivedEngine implements Engine {
     };
   }
 
-  view(range: KeyRange): EngineView {
+  openSnapshot(range: KeyRange): EngineSnapshot {
     const { life } = this;
     // A synchronous call cannot stay without an answer. Nothing that comes of it leaves the process.
     if (life.isOver) return { get: () => undefined, page: () => [], close: () => undefined };
-    const view = this.inner.view(range);
+    const view = this.inner.openSnapshot(range);
     return {
       get: (key) => (life.isOver ? undefined : view.get(key)),
       page: (options) => (life.isOver ? [] : view.page(options)),
@@ -76,7 +76,7 @@ export class LivedEngine implements Engine {
     await this.pause();
   }
 
-  reclaim(): Promise<void> {
+  reclaimSpace(): Promise<void> {
     return Promise.resolve();
   }
 

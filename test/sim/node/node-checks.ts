@@ -73,7 +73,7 @@ export class NodeChecks {
     if (message.type === 'append') {
       let previous = message.prevTerm;
       for (const entry of message.entries) {
-        invariants.appended(entry, previous);
+        invariants.checkAppended(entry, previous);
         previous = entry.term;
       }
     }
@@ -172,13 +172,13 @@ export class NodeChecks {
     if (status.role === 'leader') {
       if (before?.role !== 'leader' || before.term !== status.term)
         coverage.count('leader elected');
-      invariants.leads(status, driver.node);
+      invariants.checkLeader(status, driver.node);
     }
     if (before !== undefined && status.commitIndex > before.commitIndex && !status.restoring) {
       const led = before.role === 'leader' && before.term === status.term;
       const judged: RaftStatus = led ? { ...status, role: 'leader' } : status;
       const { membership } = before.membership;
-      invariants.commitAdvanced(judged, driver.node, membership, () => true);
+      invariants.checkCommitAdvance(judged, driver.node, membership, () => true);
     }
     if (before !== undefined && status.firstIndex > before.firstIndex)
       coverage.count('log compacted');

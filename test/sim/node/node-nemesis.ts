@@ -1,5 +1,5 @@
 /** Lets the faults of a plan happen, each about as often as the plan says, and ends them again. */
-import { everyQuorum } from '../../../raft/invariants.js';
+import { holdsForQuorum } from '../../../raft/invariants.js';
 import type { SimRandom } from '../random.js';
 import { electionTicks, nodeFaults, type NodeFault } from './plan.js';
 import type { SimNode } from './sim-node.js';
@@ -181,7 +181,7 @@ export class NodeNemesis {
       for (const group of port?.components.infrastructure.host.allGroups() ?? []) {
         const { membership } = group.status().membership;
         const places = new Map(membership.members.map(({ id, node }) => [id, node]));
-        if (!everyQuorum(membership, (id) => places.get(id) !== gone.id)) return false;
+        if (!holdsForQuorum(membership, (id) => places.get(id) !== gone.id)) return false;
       }
     }
     return true;

@@ -99,7 +99,7 @@ class SimTransport implements PeerTransport {
     return Promise.resolve();
   }
 
-  follow(addresses: ReadonlyMap<NodeId, unknown>): void {
+  updatePeers(addresses: ReadonlyMap<NodeId, unknown>): void {
     this.addresses = addresses;
   }
 
@@ -260,7 +260,7 @@ class SimTransport implements PeerTransport {
   }
 
   private take(from: NodeId, frame: Buffer): void {
-    new FrameParser().push(frame, ({ rest }) => {
+    new FrameParser().push(frame, ({ body: rest }) => {
       const reader = new ByteReader(rest);
       const messages: GroupMessage[] = [];
       while (reader.left > 0) messages.push(decodeMessage(reader));

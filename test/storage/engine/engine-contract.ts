@@ -77,12 +77,16 @@ export function engineContract(open: () => Promise<Engine>): void {
       for (const key of keys) batch.put(key, Buffer.alloc(1000, 7));
       await engine.write(batch, { sync: false });
       const asked = [...keys, bytes('nobody')];
-      const some = await engine.getSome(asked, 10_500);
+      const some = await engine.getManyWithinBytes(asked, 10_500);
       expect(some.length).to.equal(101);
       expect(some.filter((value) => value?.byteLength === 1000).length).to.equal(11);
-      expect((await engine.getSome(asked, 1)).some((value) => value !== null)).to.equal(true);
-      expect(await engine.getSome(asked, manyBytes)).to.deep.equal(await engine.getMany(asked));
-      expect(await engine.getSome([], 1)).to.deep.equal([]);
+      expect((await engine.getManyWithinBytes(asked, 1)).some((value) => value !== null)).to.equal(
+        true,
+      );
+      expect(await engine.getManyWithinBytes(asked, manyBytes)).to.deep.equal(
+        await engine.getMany(asked),
+      );
+      expect(await engine.getManyWithinBytes([], 1)).to.deep.equal([]);
     }));
 
   it('writes a batch in order, so that the last write to a key counts', () =>
@@ -177,7 +181,7 @@ export function engineContract(open: () => Promise<Engine>): void {
   it('shows a range at one moment, key by key and in pages from both ends', () =>
     using(async (engine) => {
       await put(engine, { a: '1', b: '2', c: '3', d: '4', e: '5' });
-      const view = engine.view({ start: bytes('b'), end: bytes('e') });
+      const view = engine.openSnapshot({ start: bytes('b'), end: bytes('e') });
       await put(engine, { b: 'changed', bb: 'new' });
       await engine.clear({ start: bytes('c'), end: bytes('d') });
       const page = (from: string, to: string, reverse: boolean, lengthMax = 9): readonly string[] =>

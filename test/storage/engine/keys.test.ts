@@ -6,10 +6,10 @@ import {
   instanceRange,
   KeyKind,
   kindRange,
-  machineKey,
-  machineRange,
-  plainRest,
-  replicaKey,
+  stateMachineKey,
+  stateMachineRange,
+  extractKeySuffix,
+  replicaMarkerKey,
   replicaPrefix,
   replicaRange,
   slotKey,
@@ -73,7 +73,7 @@ describe('engine keys (D25)', () => {
       fc.property(trickyBytes, trickyBytes, (head, rest) => {
         const [prefix, place] = [replicaPrefix(groupId(1), replicaId(1)), { slot: 1, instance: 0 }];
         const key = slotKey(prefix, place, KeyKind.element, Buffer.concat([head, rest]));
-        const found = plainRest(key, kindRange(prefix, place, KeyKind.element, head).start);
+        const found = extractKeySuffix(key, kindRange(prefix, place, KeyKind.element, head).start);
         if (rest.includes(0)) expect(found).to.equal(undefined);
         else expect(Buffer.from(found ?? [0])).to.deep.equal(Buffer.from(rest));
       }),
@@ -139,9 +139,9 @@ describe('engine keys (D25)', () => {
 
   it('are part of snapshots if they belong to the state machine, but not if they are marks of the replica', () => {
     const prefix = replicaPrefix(groupId(3), replicaId(9));
-    const machine = machineKey(prefix, 'log-time');
-    const mark = replicaKey(prefix, 'applied');
-    const range = machineRange(prefix);
+    const machine = stateMachineKey(prefix, 'log-time');
+    const mark = replicaMarkerKey(prefix, 'applied');
+    const range = stateMachineRange(prefix);
     expect([machine, mark].map((key) => isIn(key, range))).to.deep.equal([true, false]);
     expect([machine, mark].every((key) => isIn(key, replicaRange(prefix)))).to.equal(true);
     for (const slot of [0, 16_383, 16_384, 0xfffd]) {

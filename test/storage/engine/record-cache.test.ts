@@ -2,7 +2,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { keyHash, RocksEngine } from '../../../storage/index.js';
+import { hashKey, RocksEngine } from '../../../storage/index.js';
 import { cachedBytesMax, RecordCache } from '../../../storage/record-cache.js';
 import { randomFrom } from '../raft-log/simulated-disk.js';
 import { bytes, engineContract } from './engine-contract.js';
@@ -47,7 +47,7 @@ describe('RocksDB with a record cache', () => {
         for (const each of model.keys()) if (each >= 'k1' && each < 'k5') model.delete(each);
       }
       const keys = Array.from({ length: 1 + (random() % 12) }, anyKey);
-      const found = await engine.getSome(keys.map(bytes), 1 + (random() % 2000));
+      const found = await engine.getManyWithinBytes(keys.map(bytes), 1 + (random() % 2000));
       expect(found.some((each) => each !== null)).to.equal(true);
       for (const [n, each] of found.entries())
         if (each !== null) expect(textOf(each), `step ${step}`).to.equal(model.get(keys[n] ?? ''));
@@ -69,12 +69,12 @@ describe('RocksDB with a record cache', () => {
     const seen = new Map<number, Uint8Array>();
     let key = bytes('');
     // Takes some 40,000 keys.
-    while (!seen.has(keyHash(key))) {
-      seen.set(keyHash(key), key);
+    while (!seen.has(hashKey(key))) {
+      seen.set(hashKey(key), key);
       key = bytes(String(seen.size).padStart(8, '0'));
     }
     const cache = new RecordCache(8192);
     cache.add(key, bytes('v'));
-    expect(cache.get(seen.get(keyHash(key)) ?? key)).to.equal(null);
+    expect(cache.get(seen.get(hashKey(key)) ?? key)).to.equal(null);
   });
 });

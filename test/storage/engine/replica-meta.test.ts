@@ -1,20 +1,20 @@
 import { expect } from 'chai';
 import {
   groupId,
-  membershipOf,
+  createMembership,
   nodeId,
   replicaId,
   type SnapshotMeta,
 } from '../../../raft/index.js';
 import {
   MemoryEngine,
-  putAppliedMark,
-  putInstalled,
-  putRestoringMark,
-  readAppliedMark,
-  readInstalledMark,
-  readRestoringMark,
-  replicaKey,
+  putAppliedMarker,
+  putInstalledMarker,
+  putRestoringMarker,
+  readAppliedMarker,
+  readInstalledMarker,
+  readRestoringMarker,
+  replicaMarkerKey,
   replicaPrefix,
 } from '../../../storage/index.js';
 
@@ -25,7 +25,7 @@ const snapshot: SnapshotMeta = {
   term: 12,
   membership: {
     index: 99,
-    membership: membershipOf([1, 2, 3].map((id) => ({ id: replicaId(id), node: nodeId(id) }))),
+    membership: createMembership([1, 2, 3].map((id) => ({ id: replicaId(id), node: nodeId(id) }))),
   },
 };
 
@@ -42,33 +42,33 @@ async function written(
 describe('the marks of a replica', () => {
   it('begin at entry 0 of term 0, without a restore in progress', async () => {
     const engine = new MemoryEngine();
-    expect(await readAppliedMark(engine, prefix)).to.deep.equal({ index: 0, term: 0 });
-    expect(await readRestoringMark(engine, prefix)).to.equal(undefined);
-    expect(await readInstalledMark(engine, prefix)).to.equal(undefined);
+    expect(await readAppliedMarker(engine, prefix)).to.deep.equal({ index: 0, term: 0 });
+    expect(await readRestoringMarker(engine, prefix)).to.equal(undefined);
+    expect(await readInstalledMarker(engine, prefix)).to.equal(undefined);
   });
 
   it('are read as they were written, for each replica separately', async () => {
     const engine = await written((batch) => {
-      putAppliedMark(batch, prefix, { index: Number.MAX_SAFE_INTEGER, term: 5 });
-      putRestoringMark(batch, prefix, snapshot);
+      putAppliedMarker(batch, prefix, { index: Number.MAX_SAFE_INTEGER, term: 5 });
+      putRestoringMarker(batch, prefix, snapshot);
     });
-    expect(await readAppliedMark(engine, prefix)).to.deep.equal({
+    expect(await readAppliedMarker(engine, prefix)).to.deep.equal({
       index: Number.MAX_SAFE_INTEGER,
       term: 5,
     });
-    expect(await readRestoringMark(engine, prefix)).to.deep.equal(snapshot);
-    expect(await readAppliedMark(engine, other)).to.deep.equal({ index: 0, term: 0 });
-    expect(await readRestoringMark(engine, other)).to.equal(undefined);
+    expect(await readRestoringMarker(engine, prefix)).to.deep.equal(snapshot);
+    expect(await readAppliedMarker(engine, other)).to.deep.equal({ index: 0, term: 0 });
+    expect(await readRestoringMarker(engine, other)).to.equal(undefined);
   });
 
   it('D15: are set in one batch at the end of an install, which removes the restoring mark', async () => {
-    const engine = await written((batch) => putRestoringMark(batch, prefix, snapshot));
+    const engine = await written((batch) => putRestoringMarker(batch, prefix, snapshot));
     const batch = engine.batch();
-    putInstalled(batch, prefix, snapshot);
+    putInstalledMarker(batch, prefix, snapshot);
     await engine.write(batch, { sync: true });
-    expect(await readRestoringMark(engine, prefix)).to.equal(undefined);
-    expect(await readInstalledMark(engine, prefix)).to.deep.equal(snapshot);
-    expect(await readAppliedMark(engine, prefix)).to.deep.equal({
+    expect(await readRestoringMarker(engine, prefix)).to.equal(undefined);
+    expect(await readInstalledMarker(engine, prefix)).to.deep.equal(snapshot);
+    expect(await readAppliedMarker(engine, prefix)).to.deep.equal({
       index: snapshot.index,
       term: snapshot.term,
     });
@@ -77,14 +77,14 @@ describe('the marks of a replica', () => {
   it('D16: stop the node if their version is unknown', async () => {
     for (const name of ['applied', 'restoring', 'installed']) {
       const engine = await written((batch) => {
-        putAppliedMark(batch, prefix, snapshot);
-        putRestoringMark(batch, prefix, snapshot);
+        putAppliedMarker(batch, prefix, snapshot);
+        putRestoringMarker(batch, prefix, snapshot);
       });
       const batch = engine.batch();
-      batch.put(replicaKey(prefix, name), Buffer.from([200, ...Buffer.alloc(40)]));
+      batch.put(replicaMarkerKey(prefix, name), Buffer.from([200, ...Buffer.alloc(40)]));
       await engine.write(batch, { sync: true });
-      const read = { applied: readAppliedMark, restoring: readRestoringMark }[name];
-      const error = await (read ?? readInstalledMark)(engine, prefix).then(
+      const read = { applied: readAppliedMarker, restoring: readRestoringMarker }[name];
+      const error = await (read ?? readInstalledMarker)(engine, prefix).then(
         () => undefined,
         (reason: unknown) => reason,
       );

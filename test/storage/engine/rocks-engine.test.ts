@@ -241,7 +241,7 @@ describe('the state engine on RocksDB', function () {
     await engine.write(batch, { sync: false });
     expect(tableBytes()).to.be.above(20 * 2 ** 20);
     const pause = (): Promise<void> => new Promise((resolve) => setTimeout(resolve, 5));
-    await engine.reclaim(pause);
+    await engine.reclaimSpace(pause);
     for (let wait = 0; tableBytes() > 2 ** 20 && wait < 4000; wait++) await pause();
     expect(tableBytes()).to.be.at.most(2 ** 20);
     expect(await list(engine)).to.deep.equal([]);

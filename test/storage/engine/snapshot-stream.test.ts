@@ -8,10 +8,10 @@ import {
   hashReplica,
   importSnapshot,
   KeyKind,
-  machineKey,
-  machineRange,
+  stateMachineKey,
+  stateMachineRange,
   MemoryEngine,
-  replicaKey,
+  replicaMarkerKey,
   replicaPrefix,
   RocksEngine,
   slotKey,
@@ -30,14 +30,14 @@ async function fill(engine: Engine, prefix: Uint8Array, keys = 3000): Promise<vo
     const key = slotKey(prefix, place, KeyKind.value, Buffer.from(`key-${i}`));
     batch.put(key, Buffer.alloc(i % 1000, i % 251));
   }
-  batch.put(machineKey(prefix, 'log-time'), Buffer.from('12345678'));
-  batch.put(replicaKey(prefix, 'applied'), Buffer.from('mark of this replica'));
+  batch.put(stateMachineKey(prefix, 'log-time'), Buffer.from('12345678'));
+  batch.put(replicaMarkerKey(prefix, 'applied'), Buffer.from('mark of this replica'));
   await engine.write(batch, { sync: false });
 }
 
 async function chunksOf(engine: Engine, prefix: Uint8Array): Promise<Uint8Array[]> {
   const chunks: Uint8Array[] = [];
-  for await (const chunk of exportSnapshot(engine, machineRange(prefix))) chunks.push(chunk);
+  for await (const chunk of exportSnapshot(engine, stateMachineRange(prefix))) chunks.push(chunk);
   return chunks;
 }
 
@@ -46,7 +46,7 @@ async function* stream(chunks: Iterable<Uint8Array>): AsyncGenerator<Uint8Array>
 }
 
 const install = (engine: Engine, chunks: Iterable<Uint8Array>): Promise<void> =>
-  importSnapshot(engine, { prefix: to, range: machineRange(to) }, stream(chunks));
+  importSnapshot(engine, { prefix: to, range: stateMachineRange(to) }, stream(chunks));
 
 async function rejection(promise: Promise<unknown>): Promise<unknown> {
   return promise.then(
@@ -72,16 +72,16 @@ describe('a snapshot stream', function () {
     const hashes = new Set<string>();
     for (const source of sources) {
       await fill(source, from);
-      const { hash, pairs } = await hashReplica(source, machineRange(from));
+      const { hash, pairs } = await hashReplica(source, stateMachineRange(from));
       expect(pairs).to.equal(3001);
       hashes.add(hash);
       for (const target of targets) {
         // What was there before goes, and the replica's own mark stays.
         await fill(target, to, 50);
         await install(target, await chunksOf(source, from));
-        const copy = await hashReplica(target, machineRange(to));
+        const copy = await hashReplica(target, stateMachineRange(to));
         expect(copy).to.deep.equal({ hash, pairs });
-        const [mark] = await target.getMany([replicaKey(to, 'applied')]);
+        const [mark] = await target.getMany([replicaMarkerKey(to, 'applied')]);
         expect(Buffer.from(mark ?? []).toString()).to.equal('mark of this replica');
       }
     }
@@ -92,20 +92,20 @@ describe('a snapshot stream', function () {
   it('has the state at its start, whatever is written while it is sent', async () => {
     const source = new MemoryEngine();
     await fill(source, from);
-    const { hash } = await hashReplica(source, machineRange(from));
-    const chunks = exportSnapshot(source, machineRange(from));
+    const { hash } = await hashReplica(source, stateMachineRange(from));
+    const chunks = exportSnapshot(source, stateMachineRange(from));
     await fill(source, from, 10);
-    await source.clear(machineRange(from));
+    await source.clear(stateMachineRange(from));
     const target = new MemoryEngine();
-    await importSnapshot(target, { prefix: to, range: machineRange(to) }, chunks);
-    expect((await hashReplica(target, machineRange(to))).hash).to.equal(hash);
+    await importSnapshot(target, { prefix: to, range: stateMachineRange(to) }, chunks);
+    expect((await hashReplica(target, stateMachineRange(to))).hash).to.equal(hash);
   });
 
   it('empties the target if the state machine is empty', async () => {
     const target = new MemoryEngine();
     await fill(target, to, 20);
     await install(target, await chunksOf(new MemoryEngine(), from));
-    expect((await hashReplica(target, machineRange(to))).pairs).to.equal(0);
+    expect((await hashReplica(target, stateMachineRange(to))).pairs).to.equal(0);
   });
 
   it('is refused if it ends after any chunk but the last', async () => {
@@ -160,10 +160,10 @@ describe('a snapshot stream', function () {
     const directory = join(base, 'given-up');
     const engine = await RocksEngine.open({ directory, memoryBytesMax: 8 << 20 });
     await fill(engine, from);
-    const chunks = exportSnapshot(engine, machineRange(from));
+    const chunks = exportSnapshot(engine, stateMachineRange(from));
     for await (const chunk of chunks) if (chunk.length > 0) break;
     await chunks.discard();
-    const unread = exportSnapshot(engine, machineRange(from));
+    const unread = exportSnapshot(engine, stateMachineRange(from));
     await unread.discard();
     await engine.close();
   });
@@ -177,7 +177,7 @@ describe('a snapshot stream', function () {
         batch.put(slotKey(from, place, KeyKind.value, Buffer.from(key)), Buffer.from(value));
       }
       await engine.write(batch, { sync: false });
-      return (await hashReplica(engine, machineRange(from))).hash;
+      return (await hashReplica(engine, stateMachineRange(from))).hash;
     };
     const hashes = [
       await hashOf([]),

@@ -5,7 +5,7 @@ import {
   EntryKind,
   encodeMembership,
   groupId,
-  membershipOf,
+  createMembership,
   nodeId,
   replicaId,
 } from '../../../raft/index.js';
@@ -18,7 +18,7 @@ export const directory = '/disk/raft-log';
 
 /** A membership of these replicas, each on the node of the same number. */
 export function membership(...ids: readonly number[]): Membership {
-  return membershipOf(ids.map((id) => ({ id: replicaId(id), node: nodeId(id) })));
+  return createMembership(ids.map((id) => ({ id: replicaId(id), node: nodeId(id) })));
 }
 
 export function command(index: LogIndex, term: Term, text = `${term}.${index}`): Entry {

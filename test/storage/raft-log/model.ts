@@ -111,7 +111,7 @@ export class Model {
 export function describeRecovered(log: RaftLog, groupCount: number): string {
   const floors = new Map<GroupId, ReplicaId>();
   for (let id = 1; id <= groupCount; id++) {
-    const floor = log.removedFloor(group(id));
+    const floor = log.highestRemovedReplica(group(id));
     if (floor !== noReplica) floors.set(group(id), floor);
   }
   return describeAll(log.recovered.map(describeGroup), floors);
