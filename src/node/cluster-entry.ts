@@ -12,7 +12,7 @@ import type { IssuedIds } from '../../proto/issued-ids.js';
 
 export interface ClusterAdmissionOptions {
   readonly config: Config;
-  readonly identity: Pick<Identity, 'nodeId' | 'directoryId' | 'known'>;
+  readonly identity: Pick<Identity, 'nodeId' | 'directoryId' | 'findDirectoryId'>;
   readonly metadataCalls: MetadataCalls;
   readonly view: ClusterView;
 }

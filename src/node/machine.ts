@@ -37,7 +37,7 @@ export type NodeIdentity = Pick<
   | 'assignNodeId'
   | 'deleteIfNew'
   | 'retire'
-  | 'known'
+  | 'findDirectoryId'
   | 'remember'
 >;
 

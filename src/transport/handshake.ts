@@ -174,11 +174,11 @@ export function validateDirectoryId(
   if (directoryId.length !== 16) {
     return { code: 'OTHER_DIRECTORY', message: `node ${node} sent no directory id` };
   }
-  const findDirectoryId = registry.lookup(node);
-  if (findDirectoryId === undefined) {
+  const knownId = registry.findDirectoryId(node);
+  if (knownId === undefined) {
     return rememberDirectory(node, directoryId, registry);
   }
-  if (Buffer.compare(findDirectoryId, directoryId) === 0) return undefined;
+  if (Buffer.compare(knownId, directoryId) === 0) return undefined;
   return {
     code: 'OTHER_DIRECTORY',
     message:

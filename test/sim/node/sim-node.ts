@@ -305,7 +305,7 @@ export class SimNode {
       deleteIfNew: () => undefined,
       retire: () => undefined,
       // As after the handshakes of the first start.
-      known: (node) => directoryIdOf(node),
+      findDirectoryId: (node) => directoryIdOf(node),
       remember: () => undefined,
     };
   }
