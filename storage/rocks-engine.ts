@@ -224,7 +224,11 @@ export class RocksEngine implements Engine {
   }
 
   /** Opens a native iterator for synchronous use. Close it with `closeNativeIterator`. */
-  openNativeIterator({ start, end }: KeyRange, reverse: boolean, fillCache: boolean): RocksIterator {
+  openNativeIterator(
+    { start, end }: KeyRange,
+    reverse: boolean,
+    fillCache: boolean,
+  ): RocksIterator {
     return this.db.iterator({
       gte: start,
       // A reverse seek to an exclusive upper bound finds nothing in this binding, so make the bound

@@ -203,7 +203,8 @@ export class RedisPorts {
       view,
       peers: () => transport.peers(),
       leaderOf: (shard) => this.findLeader(shard),
-      directoryOf: (other) => (other === node ? identity.directoryId : identity.findDirectoryId(other)),
+      directoryOf: (other) =>
+        other === node ? identity.directoryId : identity.findDirectoryId(other),
     });
   }
 

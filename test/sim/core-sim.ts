@@ -112,7 +112,10 @@ export class CoreSim implements World {
     if (this.trace.isRead) this.trace.line(`plan ${describePlan(plan)}`);
     const named = (count: number, from: number): Member[] =>
       Array.from({ length: count }, (_, at) => memberOf(from + at));
-    const membership = createMembership(named(plan.voters, 1), named(plan.learners, 1 + plan.voters));
+    const membership = createMembership(
+      named(plan.voters, 1),
+      named(plan.learners, 1 + plan.voters),
+    );
     for (const { id } of membership.members) this.addReplica(id, membership);
     if (plan.disk.slowest > 1) {
       const slow = this.random.pick([...this.members.values()]);
