@@ -3,7 +3,7 @@ import { checkBank } from './checkers/bank.js';
 import { checkCounter } from './checkers/counter.js';
 import { checkAppend, checkSet } from './checkers/elements.js';
 import { checkLinearizability } from '../src/testing/history/linearizability.js';
-import { appendList, counter, register } from '../src/testing/history/models.js';
+import { listModel, counterModel, registerModel } from '../src/testing/history/models.js';
 import { checkQueue } from './checkers/queue.js';
 import type { Operation, Verdict } from '../src/testing/history/history.js';
 import { bankAccounts, bankTotal } from './workloads/bank.js';
@@ -11,15 +11,15 @@ import { bankAccounts, bankTotal } from './workloads/bank.js';
 type Check = (operations: readonly Operation[]) => Verdict;
 
 const checks: Readonly<Record<string, readonly Check[]>> = {
-  append: [checkAppend, (all) => checkLinearizability(all, appendList)],
-  'redis-list': [checkAppend, (all) => checkLinearizability(all, appendList)],
-  'redis-counter': [checkCounter, (all) => checkLinearizability(all, counter)],
+  append: [checkAppend, (all) => checkLinearizability(all, listModel)],
+  'redis-list': [checkAppend, (all) => checkLinearizability(all, listModel)],
+  'redis-counter': [checkCounter, (all) => checkLinearizability(all, counterModel)],
   'redis-queue': [checkQueue],
   set: [checkSet],
-  register: [(all) => checkLinearizability(all, register)],
-  counter: [checkCounter, (all) => checkLinearizability(all, counter)],
+  register: [(all) => checkLinearizability(all, registerModel)],
+  counter: [checkCounter, (all) => checkLinearizability(all, counterModel)],
   bank: [(all) => checkBank(all, { total: bankTotal, accounts: bankAccounts })],
-  scan: [(all) => checkLinearizability(readsOfScans(all), register)],
+  scan: [(all) => checkLinearizability(readsOfScans(all), registerModel)],
 };
 
 /** Throws for a workload that nothing checks. */

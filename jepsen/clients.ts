@@ -1,7 +1,7 @@
 /** The clients of a run: loops that carry out a workload at a steady pace, whatever breaks. */
 import { QuorateClient, ReadLevel } from '../src/client/index.js';
 import type { Random } from './random.js';
-import type { Recorder } from '../src/testing/history/recorder.js';
+import type { HistoryRecorder } from '../src/testing/history/recorder.js';
 import { sleep } from './shell.js';
 import { actorOf, type Actor, type Workload } from './workloads/workload.js';
 
@@ -15,7 +15,7 @@ export interface ClientsOptions {
   /** Every other client reads on a lease. */
   readonly leases: boolean;
   readonly random: Random;
-  readonly recorder: Recorder;
+  readonly recorder: HistoryRecorder;
   readonly workload: Workload;
 }
 

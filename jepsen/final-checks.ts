@@ -1,6 +1,6 @@
 /** After the last fault: everything must come back by itself, and all that was acknowledged be there. */
 import { slotOf, type TopologyReply } from '../src/client/index.js';
-import type { Cluster } from './cluster.js';
+import type { LocalCluster } from '../src/testing/local-cluster.js';
 import type { Verdict } from '../src/testing/history/history.js';
 import { run, within } from './shell.js';
 import { bytes, type Actor, type Workload } from './workloads/workload.js';
@@ -15,7 +15,7 @@ type Step = (problems: string[]) => Promise<number>;
 
 /** Liveness, migrations, final reads, equal replicas: a verdict each. */
 export async function comeBack(options: {
-  readonly cluster: Cluster;
+  readonly cluster: LocalCluster;
   readonly workload: Workload;
   readonly actors: readonly Actor[];
   readonly program: string;
@@ -47,10 +47,10 @@ async function judge(checker: string, step: Step): Promise<Verdict> {
 }
 
 /** Every node answers, every group has a leader, every shard takes a write. */
-async function liveness(cluster: Cluster, problems: string[]): Promise<number> {
+async function liveness(cluster: LocalCluster, problems: string[]): Promise<number> {
   const deadline = performance.now() + livenessMs;
   const left = (): number => Math.max(1, deadline - performance.now());
-  if (!(await within(livenessMs, () => cluster.isWhole(), 250))) {
+  if (!(await within(livenessMs, () => cluster.isAvailable(), 250))) {
     problems.push(
       `the cluster has not recovered within ${livenessMs} ms:\n${await cluster.describe()}`,
     );
@@ -82,7 +82,7 @@ function keyOfEachShard({ slots }: TopologyReply): ReadonlyMap<number, string> {
 }
 
 /** Finishes what operators left half done while no node answered. */
-async function operators({ admin }: Cluster, problems: string[]): Promise<number> {
+async function operators({ admin }: LocalCluster, problems: string[]): Promise<number> {
   const { nodes, migrations: all } = await admin.topology();
   const commands = [
     ...nodes
@@ -101,7 +101,7 @@ async function operators({ admin }: Cluster, problems: string[]): Promise<number
 }
 
 /** None may be stuck: each has ended, whatever was broken while it ran. */
-async function migrations(cluster: Cluster, problems: string[]): Promise<number> {
+async function migrations(cluster: LocalCluster, problems: string[]): Promise<number> {
   let all: TopologyReply['migrations'] = [];
   const ended = await within(migrationsMs, async () => {
     all = (await cluster.admin.topology()).migrations;
@@ -128,7 +128,11 @@ async function finalReads(
 }
 
 /** `quorate cluster check`: the hashes of all replicas at one index. */
-async function replicas(cluster: Cluster, program: string, problems: string[]): Promise<number> {
+async function replicas(
+  cluster: LocalCluster,
+  program: string,
+  problems: string[],
+): Promise<number> {
   const out = await run(
     process.execPath,
     [program, 'cluster', 'check', '-o', 'json', '-e', cluster.endpoints.join(',')],
@@ -140,8 +144,10 @@ async function replicas(cluster: Cluster, program: string, problems: string[]): 
   return (check.groups ?? []).reduce((sum, group) => sum + group.replicas.length, 0);
 }
 
-function processes(cluster: Cluster, problems: string[]): Promise<number> {
-  for (const { node, how } of cluster.unexpected)
-    problems.push(`node ${node} stopped unexpectedly with ${how}: see its log`);
+function processes(cluster: LocalCluster, problems: string[]): Promise<number> {
+  for (const { node, signal, exitCode } of cluster.unexpectedExits)
+    problems.push(
+      `node ${node} stopped unexpectedly with ${signal ?? `exit code ${exitCode}`}: see its log`,
+    );
   return Promise.resolve(cluster.ids.length);
 }

@@ -52,34 +52,39 @@ export class NamespaceNetwork implements Network {
     });
   }
 
-  addressesOf(node: number): NodeAddresses {
-    const [client, peer, http] = [7400, 7401, 7402].map((port) => `${subnet}.${node}:${port}`);
-    if (client === undefined || peer === undefined || http === undefined)
-      throw new RangeError('three ports');
-    const redisPlain = `${subnet}.${node}:7403`;
-    return { client, peer, http, redisPlain, advertisedClient: client, advertisedPeer: peer };
+  attachNode(node: number): Promise<NodeAddresses> {
+    const address = (port: number): string => `${subnet}.${node}:${port}`;
+    return Promise.resolve({
+      clientAddress: address(7400),
+      peerAddress: address(7401),
+      httpAddress: address(7402),
+      redisAddress: undefined,
+      redisPlainAddress: address(7403),
+      advertisedClientAddress: address(7400),
+      advertisedPeerAddress: address(7401),
+    });
   }
 
-  commandOn(node: number, command: readonly string[]): readonly string[] {
-    // Not `ip netns exec`: that gives each node mounts of its own, which outlive an umount of ours.
-    return ['nsenter', `--net=/run/netns/${namespace(node)}`, ...command];
+  commandPrefix(node: number): readonly string[] {
+    // `ip netns exec` would give each node a private copy of the mounts, which survives our umount.
+    return ['nsenter', `--net=/run/netns/${namespace(node)}`];
   }
 
-  runs(): void {
-    // Packets tell by themselves where they come from.
+  registerProcess(): void {
+    // The packet filter identifies a node by its interface, so it needs no process id.
   }
 
   async cut(links: readonly Link[]): Promise<void> {
     await nft(replaceSet('cut', links));
   }
 
-  async lose(links: readonly Link[], percent: number): Promise<void> {
+  async dropPackets(links: readonly Link[], percent: number): Promise<void> {
     const drop = `numgen random mod 100 < ${percent} counter name touched drop`;
     const rule = links.length > 0 ? `add rule ${table} lossy ${drop}` : '';
     await nft(`flush chain ${table} lossy\n${rule}\n${replaceSet('bad', links)}`);
   }
 
-  async slowDown(nodes: readonly number[], kilobitsPerSecond: number): Promise<void> {
+  async throttle(nodes: readonly number[], kilobitsPerSecond: number): Promise<void> {
     for (const node of this.nodes) {
       if (this.slow.delete(node)) {
         this.held += await heldBack(node);
@@ -91,7 +96,7 @@ export class NamespaceNetwork implements Network {
     }
   }
 
-  async touched(): Promise<number> {
+  async countAffected(): Promise<number> {
     const held = await Promise.all([...this.slow].map(heldBack));
     const waiting = held.reduce((sum, packets) => sum + packets, this.held);
     if (this.cannotCut !== undefined) return waiting;

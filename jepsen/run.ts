@@ -3,7 +3,7 @@ import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Clients } from './clients.js';
-import { Cluster } from './cluster.js';
+import { LocalCluster } from '../src/testing/local-cluster.js';
 import { coverageOf, type Coverage, type EffectsWanted } from './coverage.js';
 import { comeBack } from './final-checks.js';
 import type { FaultSpan, Operation, Verdict } from '../src/testing/history/history.js';
@@ -13,7 +13,7 @@ import { nemeses as allNemeses } from './nemesis/all.js';
 import type { Field, Nemesis, Surroundings } from './nemesis/nemesis.js';
 import type { Network } from '../src/testing/network/network.js';
 import { Random } from './random.js';
-import { Recorder } from '../src/testing/history/recorder.js';
+import { HistoryRecorder } from '../src/testing/history/recorder.js';
 import { sandbox } from './sandbox.js';
 import { Schedule } from './schedule.js';
 import { sleep } from './shell.js';
@@ -63,6 +63,7 @@ const calmMs = 2000;
 
 /** Small logs: snapshots and new segments all the time. */
 const nodeFlags = {
+  'cluster-id': 'jepsen',
   'log-kept-mib': '1',
   'segment-mib': '1',
   'engine-memory-mib': '32',
@@ -89,20 +90,23 @@ export async function execute(
   const { able, skipped } = await probe(plan, { ...surroundings, folder }, say);
   const directoryOf = (node: number): string =>
     typeof volumes === 'string' ? join(folder, `node-${node}`) : volumes.directoryOf(node);
-  const cluster = new Cluster({
-    ...plan,
-    network,
-    logs: plan.report,
-    directoryOf,
-    flags: { ...nodeFlags, leases: String(plan.leases), ...http2FlagOf(plan) },
-    environmentOf: (node) => environmentOf(able, folder, node, directoryOf(node)),
-  });
-  const killAll = (): void => {
-    cluster.killAll();
-  };
-  process.on('exit', killAll);
+  let cluster: LocalCluster | undefined;
   try {
-    await cluster.start();
+    cluster = await LocalCluster.start({
+      nodes: plan.nodes,
+      shards: plan.shards,
+      replicas: plan.replicas,
+      directory: plan.report,
+      dataDirectory: directoryOf,
+      basePort: 0,
+      redis: true,
+      network,
+      // After Ctrl-C the run still heals and checks the cluster, so the nodes must not get the signal.
+      detached: true,
+      startMsMax: 60_000,
+      flags: { ...nodeFlags, leases: String(plan.leases), ...http2FlagOf(plan) },
+      nodeEnvironment: (node) => environmentOf(able, folder, node, directoryOf(node)),
+    });
     say(`${plan.nodes} nodes serve (${network.kind})`);
     const workload = workloadOf(plan);
     const keys = (): readonly string[] => workload.keys.slice(-keysInUse);
@@ -112,10 +116,8 @@ export async function execute(
     if (played.verdicts.some(({ valid }) => valid === false)) await keepData(plan, field);
     return { plan, network: network.kind, skipped, ...played };
   } finally {
-    await cluster.stop();
-    await network.close();
+    await cluster?.stop();
     if (typeof volumes !== 'string') await volumes.close(nodes);
-    process.off('exit', killAll);
     rmSync(folder, { recursive: true, force: true });
   }
 }
@@ -128,7 +130,7 @@ function http2FlagOf({ http2 }: Plan): Readonly<Record<string, string>> {
 async function keepData({ report }: Plan, { cluster, nodes }: Field): Promise<void> {
   await cluster.stop();
   for (const node of nodes)
-    cpSync(cluster.directoryOf(node), join(report, 'data', `node-${node}`), { recursive: true });
+    cpSync(cluster.node(node).directory, join(report, 'data', `node-${node}`), { recursive: true });
 }
 
 /** What all of these faults need; libraries that are preloaded come together. */
@@ -161,7 +163,7 @@ async function openNetwork(
       say(`no network namespaces (${String(error)}): using loopback`);
     }
   }
-  return LoopbackNetwork.open(nodes);
+  return new LoopbackNetwork();
 }
 
 /** Which of the requested faults can be made here. */
@@ -196,11 +198,11 @@ async function play(options: {
   const { plan, field, workload, able, say, signal } = options;
   const { cluster } = field;
   const random = new Random(String(plan.seed));
-  const recorder = new Recorder(join(plan.report, 'history.jsonl'));
+  const recorder = new HistoryRecorder({ file: join(plan.report, 'history.jsonl') });
   const clients = new Clients({
     ...plan,
     endpoints: cluster.endpoints,
-    redisEndpoints: cluster.ids.map((node) => cluster.network.addressesOf(node).redisPlain),
+    redisEndpoints: cluster.ids.map((node) => cluster.node(node).redisPlainAddress ?? ''),
     random,
     recorder,
     workload,
@@ -231,11 +233,11 @@ async function play(options: {
     const working = clients.run(calm.signal).finally(stop);
     const ends = await Promise.allSettled([faults, working]);
     for (const end of ends) if (end.status === 'rejected') throw end.reason;
-    say(`${seconds(recorder.nowNs())} all faults healed, ${recorder.operations.length} operations`);
+    say(`${seconds(recorder.nowNs())} all faults healed, ${recorder.history.length} operations`);
     const { program } = plan;
     const healed = await comeBack({ ...field, workload, actors: clients.actors, program });
     const { spans } = schedule;
-    const { operations } = recorder;
+    const operations = recorder.history;
     const verdicts = [...judge(plan.workload, operations), ...healed];
     const requested = able.map(({ name }) => name);
     const coverage = coverageOf({ ...plan, operations, spans, requested });

@@ -7,16 +7,16 @@ export const loss: Nemesis = {
   holdMs: [2000, 8000],
   gapMs: [2000, 8000],
   probe: ({ network }) => Promise.resolve(network.cannotLose),
-  inject: async ({ cluster: { network }, nodes }, random) => {
+  inject: async ({ network, nodes }, random) => {
     const percent = random.pick([2, 10, 30]);
     const links = random.shuffled(allLinks(nodes)).slice(0, random.integer(2, nodes.length ** 2));
-    const before = await network.touched();
-    await network.lose(links, percent);
+    const before = await network.countAffected();
+    await network.dropPackets(links, percent);
     return {
       what: `loss of ${percent} %`,
       target: `${links.length} links`,
-      heal: () => network.lose([], 0),
-      verifyEffect: async () => (await network.touched()) > before,
+      heal: () => network.dropPackets([], 0),
+      verifyEffect: async () => (await network.countAffected()) > before,
     };
   },
 };
@@ -26,16 +26,16 @@ export const slow: Nemesis = {
   holdMs: [2000, 8000],
   gapMs: [2000, 8000],
   probe: ({ network }) => Promise.resolve(network.cannotSlow),
-  inject: async ({ cluster: { network }, nodes }, random) => {
+  inject: async ({ network, nodes }, random) => {
     const rate = random.pick([64, 256, 1000]);
     const senders = random.shuffled(nodes).slice(0, random.integer(1, 2));
-    const before = await network.touched();
-    await network.slowDown(senders, rate);
+    const before = await network.countAffected();
+    await network.throttle(senders, rate);
     return {
       what: `only ${rate} kbit/s from`,
       target: namesOf(senders),
-      heal: () => network.slowDown([], 0),
-      verifyEffect: async () => (await network.touched()) > before,
+      heal: () => network.throttle([], 0),
+      verifyEffect: async () => (await network.countAffected()) > before,
     };
   },
 };

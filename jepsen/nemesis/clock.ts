@@ -126,7 +126,7 @@ async function checkKeys(
 function stepClock({ cluster, folder }: Field, node: number, by: string): Promise<boolean> {
   setClock(folder, node, by);
   const isOff = async (): Promise<boolean> => {
-    const shown = await wallClockOf(cluster.network.addressesOf(node).http);
+    const shown = await wallClockOf(cluster.node(node).httpAddress);
     return shown !== undefined && Math.abs(shown - Date.now()) > (Math.abs(Number(by)) * 1000) / 2;
   };
   return within(4000, isOff, 200);
@@ -157,12 +157,16 @@ async function skew(field: Field, random: Random): Promise<Fault | undefined> {
   if (node === undefined) return undefined;
   const rate = random.pick(rates);
   await cluster.kill(node);
-  cluster.startNode(node, {
-    FAKETIME: `+0 x${rate}`,
-    FAKETIME_TIMESTAMP_FILE: '/nonexistent',
-    FAKETIME_DONT_FAKE_MONOTONIC: '0',
-    DONT_FAKE_MONOTONIC: '0',
-  });
+  cluster.startNode(
+    node,
+    {},
+    {
+      FAKETIME: `+0 x${rate}`,
+      FAKETIME_TIMESTAMP_FILE: '/nonexistent',
+      FAKETIME_DONT_FAKE_MONOTONIC: '0',
+      DONT_FAKE_MONOTONIC: '0',
+    },
+  );
   await within(15_000, async () => (await cluster.status(node)) !== undefined, 100);
   const measured = await measuredRate(field, node);
   return {

@@ -35,16 +35,16 @@ export const damage: Nemesis = {
 
 async function inject(field: Field, random: Random): Promise<Fault | undefined> {
   const { cluster } = field;
-  if (!(await within(20_000, () => cluster.isWhole(), 250))) return undefined;
+  if (!(await within(20_000, () => cluster.isAvailable(), 250))) return undefined;
   const kind = random.pick(kinds);
   const [node] = take(field, random.shuffled(field.nodes), 1);
   if (node === undefined) return undefined;
   await cluster.kill(node);
   await sleep(settleMs);
   const kept = join(field.folder, `undamaged-${node}`);
-  cpSync(cluster.directoryOf(node), kept, { recursive: true });
-  const file = damageFile(cluster.directoryOf(node), kind, random);
-  cluster.expectEnd(node, true);
+  cpSync(cluster.node(node).directory, kept, { recursive: true });
+  const file = damageFile(cluster.node(node).directory, kind, random);
+  cluster.allowExit(node, true);
   cluster.startNode(node);
   const served = await within(startMsMax, async () => {
     return !cluster.isRunning(node) || (await cluster.status(node)) !== undefined;
@@ -55,7 +55,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     target: `node ${node}, which ${cluster.isRunning(node) ? 'continues' : 'has stopped'}`,
     heal: async () => {
       await bringBack(field, { node, kind, kept });
-      cluster.expectEnd(node, false);
+      cluster.allowExit(node, false);
       giveBack(field, [node]);
     },
     verifyEffect: () => Promise.resolve(file !== undefined),
@@ -75,11 +75,11 @@ async function bringBack(
   if (!cluster.isRunning(node)) {
     // What it has logged since must stay; the state is built up again from the log.
     const part = kind.startsWith('log') ? 'raft-log' : 'state';
-    const place = join(cluster.directoryOf(node), part);
+    const place = join(cluster.node(node).directory, part);
     rmSync(place, { recursive: true, force: true });
     cpSync(join(kept, part), place, { recursive: true });
     // Without the end of its log it may have given that up.
-    cpSync(join(kept, 'identity.json'), join(cluster.directoryOf(node), 'identity.json'));
+    cpSync(join(kept, 'identity.json'), join(cluster.node(node).directory, 'identity.json'));
     cluster.startNode(node);
   }
   rmSync(kept, { recursive: true, force: true });
@@ -109,9 +109,11 @@ async function hasApplied(
 
 /** Hashes of all its replicas: nothing of its state stays unread. */
 async function readEverything({ cluster }: Field, node: number): Promise<void> {
-  const { client } = cluster.network.addressesOf(node);
+  const { clientAddress } = cluster.node(node);
   for (const { groupId } of (await cluster.status(node))?.groups ?? [])
-    await attempt(() => cluster.admin.replicaHash(client, { groupId }, { timeoutMs: 10_000 }));
+    await attempt(() =>
+      cluster.admin.replicaHash(clientAddress, { groupId }, { timeoutMs: 10_000 }),
+    );
 }
 
 /** What was damaged; undefined: there was nothing to damage. */

@@ -114,7 +114,7 @@ async function fail(
   const toldBefore = failuresOf(folder, node).length;
   const isHit = (): boolean => touched(folder, node) > before;
   const failures = (): readonly string[] => failuresOf(folder, node).slice(toldBefore);
-  cluster.expectEnd(node, true);
+  cluster.allowExit(node, true);
   steer(folder, node, badness);
   return {
     what,
@@ -129,7 +129,7 @@ async function fail(
         );
       steer(folder, node, well);
       await cluster.kill(node);
-      cluster.expectEnd(node, false);
+      cluster.allowExit(node, false);
       cluster.startNode(node);
       giveBack(field, [node]);
     },

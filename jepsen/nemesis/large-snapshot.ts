@@ -71,7 +71,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
 async function bringBack(field: Field, { shard, leader, follower }: Parties): Promise<number> {
   const { cluster, violations } = field;
   const installed = (): number =>
-    readFileSync(cluster.logOf(follower), 'utf8')
+    readFileSync(cluster.node(follower).logFile, 'utf8')
       .split('\n')
       .filter((line) => line.includes('snapshot installed') && line.includes(`"group":${shard},`))
       .length;

@@ -1,12 +1,14 @@
 /** What breaks things: every fault says whether it can be made here, and whether it did anything. */
-import type { Cluster } from '../cluster.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import { KvError } from '../../src/client/index.js';
+import type { Network } from '../../src/testing/network/network.js';
 import type { Random } from '../random.js';
 import type { Volumes } from '../volumes.js';
 
 /** Where faults are made. */
 export interface Field {
-  readonly cluster: Cluster;
+  readonly cluster: LocalCluster;
+  readonly network: Network;
   readonly nodes: readonly number[];
   /**
    * Nodes whose process or disk a fault is breaking now: at most one does at a time. Links do
@@ -51,7 +53,7 @@ export interface Nemesis {
 
 /** What is known before there are nodes. */
 export interface Surroundings {
-  readonly network: Cluster['network'];
+  readonly network: Network;
   readonly volumes: Volumes | string;
 }
 

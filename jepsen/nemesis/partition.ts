@@ -14,7 +14,7 @@ export const partition: Nemesis = {
 };
 
 async function inject(field: Field, random: Random): Promise<Fault | undefined> {
-  const { network } = field.cluster;
+  const { network } = field;
   const drawn = random.pick(kinds);
   // Among three everybody is a neighbour of everybody.
   const kind = drawn === 'ring' && field.nodes.length < 4 ? 'half' : drawn;
@@ -22,14 +22,14 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   const order = random.shuffled(field.nodes);
   const first = leader ?? order[0];
   if (first === undefined) return undefined;
-  const before = await network.touched();
+  const before = await network.countAffected();
   const links = linksOf(kind, order, first, random);
   await network.cut(links);
   return {
     what: `partition (${kind})`,
     target: links.map(({ from, to }) => `${from}>${to}`).join(' '),
     heal: () => network.cut([]),
-    verifyEffect: async () => (await network.touched()) > before,
+    verifyEffect: async () => (await network.countAffected()) > before,
   };
 }
 

@@ -36,7 +36,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     what: 'pause (SIGSTOP)',
     target: namesOf(victims),
     heal: () => {
-      for (const node of victims) cluster.signal(node, 'SIGCONT');
+      for (const node of victims) cluster.resume(node);
       giveBack(field, victims);
       return Promise.resolve();
     },
@@ -46,8 +46,8 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
 
 /** Resolves with false if not all of them stop. */
 export function halt(cluster: Field['cluster'], nodes: readonly number[]): Promise<boolean> {
-  for (const node of nodes) cluster.signal(node, 'SIGSTOP');
-  return within(1000, () => nodes.every((node) => isStopped(cluster.pidOf(node))), 5);
+  for (const node of nodes) cluster.pause(node);
+  return within(1000, () => nodes.every((node) => isStopped(cluster.pid(node))), 5);
 }
 
 /** As the kernel says; a system without /proc is taken at its word. */

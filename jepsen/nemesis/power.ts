@@ -31,7 +31,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
   const victims = take(field, leader === undefined ? others : [leader], count);
   if (victims.length === 0) return undefined;
   // All of them stand still first: no node may go on while its disk, or another's, is gone already.
-  for (const node of victims) cluster.signal(node, 'SIGSTOP');
+  for (const node of victims) cluster.pause(node);
   for (const node of victims) await volumes.cut(node);
   await Promise.all(victims.map((node) => cluster.kill(node)));
   let lost = 0;

@@ -50,7 +50,7 @@ async function inject(field: Field, random: Random): Promise<Fault | undefined> 
     heal: async () => {
       // Only if the node is halted: otherwise its clock would go back.
       if (isHalted) addMissing(folder, node, performance.now() - haltedAt);
-      cluster.signal(node, 'SIGCONT');
+      cluster.resume(node);
       isTold = isHalted && (await within(2000, () => knowsMissing(folder, node), 10));
       giveBack(field, [node]);
     },

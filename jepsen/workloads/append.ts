@@ -3,7 +3,7 @@
  * of every write that was lost, doubled or undone, which a register that is overwritten does not.
  */
 import type { Random } from '../random.js';
-import { NotDone } from '../../src/testing/history/recorder.js';
+import { NotAppliedError } from '../../src/testing/history/recorder.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
 const conflictsMax = 16;
@@ -57,7 +57,7 @@ async function append({ kv, level }: Actor, key: string, element: number): Promi
     });
     if (put.applied) return undefined;
   }
-  throw new NotDone(`${conflictsMax} other appends came first`);
+  throw new NotAppliedError(`${conflictsMax} other appends came first`);
 }
 
 async function valueOf(
@@ -68,7 +68,7 @@ async function valueOf(
     return (await kv.get({ key: bytes(key), level })).kv ?? undefined;
   } catch (error) {
     // Nothing was written yet.
-    throw new NotDone(`could not be read: ${String(error)}`);
+    throw new NotAppliedError(`could not be read: ${String(error)}`);
   }
 }
 

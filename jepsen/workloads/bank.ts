@@ -4,7 +4,7 @@
  */
 import type { OperationMessage } from '../../src/client/index.js';
 import type { Random } from '../random.js';
-import { NotDone } from '../../src/testing/history/recorder.js';
+import { NotAppliedError } from '../../src/testing/history/recorder.js';
 import { bytes, KeySupply, textOf, type Actor, type Workload } from './workload.js';
 
 export const bankAccounts = 5;
@@ -58,12 +58,13 @@ export class BankWorkload implements Workload {
     { from, to, amount }: { readonly from: number; readonly to: number; readonly amount: number },
   ): Promise<boolean> {
     const balances = await this.look(actor, key).catch((error: unknown) => {
-      throw new NotDone(`could not look: ${String(error)}`);
+      throw new NotAppliedError(`could not look: ${String(error)}`);
     });
     const giver = balances.find(({ name }) => name === accountName(key, from));
     const taker = balances.find(({ name }) => name === accountName(key, to));
-    if (giver === undefined || taker === undefined) throw new NotDone('an account is missing');
-    if (giver.amount < amount) throw new NotDone('not enough money');
+    if (giver === undefined || taker === undefined)
+      throw new NotAppliedError('an account is missing');
+    if (giver.amount < amount) throw new NotAppliedError('not enough money');
     const { succeeded } = await actor.kv.txn({
       compare: [giver, taker].map(({ name, revision }) => ({ key: bytes(name), revision })),
       then: [put(giver.name, giver.amount - amount), put(taker.name, taker.amount + amount)],

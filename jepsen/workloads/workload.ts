@@ -1,7 +1,7 @@
 /** What clients do, over and over, and how all of it is read back at the end. */
 import type { QuorateClient } from '../../src/client/index.js';
 import type { Random } from '../random.js';
-import type { Invocation, Recorder } from '../../src/testing/history/recorder.js';
+import type { Invocation, HistoryRecorder } from '../../src/testing/history/recorder.js';
 
 /** One client: it does one thing at a time. */
 export interface Actor {
@@ -30,7 +30,7 @@ export function actorOf(options: {
   readonly random: Random;
   readonly redisEndpoints: readonly string[];
   readonly level: number;
-  readonly recorder: Recorder;
+  readonly recorder: HistoryRecorder;
 }): Actor {
   const { client, recorder } = options;
   return { ...options, record: (what, act) => recorder.record({ client, ...what }, act) };

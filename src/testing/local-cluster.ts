@@ -1,139 +1,91 @@
 /**
- * A cluster of node processes on this machine: for `quorate dev`, the demo, the tests and the
- * benchmark. Every node is a real process with its own data directory and ports.
+ * The launcher for clusters on this machine. `startCluster()`, `quorate dev`, the demo, the tests, the
+ * benchmarks and the Jepsen suite all use it. Every node is a real process with its own data directory
+ * and ports, and no node outlives the process that started it.
  */
-import { spawn, type ChildProcess } from 'node:child_process';
-import { mkdirSync, openSync, closeSync, readFileSync } from 'node:fs';
-import { extname, join } from 'node:path';
+import type { ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
+import { readFileSync, rmSync } from 'node:fs';
+import { extname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { StatusReply } from '../../proto/messages.js';
+import type { StatusReply, TopologyReply } from '../../proto/messages.js';
 import { QuorateClient } from '../client/index.js';
 import { decodeClusterLevel, supportedClusterLevel } from '../config/level.js';
 import { slotCount } from '../slots/slot.js';
-import { freePorts, host, isPortFree } from './ports.js';
+import {
+  buildRedisVariables,
+  buildServerArgs,
+  prepareNode,
+  type LocalClusterOptions,
+  type LocalNode,
+  type Variables,
+} from './local-node.js';
+import { NodeProcesses, type NodeExit } from './node-processes.js';
+import { isPortFree, parsePort } from './ports.js';
 
-/** Each node takes up to four ports in a row: client, peer, HTTP, plain Redis; nodes are ten apart. */
-const portStep = 10;
-/** From the client port down to the one for Redis Cluster, as nodes choose it themselves: between those of others. */
-const redisDistance = 21;
+export type { LocalClusterOptions, LocalNode };
+
 const pollMs = 50;
-/** The server's entry beside this file, compiled or not. */
+const statusTimeoutMs = 2000;
+const defaultStartMsMax = 30_000;
+/** The path of this package's server entry point, compiled or not. */
 export const ownProgram = join(import.meta.dirname, `../main${extname(import.meta.filename)}`);
-/** Variables that are for `quorate` in this shell; nodes would take them for theirs. */
-const ofClients = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
-/** Level of errors in the nodes' logs (pino). */
+/** These variables configure the CLI in the user's shell. Nodes must not read them as server options. */
+const clientVariables = { QUORATE_TLS: undefined, QUORATE_TLS_NAME: undefined };
+/** The number that pino writes for the level "error". */
 const errorLevel = 50;
 
-export interface LocalNode {
-  readonly node: number;
-  readonly clientAddress: string;
-  readonly peerAddress: string;
-  readonly httpAddress: string;
-  /** For clients of Redis Cluster; undefined: they cannot connect. */
-  readonly redisAddress: string | undefined;
-  /** For Redis clients without cluster mode. */
-  readonly redisPlainAddress: string | undefined;
-  readonly directory: string;
-  /** What the process wrote to standard error: its log. */
-  readonly logFile: string;
-  /** Not one of the first nodes: it joined them. */
-  readonly joins: boolean;
-}
-
-export interface LocalClusterOptions {
-  readonly nodes: number;
-  /** Data directories go below it; created if missing. */
-  readonly directory: string;
-  /** First client port; 0: any free ports. */
-  readonly basePort: number;
-  /** 1 if absent. */
-  readonly shards?: number;
-  /** Replicas of each shard; as many as there are nodes, up to 3, if absent. */
-  readonly replicas?: number;
-  /** Options for every node, by flag: { 'tick-ms': '10' }. With `tls` this program uses the same folder. */
-  readonly flags?: Readonly<Record<string, string>>;
-  /** Each node has ports for Redis clients, too, if they are free. */
-  readonly redis?: boolean;
-  /** Redis addresses of node 1 in the place of those that follow from the ports. */
-  readonly firstRedis?: Partial<Pick<LocalNode, 'redisAddress' | 'redisPlainAddress'>>;
-  /** Until it serves; 30 s if absent. Many shards take longer. */
-  readonly startMsMax?: number;
-  /** More arguments for node itself, e.g. --cpu-prof. */
-  readonly execArguments?: readonly string[];
-  /** The server's entry; this program's own if absent. */
-  readonly program?: string;
-  /** Beside this process's own. */
-  readonly environment?: Readonly<Record<string, string | undefined>>;
-}
-
-/** Chooses ports and a directory. */
-async function prepareNode(
-  options: LocalClusterOptions,
-  node: number,
-  joins: boolean,
-): Promise<LocalNode> {
-  const base = options.basePort === 0 ? 0 : options.basePort + (node - 1) * portStep;
-  const ports =
-    base === 0 ? await freePorts(5) : [base, base + 1, base + 2, base - redisDistance, base + 3];
-  const directory = join(options.directory, `node-${node}`);
-  mkdirSync(directory, { recursive: true, mode: 0o700 });
-  const [client, peer, http, ...redis] = ports.map((port) => `${host}:${port}`);
-  // Clusters of an earlier version may run beside something that has these ports.
-  const areFree = await Promise.all(ports.slice(3).map(isPortFree));
-  const [redisAddress, redisPlainAddress] = redis.map((address, at) =>
-    options.redis === true && areFree[at] === true ? address : undefined,
-  );
-  return {
-    node,
-    clientAddress: client ?? '',
-    peerAddress: peer ?? '',
-    httpAddress: http ?? '',
-    redisAddress,
-    redisPlainAddress,
-    ...(node === 1 && options.firstRedis),
-    directory,
-    logFile: join(options.directory, `node-${node}.log`),
-    joins,
-  };
-}
-
-/** A node has stopped by itself. The message has its reason: what it logged last. */
+/** Reports that a node has exited by itself. The message quotes the end of the node's log. */
 export class NodeStopped extends Error {
   override readonly name = 'NodeStopped';
 }
 
-/** Throws NodeStopped when a node stops by itself. */
 export class LocalCluster {
   readonly nodes: LocalNode[];
-  /** The server's entry that nodes are started with from now on: another release, to upgrade node by node. */
+  /** A client of all initial nodes, for administrative requests. */
+  readonly admin: QuorateClient;
+  /** The server entry point for nodes that start from now on. Rolling-upgrade tests change it. */
   program: string;
   private readonly options: LocalClusterOptions;
-  private readonly processes = new Map<number, ChildProcess>();
-  private readonly client: QuorateClient;
+  private readonly processes: NodeProcesses;
 
   private constructor(nodes: LocalNode[], options: LocalClusterOptions) {
     this.nodes = nodes;
     this.program = options.program ?? ownProgram;
     this.options = options;
-    const { tls } = options.flags ?? {};
-    const endpoints = nodes.map((node) => node.clientAddress);
-    this.client = new QuorateClient({ endpoints, ...(tls !== undefined && { tls }) });
+    this.processes = new NodeProcesses(options.isTemporary ? options.directory : undefined);
+    this.admin = this.createClient(this.endpoints);
   }
 
-  /** Starts every node and makes a cluster of them, if they are none yet; resolves when it serves. */
+  /** Chooses ports and creates directories, but starts no node. */
+  static async prepare(options: LocalClusterOptions): Promise<LocalCluster> {
+    try {
+      const nodes: LocalNode[] = [];
+      for (let node = 1; node <= options.nodes; node++)
+        nodes.push(await prepareNode(options, node, false));
+      return new LocalCluster(nodes, options);
+    } catch (error) {
+      await releaseResources(options);
+      throw error;
+    }
+  }
+
+  /** Starts every node, bootstraps the cluster if it is new, and resolves when it serves requests. */
   static async start(options: LocalClusterOptions): Promise<LocalCluster> {
     const cluster = await LocalCluster.prepare(options);
-    const taken = await cluster.findTakenPort();
-    for (const { node } of cluster.nodes) cluster.startNode(node);
     try {
-      const stopped = cluster.untilStopped();
-      // Who has the port would answer for the node. The node itself stops, and knows best why.
-      await (taken === undefined ? Promise.race([cluster.init(), stopped]) : stopped);
-      await cluster.waitUntilReady(options.startMsMax ?? 30_000);
+      const hasPortConflict = await cluster.hasPortConflict();
+      const exits = cluster.ids.map((id) => once(cluster.startNode(id), 'exit'));
+      const crash = Promise.race(exits).then(() => {
+        cluster.assertRunning();
+      });
+      // After a port conflict, a foreign process would answer in the node's place. So only wait for
+      // the node to exit with its own error message.
+      await (hasPortConflict ? crash : Promise.race([cluster.bootstrap(), crash]));
+      await cluster.waitUntilReady(options.startMsMax ?? defaultStartMsMax);
     } catch (error) {
       try {
-        // A node that has stopped says why; what the others say of it is less.
+        // The log of a crashed node explains more than the failed request does.
         cluster.assertRunning();
       } finally {
         await cluster.stop();
@@ -143,64 +95,17 @@ export class LocalCluster {
     return cluster;
   }
 
-  /** The first port of a node that another process listens on. */
-  private async findTakenPort(): Promise<number | undefined> {
-    for (const { clientAddress, peerAddress, httpAddress } of this.nodes) {
-      for (const address of [clientAddress, peerAddress, httpAddress]) {
-        const port = Number(address.split(':').at(-1));
-        if (!(await isPortFree(port))) return port;
-      }
-    }
-    return undefined;
-  }
-
-  /** Rejects with NodeStopped when the first node stops by itself. */
-  private async untilStopped(): Promise<void> {
-    await Promise.race([...this.processes.values()].map((child) => once(child, 'exit')));
-    this.assertRunning();
-  }
-
-  private async init(): Promise<void> {
-    const { nodes, shards = 1, replicas = Math.min(nodes, 3), startMsMax = 30_000 } = this.options;
-    // On a busy machine a process may take longer to start than a call may wait.
-    await this.waitFor('the nodes answer', startMsMax, async () => {
-      const replies = await Promise.all(this.nodes.map(({ node }) => this.status(node)));
-      return replies.every((reply) => reply !== undefined);
-    });
-    const before = await this.client.topology({ timeoutMs: 30_000 });
-    if (before.version > 0) return;
-    await this.client.initCluster({ shards, replicas }, { timeoutMs: 30_000 });
-  }
-
-  /** Raises the level of a cluster whose data an older program has left. Rejects with KvError. */
-  async upgrade(): Promise<void> {
-    const { level } = await this.client.topology();
-    if (decodeClusterLevel(level) >= supportedClusterLevel) return;
-    await this.client.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
-  }
-
-  /** Chooses ports and directories, and starts nothing. */
-  static async prepare(options: LocalClusterOptions): Promise<LocalCluster> {
-    const nodes: LocalNode[] = [];
-    for (let node = 1; node <= options.nodes; node++) {
-      nodes.push(await prepareNode(options, node, false));
-    }
-    return new LocalCluster(nodes, options);
-  }
-
-  /**
-   * One more node, which joins the running cluster and is given the next id. Resolves when its process
-   * runs; it serves a little later.
-   */
-  async addNode(extraFlags: Readonly<Record<string, string>> = {}): Promise<LocalNode> {
-    const added = await prepareNode(this.options, this.nodes.length + 1, true);
-    this.nodes.push(added);
-    this.startNode(added.node, extraFlags);
-    return added;
+  get ids(): readonly number[] {
+    return this.nodes.map(({ node }) => node);
   }
 
   get endpoints(): readonly string[] {
     return this.nodes.map((node) => node.clientAddress);
+  }
+
+  /** Every exit so far that was neither requested nor announced with `allowExit`. */
+  get unexpectedExits(): readonly NodeExit[] {
+    return this.processes.unexpectedExits;
   }
 
   node(id: number): LocalNode {
@@ -210,86 +115,155 @@ export class LocalCluster {
     return found;
   }
 
-  pid(id: number): number | undefined {
-    return this.processes.get(id)?.pid;
+  /** Raises the cluster level of data that an older release has written. Rejects with KvError. */
+  async upgrade(): Promise<void> {
+    const { level } = await this.admin.topology();
+    if (decodeClusterLevel(level) >= supportedClusterLevel) return;
+    await this.admin.changeCluster({ kind: 'setLevel', level: supportedClusterLevel });
   }
 
-  /** Starts the process of a node; its data directory is as it was left. */
+  /** Starts a new node that joins the cluster under the next id. Resolves before that node serves. */
+  async addNode(extraFlags: Variables = {}): Promise<LocalNode> {
+    // Only --initial-cluster can advertise addresses that differ from the listen addresses.
+    if (this.options.network !== undefined)
+      throw new Error('a cluster with network faults cannot add nodes');
+    const added = await prepareNode(this.options, this.nodes.length + 1, true);
+    this.nodes.push(added);
+    this.startNode(added.node, extraFlags);
+    return added;
+  }
+
+  /** Spawns the process of a node on its existing data directory. */
   startNode(
     id: number,
-    extraFlags: Readonly<Record<string, string>> = {},
-    extraEnvironment: Readonly<Record<string, string>> = {},
+    extraFlags: Variables = {},
+    extraEnvironment: Variables = {},
   ): ChildProcess {
-    const { environment } = this.options;
+    const { network, flags, environment, execArguments = process.execArgv } = this.options;
     const node = this.node(id);
-    const log = openSync(node.logFile, 'a');
-    const child = spawn(
-      process.execPath,
-      [
-        ...(this.options.execArguments ?? process.execArgv),
-        this.program,
-        ...this.argumentsOf(node, extraFlags),
-      ],
-      {
-        stdio: ['ignore', 'ignore', log],
-        env: {
-          ...process.env,
-          ...ofClients,
-          ...redisOptions(node),
-          ...environment,
-          ...extraEnvironment,
-        },
+    const variables = { ...this.options.nodeEnvironment?.(id), ...extraEnvironment };
+    const args = buildServerArgs(node, this.nodes, { ...flags, ...extraFlags });
+    const server = [process.execPath, ...execArguments, this.program, ...args];
+    const prefix = network?.commandPrefix(id) ?? [];
+    // Variables such as LD_PRELOAD are meant for the server, so `env` sets them after the prefix.
+    const assignments = Object.entries(variables).map(([name, value]) => `${name}=${value}`);
+    const child = this.processes.start(id, {
+      argv: prefix.length === 0 ? server : [...prefix, 'env', ...assignments, ...server],
+      env: {
+        ...process.env,
+        ...clientVariables,
+        ...environment,
+        ...buildRedisVariables(node),
+        ...(prefix.length === 0 && variables),
       },
-    );
-    closeSync(log);
-    this.processes.set(id, child);
+      logFile: node.logFile,
+      detached: this.options.detached ?? false,
+    });
+    if (child.pid !== undefined) network?.registerProcess(id, child.pid);
     return child;
   }
 
-  /** SIGKILL: no chance to flush or say goodbye. Resolves when the process is gone. */
+  pid(id: number): number | undefined {
+    return this.processes.pid(id);
+  }
+
+  /** A paused node counts as running. */
+  isRunning(id: number): boolean {
+    return this.processes.isRunning(id);
+  }
+
+  /** Sends SIGKILL, so the node flushes nothing. Resolves when the process has exited. */
   kill(id: number): Promise<void> {
-    return this.end(id, 'SIGKILL');
+    return this.processes.stop(id, 'SIGKILL');
   }
 
-  /** SIGTERM: the node hands over and closes. Resolves when the process is gone. */
+  /** Sends SIGTERM, so the node transfers its leaderships first. Resolves when the process has exited. */
   terminate(id: number): Promise<void> {
-    return this.end(id, 'SIGTERM');
+    return this.processes.stop(id, 'SIGTERM');
   }
 
-  /** Stops every process that still runs, gently first. */
+  /** Suspends a running node with SIGSTOP. */
+  pause(id: number): void {
+    this.processes.setPaused(id, true);
+  }
+
+  resume(id: number): void {
+    this.processes.setPaused(id, false);
+  }
+
+  /** Declares whether an injected fault may make this node exit, which is then not unexpected. */
+  allowExit(id: number, isAllowed: boolean): void {
+    this.processes.allowExit(id, isAllowed);
+  }
+
+  /** Stops all nodes and closes the network. Temporary data is removed, so it needs no clean shutdown. */
   async stop(): Promise<void> {
-    await Promise.all([...this.processes.keys()].map((id) => this.terminate(id)));
-    this.client.close();
+    await this.processes.stopAll(this.options.isTemporary ? 'SIGKILL' : 'SIGTERM');
+    this.admin.close();
+    await releaseResources(this.options);
   }
 
+  /** Returns the status of a node, or undefined if the node does not answer. */
   async status(id: number): Promise<StatusReply | undefined> {
     try {
-      return await this.client.status(this.node(id).clientAddress, { timeoutMs: 2000 });
+      return await this.admin.status(this.node(id).clientAddress, { timeoutMs: statusTimeoutMs });
     } catch {
-      // Not up (yet, or any more): that is an answer here.
+      // Callers poll nodes that are starting, paused or dead, so a failed request is a normal result.
       return undefined;
     }
   }
 
-  /** The node that leads a group, as it says itself; undefined while there is none. */
-  async leader(group: number): Promise<number | undefined> {
-    const replies = await Promise.all(this.nodes.map((node) => this.status(node.node)));
-    let best: { node: number; term: number } | undefined;
-    for (const reply of replies) {
-      const found = reply?.groups.find(
-        (status) => status.groupId === group && status.role === 'leader',
-      );
-      if (reply === undefined || found === undefined) continue;
-      if (best === undefined || found.term > best.term)
-        best = { node: reply.nodeId, term: found.term };
-    }
-    return best?.node;
+  /** The nodes that are running and not paused. */
+  get activeIds(): readonly number[] {
+    return this.ids.filter((id) => this.isRunning(id) && !this.processes.isPaused(id));
   }
 
-  /** Waits until `done` says so. Rejects at the deadline with `what` and each node's state. */
-  async waitFor(what: string, timeoutMs: number, done: () => Promise<boolean>): Promise<void> {
+  /** Returns the statuses of the active nodes that answer. */
+  async statuses(): Promise<readonly StatusReply[]> {
+    const replies = await Promise.all(this.activeIds.map((id) => this.status(id)));
+    return replies.filter((reply) => reply !== undefined);
+  }
+
+  /** Fetches the topology from one node, so that the request cannot hang at a paused one. */
+  async fetchTopology(id: number): Promise<TopologyReply> {
+    const client = this.createClient([this.node(id).clientAddress]);
+    try {
+      return await client.topology({ timeoutMs: statusTimeoutMs });
+    } finally {
+      client.close();
+    }
+  }
+
+  /** Maps each Raft group to the node that claims to lead it in the highest term. */
+  async leaders(): Promise<ReadonlyMap<number, number>> {
+    const claims = (await this.statuses()).flatMap(({ nodeId, groups }) =>
+      groups.filter(({ role }) => role === 'leader').map((group) => ({ nodeId, group })),
+    );
+    claims.sort((a, b) => a.group.term - b.group.term);
+    return new Map(claims.map(({ nodeId, group }) => [group.groupId, nodeId]));
+  }
+
+  /** Returns the node that claims to lead a Raft group, or undefined if none does. */
+  async leader(group: number): Promise<number | undefined> {
+    return (await this.leaders()).get(group);
+  }
+
+  /** Checks that every node answers, that a shard exists, and that every Raft group has a leader. */
+  async isAvailable(): Promise<boolean> {
+    const replies = await this.statuses();
+    const replicas = replies.flatMap(({ groups }) => groups);
+    const led = new Set(replicas.filter(({ role }) => role === 'leader').map((r) => r.groupId));
+    return (
+      replies.length === this.nodes.length &&
+      led.size > 1 &&
+      replicas.every(({ groupId }) => led.has(groupId))
+    );
+  }
+
+  /** Polls until `isDone` returns true. Rejects if a node crashes, or at the timeout with each node's state. */
+  async waitFor(what: string, timeoutMs: number, isDone: () => Promise<boolean>): Promise<void> {
     const deadline = performance.now() + timeoutMs;
-    while (!(await done())) {
+    while (!(await isDone())) {
       this.assertRunning();
       if (performance.now() > deadline) {
         throw new Error(`timed out after ${timeoutMs} ms: ${what}\n${await this.describe()}`);
@@ -298,10 +272,10 @@ export class LocalCluster {
     }
   }
 
-  /** Every running node answers, every group has a leader, and the leaders have all slots. */
+  /** Waits until every started node answers, every group has a leader, and the leaders own all slots. */
   waitUntilReady(timeoutMs: number): Promise<void> {
     return this.waitFor('cluster ready', timeoutMs, async () => {
-      const replies = await Promise.all([...this.processes.keys()].map((id) => this.status(id)));
+      const replies = await Promise.all(this.processes.started.map((id) => this.status(id)));
       const groups = replies.flatMap((reply) => reply?.groups ?? []);
       const leading = groups.filter(({ role }) => role === 'leader');
       const led = new Set(leading.map(({ groupId }) => groupId));
@@ -313,7 +287,7 @@ export class LocalCluster {
     });
   }
 
-  /** The last lines of a node's log. */
+  /** Returns the last lines of a node's log. */
   logTail(id: number, lines = 10): string {
     return readFileSync(this.node(id).logFile, 'utf8')
       .trimEnd()
@@ -322,91 +296,75 @@ export class LocalCluster {
       .join('\n');
   }
 
-  private async end(id: number, signal: NodeJS.Signals): Promise<void> {
-    const child = this.processes.get(id);
-    this.processes.delete(id);
-    if (child === undefined || child.exitCode !== null || child.signalCode !== null) return;
-    const gone = once(child, 'exit');
-    child.kill(signal);
-    // A node that does not stop when asked is not waited for longer than this.
-    const timer = setTimeout(() => child.kill('SIGKILL'), 10_000);
-    await gone;
-    clearTimeout(timer);
-  }
-
-  /** Throws NodeStopped if a node has stopped by itself. */
+  /** Throws NodeStopped if a node has exited by itself. */
   assertRunning(): void {
     const [stopped] = this.stoppedNodes();
     if (stopped !== undefined) throw stopped;
   }
 
-  /** One for each node that has stopped by itself. */
+  /** Returns an error for each node that has exited by itself and has not been restarted. */
   stoppedNodes(): readonly NodeStopped[] {
-    return [...this.processes]
-      .filter(([, { exitCode, signalCode }]) => exitCode !== null || signalCode !== null)
-      .map(([id, { exitCode, signalCode }]) => {
-        const { logFile } = this.node(id);
-        const reason = lastError(this.logTail(id, 1)) ?? `its log ends with:\n${this.logTail(id)}`;
-        // A signal comes without a word.
-        const how = signalCode ?? `exit code ${exitCode}: ${reason}`;
-        return new NodeStopped(`node ${id} has stopped, ${how}\nIts log: ${logFile}`);
-      });
+    return this.processes.crashed.map(({ node, exitCode, signal }) => {
+      const reason =
+        parseErrorMessage(this.logTail(node, 1)) ?? `its log ends with:\n${this.logTail(node)}`;
+      // A node that a signal has killed logs no reason.
+      const cause = signal ?? `exit code ${exitCode}: ${reason}`;
+      const { logFile } = this.node(node);
+      return new NodeStopped(`node ${node} has stopped, ${cause}\nIts log: ${logFile}`);
+    });
   }
 
-  private argumentsOf(node: LocalNode, extraFlags: Readonly<Record<string, string>>): string[] {
-    const first = this.nodes.filter(({ joins }) => !joins);
-    const place: Record<string, string> = node.joins
-      ? { join: first.map((member) => member.clientAddress).join(',') }
-      : {
-          'node-id': String(node.node),
-          'initial-cluster': first
-            .map((member) => `${member.node}=${member.peerAddress}/${member.clientAddress}`)
-            .join(','),
-        };
-    const flags: Record<string, string> = {
-      'cluster-id': 'local',
-      'data-directory': node.directory,
-      'client-address': node.clientAddress,
-      'peer-address': node.peerAddress,
-      'http-address': node.httpAddress,
-      ...place,
-      ...this.options.flags,
-      ...extraFlags,
-    };
-    return Object.entries(flags).flatMap(([name, value]) => [`--${name}`, value]);
+  /** Describes each node's Raft groups in one line, for error messages. */
+  async describe(): Promise<string> {
+    const lines = this.ids.map(async (id) => {
+      if (!this.isRunning(id)) return `node ${id}: not running`;
+      if (this.processes.isPaused(id)) return `node ${id}: paused`;
+      const groups = (await this.status(id))?.groups.map(
+        ({ groupId, role, term, appliedIndex }) =>
+          `group ${groupId} ${role} term ${term} applied ${appliedIndex}`,
+      );
+      return `node ${id}: ${groups?.join('; ') ?? 'no answer'}`;
+    });
+    return (await Promise.all(lines)).join('\n');
   }
 
-  private async describe(): Promise<string> {
-    const lines = await Promise.all(
-      this.nodes.map(async ({ node }) => {
-        const reply = await this.status(node);
-        const groups = reply?.groups.map(
-          (group) =>
-            `group ${group.groupId} ${group.role} term ${group.term} applied ${group.appliedIndex}`,
-        );
-        return `node ${node}: ${groups?.join('; ') ?? 'no answer'}`;
-      }),
-    );
-    return lines.join('\n');
+  private createClient(endpoints: readonly string[]): QuorateClient {
+    const { tls } = this.options.flags ?? {};
+    return new QuorateClient({ endpoints, ...(tls !== undefined && { tls }) });
+  }
+
+  private async hasPortConflict(): Promise<boolean> {
+    for (const { clientAddress, peerAddress, httpAddress } of this.nodes)
+      for (const address of [clientAddress, peerAddress, httpAddress])
+        if (!(await isPortFree(parsePort(address)))) return true;
+    return false;
+  }
+
+  private async bootstrap(): Promise<void> {
+    const { nodes, shards = 1, replicas = Math.min(nodes, 3), startMsMax } = this.options;
+    // On a busy machine, a process can take longer to start than a request may wait.
+    await this.waitFor('the nodes answer', startMsMax ?? defaultStartMsMax, async () => {
+      return (await this.statuses()).length === this.activeIds.length;
+    });
+    const before = await this.admin.topology({ timeoutMs: 30_000 });
+    if (before.version > 0) return;
+    await this.admin.initCluster({ shards, replicas }, { timeoutMs: 30_000 });
   }
 }
 
-/** The beginning of a command line for a Redis client of the cluster; undefined when none can connect. */
+async function releaseResources(options: LocalClusterOptions): Promise<void> {
+  await options.network?.close();
+  if (options.isTemporary) rmSync(options.directory, { recursive: true, force: true });
+}
+
+/** Returns a `redis-cli` command that connects to the cluster, or undefined if no node serves Redis. */
 export function redisCommand({ nodes }: LocalCluster): string | undefined {
   const address = nodes.find(({ redisAddress }) => redisAddress !== undefined)?.redisAddress;
-  return address && `redis-cli -c -p ${address.split(':').at(-1)}`;
+  return address && `redis-cli -c -p ${parsePort(address)}`;
 }
 
-/** Options as variables: a program of an earlier version refuses flags that it does not know. */
-function redisOptions({
-  redisAddress = 'off',
-  redisPlainAddress = '',
-}: LocalNode): Readonly<Record<string, string>> {
-  return { QUORATE_REDIS_ADDRESS: redisAddress, QUORATE_REDIS_PLAIN_ADDRESS: redisPlainAddress };
-}
-
-/** What a node said when it gave up; undefined when it ended without a word, or with a crash. */
-function lastError(line: string): string | undefined {
+/** Returns the message of a JSON log line at level "error", and undefined for any other line. */
+function parseErrorMessage(line: string): string | undefined {
   try {
     const fields: unknown = JSON.parse(line);
     if (typeof fields !== 'object' || fields === null || !('msg' in fields)) return undefined;

@@ -64,3 +64,8 @@ export async function claim(port: number): Promise<boolean> {
     });
   });
 }
+
+/** Returns the port of an address of the form host:port. */
+export function parsePort(address: string): number {
+  return Number(address.split(':').at(-1));
+}

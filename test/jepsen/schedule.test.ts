@@ -1,12 +1,13 @@
 import { expect } from 'chai';
-import type { Cluster } from '../../jepsen/cluster.js';
+import type { LocalCluster } from '../../src/testing/local-cluster.js';
 import type { Fault, Field, Nemesis } from '../../jepsen/nemesis/nemesis.js';
 import { Random } from '../../jepsen/random.js';
 import { Schedule } from '../../jepsen/schedule.js';
 
 /** What the faults of these tests do is told to `events`; they need no cluster. */
 const field: Field = {
-  cluster: {} as Cluster,
+  cluster: {} as LocalCluster,
+  network: {} as Field['network'],
   nodes: [1, 2, 3],
   taken: new Set(),
   keys: () => [],

@@ -2,7 +2,12 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { checkLinearizability, decide } from '../../src/testing/history/linearizability.js';
 import { shrink } from '../../src/testing/history/counterexample.js';
-import { appendList, counter, register, type ModelOf } from '../../src/testing/history/models.js';
+import {
+  listModel,
+  counterModel,
+  registerModel,
+  type ModelFactory,
+} from '../../src/testing/history/models.js';
 import type { Operation } from '../../src/testing/history/history.js';
 import {
   cleanHistory,
@@ -25,7 +30,7 @@ function operation(
 }
 
 /** All orders of all subsets that leave out nothing but what has an unknown outcome. */
-function explainedByTrying(operations: readonly Operation[], modelOf: ModelOf): boolean {
+function explainedByTrying(operations: readonly Operation[], modelOf: ModelFactory): boolean {
   const relevant = operations.filter(({ status }) => status !== 'fail');
   const model = modelOf(relevant);
   const go = (state: string | number, left: readonly Operation[]): boolean => {
@@ -91,9 +96,9 @@ function smallHistory(intent: fc.Arbitrary<Intent>): fc.Arbitrary<Operation[]> {
 }
 
 const models = [
-  { name: 'register', modelOf: register, intent: registerIntent },
-  { name: 'append list', modelOf: appendList, intent: listIntent },
-  { name: 'counter', modelOf: counter, intent: counterIntent },
+  { name: 'register', modelOf: registerModel, intent: registerIntent },
+  { name: 'append list', modelOf: listModel, intent: listIntent },
+  { name: 'counter', modelOf: counterModel, intent: counterIntent },
 ] as const;
 
 describe('the search for a linearization', () => {
@@ -115,9 +120,9 @@ describe('the search for a linearization', () => {
   }
 
   const kinds = [
-    { kind: 'register', modelOf: register },
-    { kind: 'list', modelOf: appendList },
-    { kind: 'counter', modelOf: counter },
+    { kind: 'register', modelOf: registerModel },
+    { kind: 'list', modelOf: listModel },
+    { kind: 'counter', modelOf: counterModel },
   ] as const;
   for (const { kind, modelOf } of kinds) {
     it(`accepts 30 valid histories of a ${kind} with unknown outcomes`, function () {
@@ -131,16 +136,21 @@ describe('the search for a linearization', () => {
   }
 
   const spoiled = [
-    { what: 'a lost append', kind: 'list', modelOf: appendList, spoil: losesElement },
-    { what: 'a doubled append', kind: 'list', modelOf: appendList, spoil: doublesElement },
-    { what: 'a reordered read', kind: 'list', modelOf: appendList, spoil: reordersRead },
-    { what: 'an invented element', kind: 'list', modelOf: appendList, spoil: inventsElement },
-    { what: 'a stale list', kind: 'list', modelOf: appendList, spoil: readsStale },
-    { what: 'a list from the future', kind: 'list', modelOf: appendList, spoil: readsFuture },
-    { what: 'a failed append read', kind: 'list', modelOf: appendList, spoil: readsDirty },
-    { what: 'a value from the future', kind: 'register', modelOf: register, spoil: readsFuture },
-    { what: 'a failed write read', kind: 'register', modelOf: register, spoil: readsDirty },
-    { what: 'a stale sum', kind: 'counter', modelOf: counter, spoil: undefined },
+    { what: 'a lost append', kind: 'list', modelOf: listModel, spoil: losesElement },
+    { what: 'a doubled append', kind: 'list', modelOf: listModel, spoil: doublesElement },
+    { what: 'a reordered read', kind: 'list', modelOf: listModel, spoil: reordersRead },
+    { what: 'an invented element', kind: 'list', modelOf: listModel, spoil: inventsElement },
+    { what: 'a stale list', kind: 'list', modelOf: listModel, spoil: readsStale },
+    { what: 'a list from the future', kind: 'list', modelOf: listModel, spoil: readsFuture },
+    { what: 'a failed append read', kind: 'list', modelOf: listModel, spoil: readsDirty },
+    {
+      what: 'a value from the future',
+      kind: 'register',
+      modelOf: registerModel,
+      spoil: readsFuture,
+    },
+    { what: 'a failed write read', kind: 'register', modelOf: registerModel, spoil: readsDirty },
+    { what: 'a stale sum', kind: 'counter', modelOf: counterModel, spoil: undefined },
   ] as const;
   for (const { what, kind, modelOf, spoil } of spoiled) {
     it(`reports ${what} in each of 20 histories`, function () {
@@ -173,14 +183,14 @@ describe('the search for a linearization', () => {
       const history = readsStale(cleanHistory(plan), new Dice(seed));
       if (history === undefined) continue;
       tried++;
-      if (decide(history, register) === 'notLinearizable') caught++;
+      if (decide(history, registerModel) === 'notLinearizable') caught++;
     }
     expect(caught).to.be.at.least(32);
   });
 
   it('is undecided when a limit ends it', () => {
     const plan = { seed: 7, kind: 'register', operations: 200, clients: 20, lostShare: 0 } as const;
-    const verdict = checkLinearizability(cleanHistory(plan), register, { statesMax: 20 });
+    const verdict = checkLinearizability(cleanHistory(plan), registerModel, { statesMax: 20 });
     expect(verdict.valid).to.equal('unknown');
     expect(verdict.details.join()).to.match(/undecided: key k/);
   });
@@ -192,9 +202,9 @@ describe('the search for a linearization', () => {
       operation([40, 50], { op: 'read', output: 2 }),
       operation([60, 70], { op: 'read', output: 1 }),
     ];
-    expect(decide(history, register)).to.equal('linearizable');
+    expect(decide(history, registerModel)).to.equal('linearizable');
     const again = [...history, operation([80, 90], { op: 'read', output: 2 })];
-    expect(decide(again, register)).to.equal('notLinearizable');
+    expect(decide(again, registerModel)).to.equal('notLinearizable');
   });
 
   it('checks each key separately', () => {
@@ -202,7 +212,7 @@ describe('the search for a linearization', () => {
       operation([0, 1], { op: 'write', value: 1, key: 'a' }),
       operation([2, 3], { op: 'read', output: null, key: 'b' }),
     ];
-    expect(checkLinearizability(lost, register).valid).to.equal(true);
+    expect(checkLinearizability(lost, registerModel).valid).to.equal(true);
   });
 });
 
@@ -215,7 +225,7 @@ function offByOne(clean: readonly Operation[]): Operation[] | undefined {
 
 describe('the counter-example of a history that is not linearizable', () => {
   const fails = (some: readonly Operation[]): boolean =>
-    decide(some, register) === 'notLinearizable';
+    decide(some, registerModel) === 'notLinearizable';
 
   it('has only a few operations that contradict each other', function () {
     this.timeout(60_000);
@@ -244,7 +254,7 @@ describe('the counter-example of a history that is not linearizable', () => {
       operation([3e8, 4e8], { op: 'write', value: 'new' }),
       operation([5e8, 6e8], { op: 'read', output: 'old' }),
     ];
-    const { valid, details } = checkLinearizability(history, register);
+    const { valid, details } = checkLinearizability(history, registerModel);
     expect(valid).to.equal(false);
     expect(details).to.deep.equal([
       'key k: not linearizable',

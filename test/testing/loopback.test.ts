@@ -1,61 +1,122 @@
 import { expect } from 'chai';
+import { execFileSync } from 'node:child_process';
 import { once } from 'node:events';
-import { connect, createServer, type Socket } from 'node:net';
+import { connect, createServer, type AddressInfo, type Server, type Socket } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { LoopbackNetwork } from '../../src/testing/network/loopback.js';
+import { FaultUnavailableError } from '../../src/testing/network/network.js';
+import { host, parsePort } from '../../src/testing/ports.js';
 
-/** Everything that node 2 has been sent. */
-async function listen(address: string, received: string[]): Promise<() => void> {
-  const [host = '', port = ''] = address.split(':');
-  const server = createServer((socket) => {
-    socket.on('data', (piece) => received.push(piece.toString()));
-    socket.on('error', () => undefined);
-  });
-  server.listen(Number(port), host);
-  await once(server, 'listening');
-  return () => server.close();
-}
-
-async function dial(address: string): Promise<Socket> {
-  const [host = '', port = ''] = address.split(':');
-  const socket = connect(Number(port), host);
-  await once(socket, 'connect');
-  return socket;
-}
-
-async function until(what: string, done: () => boolean | Promise<boolean>): Promise<void> {
+async function waitUntil(what: string, isDone: () => boolean | Promise<boolean>): Promise<void> {
   const deadline = performance.now() + 10_000;
-  while (!(await done())) {
+  while (!(await isDone())) {
     if (performance.now() > deadline) throw new Error(`not within 10 s: ${what}`);
-    await new Promise((resolve) => setTimeout(resolve, 5));
+    await sleep(5);
   }
 }
 
-describe('nodes on loopback', () => {
-  it('can be separated in one direction at a time, while clients reach all of them', async function () {
-    const network = await LoopbackNetwork.open([1, 2]);
-    // Who connects is found out from /proc.
+describe('the loopback network', function () {
+  this.timeout(30_000);
+  let network: LoopbackNetwork;
+  /** The server plays node 2, and `received` collects what reaches it. */
+  let server: Server;
+  let received: string;
+  let proxyPort: number;
+
+  beforeEach(async function () {
+    network = new LoopbackNetwork();
+    received = '';
+    server = createServer((socket) => {
+      socket.on('data', (chunk) => (received += chunk.toString()));
+      socket.on('error', () => socket.destroy());
+    });
+    await once(server.listen(0, host), 'listening');
+    const address = `${host}:${(server.address() as AddressInfo).port}`;
+    const { advertisedPeerAddress } = await network.attachNode(2, {
+      clientAddress: address,
+      peerAddress: address,
+      httpAddress: address,
+      redisAddress: undefined,
+      redisPlainAddress: undefined,
+    });
+    proxyPort = parsePort(advertisedPeerAddress);
     if (network.cannotCut !== undefined) this.skip();
-    const received: string[] = [];
-    const { peer, advertisedPeer } = network.addressesOf(2);
-    const close = await listen(peer, received);
-    try {
-      // This process plays a client at first, then node 1.
-      await network.cut([{ from: 1, to: 2 }]);
-      const client = await dial(advertisedPeer);
-      client.write('client');
-      await until('a client is heard', () => received.join('') === 'client');
-      network.runs(1, process.pid);
-      const node = await dial(advertisedPeer);
-      node.write(' node');
-      await until('it is held', async () => (await network.touched()) > 0);
-      expect(received.join('')).to.equal('client');
-      await network.cut([]);
-      await until('it comes when the link is healed', () => received.join('') === 'client node');
-      client.destroy();
-      node.destroy();
-    } finally {
-      close();
-      await network.close();
-    }
+  });
+
+  afterEach(async () => {
+    await network.close();
+    server.close();
+  });
+
+  /** Sends through the proxy. The connection ends when the network closes. */
+  function send(text: string): Socket {
+    const socket = connect(proxyPort, host);
+    socket.on('error', () => socket.destroy()).write(text);
+    return socket.resume();
+  }
+
+  async function becomeNode1(): Promise<void> {
+    network.registerProcess(1, process.pid);
+    // The worker handles requests in order, so this reply proves that it knows the process.
+    await network.countAffected();
+  }
+
+  const waitUntilHeld = (): Promise<void> =>
+    waitUntil('the bytes are held', async () => (await network.countAffected()) > 0);
+
+  it('holds the bytes of a cut link until it heals, and lets clients through', async () => {
+    await network.cut([{ from: 1, to: 2 }]);
+    send('client');
+    await waitUntil('the client is heard', () => received === 'client');
+    await becomeNode1();
+    send(' node');
+    await waitUntilHeld();
+    expect(received).to.equal('client');
+    await network.cut([]);
+    await waitUntil('the held bytes arrive', () => received === 'client node');
+  });
+
+  it('cuts only the given direction', async () => {
+    await becomeNode1();
+    await network.cut([{ from: 2, to: 1 }]);
+    send('node');
+    await waitUntil('the bytes arrive', () => received === 'node');
+    expect(await network.countAffected()).to.equal(0);
+  });
+
+  it('delays the bytes of a throttled node, and releases them when the limit is removed', async () => {
+    await becomeNode1();
+    await network.throttle([1], 1);
+    // At 1 kbit/s these bytes would take 80 s.
+    send('x'.repeat(10_000));
+    await waitUntilHeld();
+    expect(received).to.equal('');
+    await network.throttle([], 0);
+    await waitUntil('the delayed bytes arrive', () => received.length === 10_000);
+  });
+
+  it('keeps relaying while the main thread is blocked', async () => {
+    // With the server closed, only a running proxy can end the child's connection.
+    await once(server.close(), 'close');
+    const script = `require('net').connect(${proxyPort}, '${host}')
+      .on('error', () => {}).on('close', () => console.log('closed')).resume()`;
+    const output = execFileSync(process.execPath, ['-e', script], { timeout: 20_000 });
+    expect(output.toString()).to.equal('closed\n');
+  });
+
+  it('throws for a fault that the machine cannot inject, but still heals', async () => {
+    const withoutProc = new LoopbackNetwork(false);
+    const results = await Promise.allSettled([
+      withoutProc.cut([{ from: 1, to: 2 }]),
+      withoutProc.throttle([1], 64),
+      withoutProc.dropPackets(),
+      withoutProc.cut([]),
+    ]);
+    await withoutProc.close();
+    const unavailable = results.map(
+      (result) => result.status === 'rejected' && result.reason instanceof FaultUnavailableError,
+    );
+    expect(unavailable).to.deep.equal([true, true, true, false]);
+    expect(results[3].status).to.equal('fulfilled');
   });
 });

@@ -10,7 +10,16 @@ import {
   type LocalClusterOptions,
   type LocalNode,
 } from '../../testing/local-cluster.js';
-import { commandsFor, enableRights, isSecure, makeCertificates } from './secure.js';
+import { LoopbackNetwork } from '../../testing/network/loopback.js';
+import { TestCluster } from '../../testing/test-cluster.js';
+import { serveFaultRequests } from './fault-protocol.js';
+import {
+  commandsFor,
+  enableRights,
+  isSecure,
+  makeCertificates,
+  type LocalCertificates,
+} from './secure.js';
 import { parseInteger } from '../options.js';
 import { formatBytes } from '../output.js';
 import { messageOf } from '../../errors.js';
@@ -25,6 +34,7 @@ interface DevFlags {
   readonly data: string;
   readonly port: string;
   readonly secure?: boolean;
+  readonly faults?: boolean;
 }
 
 export function devCommand(): Command {
@@ -35,6 +45,7 @@ export function devCommand(): Command {
     .option('--data <directory>', 'directory for the data of the nodes', 'quorate-data')
     .option('--port <n>', 'first client port; each further node adds 10', '7400')
     .option('--secure', 'TLS and rights, with certificates made here; stays on for this data')
+    .option('--faults', 'inject faults on request: JSON lines on standard input (docs/testing.md)')
     .action(runDev);
 }
 
@@ -47,46 +58,60 @@ async function runDev(flags: DevFlags): Promise<void> {
   const interrupted = Promise.race([once(process, 'SIGINT'), once(process, 'SIGTERM')]).then(() => {
     isInterrupted = true;
   });
-  const cluster = await LocalCluster.start({
+  const size = {
     nodes: parseInteger('--nodes', flags.nodes, 1, 9),
     shards: parseInteger('--shards', flags.shards, 1, 1024),
-    directory,
     basePort: parseInteger('--port', flags.port, 1024, 65_000),
+  };
+  const network = flags.faults === true ? new LoopbackNetwork() : undefined;
+  const cluster = await LocalCluster.start({
+    ...size,
+    directory,
     redis: true,
     firstRedis: readRedisAddresses(process.env),
     flags: { 'redis-flush': 'true', ...(certificates && { tls: certificates.node }) },
+    ...(network && { network }),
   }).catch((error: unknown) => {
-    // Ctrl-C reaches the nodes, too.
+    // Ctrl-C also reaches the nodes, so their exit is not the cause.
     if (isInterrupted) throw new Error('interrupted before the cluster was ready');
     const { bavail, bsize } = statfsSync(directory);
     const hint = hintOf(error, { directory, freeBytes: bavail * bsize });
     if (hint !== undefined) throw new Error(`${messageOf(error)}\n${hint}`, { cause: error });
     throw error;
   });
-  await cluster.upgrade().catch((error: unknown) => {
-    // A node that was added by hand may not run: everything else works as before.
-    console.log(`the cluster was not upgraded: ${messageOf(error)}`);
-  });
-  const token =
-    certificates &&
-    (await enableRights(cluster, certificates).catch(async (error: unknown) => {
-      await cluster.stop();
-      throw error;
-    }));
-  for (const node of cluster.nodes) console.log(describeNode(node));
-  if (token !== undefined)
-    console.log(`the user admin may do everything; its token, shown only now: ${token}`);
-  const [first = '', ...others] = commandsFor(cluster, certificates);
-  console.log(`try: ${first}`);
-  for (const command of others) console.log(`     ${command}`);
-  console.log('serving until Ctrl-C');
+  const testCluster = network && new TestCluster(cluster, network);
   const watching = new AbortController();
   try {
-    await Promise.race([interrupted, tellOfStopped(cluster, watching.signal)]);
+    // With --faults, standard output carries only JSON lines.
+    await finishSetup(cluster, certificates, testCluster ? console.error : console.log);
+    const endings = [interrupted, tellOfStopped(cluster, watching.signal)];
+    if (testCluster) endings.push(serveFaultRequests(testCluster, process.stdin, console.log));
+    await Promise.race(endings);
   } finally {
     watching.abort();
-    await cluster.stop();
+    if (testCluster) process.stdin.destroy();
+    await (testCluster ? testCluster.close() : cluster.stop());
   }
+}
+
+/** Upgrades old data, enables access control on a secure cluster, and prints how to connect. */
+async function finishSetup(
+  cluster: LocalCluster,
+  certificates: LocalCertificates | undefined,
+  print: (line: string) => void,
+): Promise<void> {
+  await cluster.upgrade().catch((error: unknown) => {
+    // The upgrade fails if a manually added node is down. The cluster still works at its old level.
+    print(`the cluster was not upgraded: ${messageOf(error)}`);
+  });
+  const token = certificates && (await enableRights(cluster, certificates));
+  for (const node of cluster.nodes) print(describeNode(node));
+  if (token !== undefined)
+    print(`the user admin may do everything; its token, shown only now: ${token}`);
+  const [first = '', ...others] = commandsFor(cluster, certificates);
+  print(`try: ${first}`);
+  for (const command of others) print(`     ${command}`);
+  print('serving until Ctrl-C');
 }
 
 /** One address can serve only one node, so the variables of `quorate server` apply to node 1. */

@@ -8,7 +8,7 @@
  */
 import { createReadStream, writeFileSync } from 'node:fs';
 
-const operationNames = [
+export const operationNames = [
   'read',
   'write',
   'cas',
@@ -110,7 +110,7 @@ function parseJson(line: string, number: number): unknown {
   }
 }
 
-function isOperation(value: unknown): value is Operation {
+export function isOperation(value: unknown): value is Operation {
   if (typeof value !== 'object' || value === null) return false;
   const { client, op, key, callNs, returnNs, status } = value as Partial<Operation>;
   return (

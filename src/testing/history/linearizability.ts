@@ -11,13 +11,13 @@
 import type { Operation, Verdict } from './history.js';
 import { explain, type Fails } from './counterexample.js';
 import { byKey, verdict } from './findings.js';
-import type { Model, ModelOf, State } from './models.js';
+import type { Model, ModelFactory, State } from './models.js';
 
 export interface SearchLimits {
   /** Pairs of (set, state) that are remembered for one key: some 150 bytes each. */
-  readonly statesMax?: number;
+  readonly statesMax?: number | undefined;
   /** For one key. Infinity where the verdict must depend on nothing but the history. */
-  readonly msMax?: number;
+  readonly msMax?: number | undefined;
 }
 
 export type Decision = 'linearizable' | 'notLinearizable' | 'undecided';
@@ -29,7 +29,7 @@ const shrinkStepMsMax = 1000;
 /** All keys of a history. The details show a shrunk counter-example of the first key that has one. */
 export function checkLinearizability(
   operations: readonly Operation[],
-  modelOf: ModelOf,
+  modelOf: ModelFactory,
   limits: SearchLimits = {},
 ): Verdict {
   return verdict('linearizability', operations, (report) => {
@@ -49,14 +49,15 @@ export function checkLinearizability(
 /** One key. */
 export function decide(
   operations: readonly Operation[],
-  modelOf: ModelOf,
+  modelOf: ModelFactory,
   limits: SearchLimits = {},
 ): Decision {
   const possible = operations.filter(
     ({ status, op }) => status === 'ok' || (status === 'info' && op !== 'read'),
   );
   const model = modelOf(possible);
-  return new Search(settle(possible, modelOf), model, { ...defaults, ...limits }).run();
+  const { statesMax = defaults.statesMax, msMax = defaults.msMax } = limits;
+  return new Search(settle(possible, modelOf), model, { statesMax, msMax }).run();
 }
 
 /** Operation that wrote a value, and whether no other one can have written it. */
@@ -71,7 +72,7 @@ interface Origin {
  * saw it, and then leaving it out explains as much as taking it. Without this a few dozen of them
  * would double the work each.
  */
-function settle(operations: readonly Operation[], modelOf: ModelOf): readonly Operation[] {
+function settle(operations: readonly Operation[], modelOf: ModelFactory): readonly Operation[] {
   const model = modelOf(operations);
   const origins = new Map<string, Origin>();
   for (const operation of operations) {

@@ -25,7 +25,7 @@ export interface Model {
 }
 
 /** `operations`: of one key, without those that surely had no effect. */
-export type ModelOf = (operations: readonly Operation[]) => Model;
+export type ModelFactory = (operations: readonly Operation[]) => Model;
 
 const text = (value: unknown): string => JSON.stringify(value ?? null);
 
@@ -36,7 +36,7 @@ const answered = ({ status }: Operation): boolean => status === 'ok';
 const unseen = '#';
 
 /** A value that is written, deleted (null), compared and swapped; null at first. */
-export const register: ModelOf = (operations) => {
+export const registerModel: ModelFactory = (operations) => {
   const told = new Set(['null']);
   for (const { op, output, expected } of operations) {
     if (op === 'read') told.add(text(output));
@@ -74,7 +74,7 @@ export const register: ModelOf = (operations) => {
 };
 
 /** A list that only grows. The state is its length: the longest read says what stands where. */
-export const appendList: ModelOf = (operations) => {
+export const listModel: ModelFactory = (operations) => {
   const reads = operations.filter(({ op, status }) => op === 'read' && status === 'ok');
   let order: readonly string[] = [];
   const listed = new Map<Operation, readonly string[]>();
@@ -109,7 +109,7 @@ export const appendList: ModelOf = (operations) => {
 };
 
 /** A sum: `add` may answer with the sum behind it. 0 at first, also when the key is not there. */
-export const counter: ModelOf = () => ({
+export const counterModel: ModelFactory = () => ({
   initial: 0,
   unseenMatters: true,
   sees: () => [],

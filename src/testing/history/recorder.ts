@@ -1,8 +1,12 @@
-/** Writes down what clients do: one clock for all of them, one line for each operation as it ends. */
-import { createWriteStream, type WriteStream } from 'node:fs';
-import { KvError } from '../../client/index.js';
-import { historyLine, type Operation, type OperationName } from './history.js';
+/** Records the operations of concurrent clients as a history, with timestamps from one monotonic clock. */
+import { createWriteStream, openSync, type WriteStream } from 'node:fs';
+import { finished } from 'node:stream/promises';
+import { z } from 'zod';
+import type { KvError } from '../../errors.js';
+import { parseArgument } from '../arguments.js';
+import { historyLine, operationNames, type Operation, type OperationName } from './history.js';
 
+/** The part of an operation that is known before it runs. */
 export interface Invocation {
   readonly client: number;
   readonly op: OperationName;
@@ -11,65 +15,84 @@ export interface Invocation {
   readonly expected?: unknown;
 }
 
-/** The operation surely had no effect: it was refused, or given up before anything was sent. */
-export class NotDone extends Error {
-  override readonly name = 'NotDone';
+export interface RecorderOptions {
+  /** Also writes each operation to this file, as one line of JSON. */
+  readonly file?: string;
 }
 
-export class Recorder {
-  readonly operations: Operation[] = [];
-  private readonly file: WriteStream;
-  private readonly begunAt = process.hrtime.bigint();
+/** Thrown by a recorded function to state that its operation certainly had no effect. */
+export class NotAppliedError extends Error {
+  override readonly name = 'NotAppliedError';
+}
 
-  constructor(path: string) {
-    this.file = createWriteStream(path);
+const optionsSchema = z.strictObject({ file: z.string().optional() });
+const invocationSchema = z.strictObject({
+  client: z.int(),
+  op: z.enum(operationNames),
+  key: z.string(),
+  value: z.unknown().optional(),
+  expected: z.unknown().optional(),
+});
+
+export class HistoryRecorder {
+  /** The finished operations, in the order in which they returned. */
+  readonly history: Operation[] = [];
+  private readonly file: WriteStream | undefined;
+  private readonly startedAt = process.hrtime.bigint();
+
+  constructor(options: RecorderOptions = {}) {
+    const { file } = parseArgument('HistoryRecorder', optionsSchema, options);
+    if (file !== undefined) this.file = createWriteStream(file, { fd: openSync(file, 'w') });
   }
 
-  /** Nanoseconds since the run began. */
+  /** Returns the nanoseconds since the recorder was created. */
   nowNs(): number {
-    return Number(process.hrtime.bigint() - this.begunAt);
+    return Number(process.hrtime.bigint() - this.startedAt);
   }
 
   /**
-   * Carries it out and writes down what became of it. Undefined when it did not succeed; errors that are
-   * no answer of the service reject: they are bugs of the test.
+   * Runs `execute` and records its result as the operation's output. Resolves with undefined if it
+   * fails with KvError or NotAppliedError. Any other error may be a bug in the test, so it is recorded
+   * and then rethrown.
    */
-  async record<T>(invocation: Invocation, act: () => Promise<T>): Promise<T | undefined> {
+  async record<T>(invocation: Invocation, execute: () => Promise<T>): Promise<T | undefined> {
+    parseArgument('record', invocationSchema, invocation);
     const callNs = this.nowNs();
+    let output: T;
     try {
-      const output = await act();
-      const returnNs = this.nowNs();
-      const told = output === undefined ? {} : { output };
-      this.add({ ...invocation, ...told, callNs, returnNs, status: 'ok' });
-      return output;
+      output = await execute();
     } catch (error) {
-      const returnNs = this.nowNs();
-      const status = statusOf(error, invocation.op);
-      this.add({ ...invocation, callNs, returnNs, status, error: textOf(error) });
-      return undefined;
+      const status = classifyFailure(error, invocation.op);
+      const message = isKvError(error) ? `${error.code}: ${error.message}` : String(error);
+      this.add({ ...invocation, callNs, returnNs: this.nowNs(), status, error: message });
+      if (isKvError(error) || error instanceof NotAppliedError) return undefined;
+      throw error;
     }
+    const returnNs = this.nowNs();
+    // No model reads the reply to a write, and it would clutter counterexamples.
+    const hasOutput = output !== undefined && invocation.op !== 'write';
+    this.add({ ...invocation, ...(hasOutput && { output }), callNs, returnNs, status: 'ok' });
+    return output;
   }
 
-  close(): Promise<void> {
-    return new Promise((resolve) => {
-      this.file.end(resolve);
-    });
+  /** Flushes and closes the history file, if there is one. */
+  async close(): Promise<void> {
+    if (this.file !== undefined) await finished(this.file.end());
   }
 
   private add(operation: Operation): void {
-    this.operations.push(operation);
-    this.file.write(historyLine(operation));
+    this.history.push(operation);
+    this.file?.write(historyLine(operation));
   }
 }
 
-/** A failed read has told nothing and changed nothing. Of a write only the service knows. */
-function statusOf(error: unknown, op: OperationName): 'fail' | 'info' {
-  if (error instanceof NotDone) return 'fail';
-  if (!(error instanceof KvError)) throw error;
-  const isRead = op === 'read' || op === 'scan';
-  return isRead || error.outcome === 'notApplied' ? 'fail' : 'info';
+/** Compares the name, because the package `quorate-client` has its own copy of the class. */
+function isKvError(error: unknown): error is KvError {
+  return typeof error === 'object' && error !== null && (error as Error).name === 'KvError';
 }
 
-function textOf(error: unknown): string {
-  return error instanceof KvError ? `${error.code}: ${error.message}` : String(error);
+/** A failed read changes nothing. A failed write may still take effect, unless its error rules that out. */
+function classifyFailure(error: unknown, op: OperationName): 'fail' | 'info' {
+  if (op === 'read' || op === 'scan' || error instanceof NotAppliedError) return 'fail';
+  return isKvError(error) && error.outcome === 'notApplied' ? 'fail' : 'info';
 }

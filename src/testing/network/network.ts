@@ -1,41 +1,55 @@
-/** What is between the nodes: where they listen, and how it can be cut and made bad. */
+/** The network between the nodes of a local cluster: it assigns their addresses and injects link faults. */
 
-export interface NodeAddresses {
-  /** host:port where the process itself listens. */
-  readonly client: string;
-  readonly peer: string;
-  readonly http: string;
-  readonly redisPlain: string;
-  /** host:port where the others find it. */
-  readonly advertisedClient: string;
-  readonly advertisedPeer: string;
+/** The addresses (host:port) on which a node's process listens. */
+export interface ListenAddresses {
+  readonly clientAddress: string;
+  readonly peerAddress: string;
+  readonly httpAddress: string;
+  /** The address for Redis Cluster clients, or undefined if that port is disabled. */
+  readonly redisAddress: string | undefined;
+  /** The address for Redis clients without cluster mode, or undefined if that port is disabled. */
+  readonly redisPlainAddress: string | undefined;
 }
 
-/** From one node to another, this direction alone. */
+/** Adds the addresses that other nodes dial. They differ from the listen addresses behind a proxy. */
+export interface NodeAddresses extends ListenAddresses {
+  readonly advertisedClientAddress: string;
+  readonly advertisedPeerAddress: string;
+}
+
+/** One direction of the connection between two nodes. */
 export interface Link {
   readonly from: number;
   readonly to: number;
 }
 
+/** Thrown when a fault cannot be injected, so that a test never passes without its fault. */
+export class FaultUnavailableError extends Error {
+  override readonly name = 'FaultUnavailableError';
+}
+
 export interface Network {
   readonly kind: 'namespaces' | 'loopback';
-  /** Why packets cannot be cut or lost, or links slowed here; undefined: they can. */
+  /** Explains why this machine cannot cut links. Undefined if `cut` works. */
   readonly cannotCut: string | undefined;
+  /** Explains why this machine cannot drop packets. Undefined if `dropPackets` works. */
   readonly cannotLose: string | undefined;
+  /** Explains why this machine cannot limit bandwidth. Undefined if `throttle` works. */
   readonly cannotSlow: string | undefined;
-  addressesOf(node: number): NodeAddresses;
-  /** The command line that runs `command` on a node's side of the network. */
-  commandOn(node: number, command: readonly string[]): readonly string[];
-  /** The process of a node has begun. */
-  runs(node: number, pid: number): void;
-  /** Exactly these links are cut from now on. */
+  /** Connects a node to the network, which may replace the proposed loopback addresses by its own. */
+  attachNode(node: number, proposed: ListenAddresses): Promise<NodeAddresses>;
+  /** Returns the command prefix that runs a process on a node's side of the network. It may be empty. */
+  commandPrefix(node: number): readonly string[];
+  /** Called by the launcher each time it has spawned a node's process. */
+  registerProcess(node: number, pid: number): void;
+  /** Cuts these links and restores all others. */
   cut(links: readonly Link[]): Promise<void>;
-  /** Exactly these links lose so many percent of their packets from now on. */
-  lose(links: readonly Link[], percent: number): Promise<void>;
-  /** Exactly what these nodes send is slow from now on: what is above the rate waits, or is dropped. */
-  slowDown(nodes: readonly number[], kilobitsPerSecond: number): Promise<void>;
-  /** How many packets (or pieces of streams) were dropped or held so far. */
-  touched(): Promise<number>;
+  /** Drops a percentage of the packets on these links, and none on the others. */
+  dropPackets(links: readonly Link[], percent: number): Promise<void>;
+  /** Limits the rate at which these nodes send, and removes the limit from all others. */
+  throttle(nodes: readonly number[], kilobitsPerSecond: number): Promise<void>;
+  /** Counts the packets or stream chunks that faults have dropped or delayed so far. */
+  countAffected(): Promise<number>;
   close(): Promise<void>;
 }
 

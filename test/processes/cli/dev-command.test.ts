@@ -34,10 +34,9 @@ describe('quorate dev', function () {
         await command.expect(dev('a', port + 10), 1, inUse);
         await command.expect(dev('b', port), 1, /address \S+ is in use by another process/);
       } finally {
-        const [node] = execFileSync('ps', ['-o', 'pid=', '--ppid', String(child.pid)])
-          .toString()
-          .trim()
-          .split('\n');
+        // The other child of `quorate dev` is its watchdog.
+        const children = execFileSync('ps', ['-ww', '-o', 'pid=,args=', '--ppid', `${child.pid}`]);
+        const [, node] = /^\s*(\d+) .*--node-id/m.exec(children.toString()) ?? [];
         process.kill(Number(node), 'SIGKILL');
       }
     };

@@ -39,6 +39,22 @@ function emptyProject(folder: string): string {
   return folder;
 }
 
+/** The target es2022 makes the compiler translate `await using`, which Node 20 cannot parse. */
+async function compile(project: string, file: string): Promise<void> {
+  const types = join(projectRoot, 'node_modules/@types');
+  const tsc = join(projectRoot, 'node_modules/.bin/tsc');
+  const strict = ['--strict', '--module', 'nodenext', '--target', 'es2022'];
+  await run(project, tsc, ...strict, '--typeRoots', types, '--types', 'node', file);
+}
+
+/** Returns the first code block of docs/testing.md in this language. */
+function readTestingExample(language: string): string {
+  const page = readFileSync(join(projectRoot, 'docs/testing.md'), 'utf8');
+  const [, code] = new RegExp(`^\`\`\`${language}\\n([^]*?)^\`\`\``, 'm').exec(page) ?? [];
+  if (code === undefined) throw new Error(`docs/testing.md has no ${language} example`);
+  return code;
+}
+
 const program = `
 import { QuorateClient, SessionToken, type ClientOptions } from 'quorate';
 
@@ -101,10 +117,7 @@ describe('an installed package', function () {
 
   it('can be imported by a program, with correct types', async () => {
     writeFileSync(join(app, 'program.mts'), program);
-    const types = join(projectRoot, 'node_modules/@types');
-    const tsc = join(projectRoot, 'node_modules/.bin/tsc');
-    const strict = ['--strict', '--module', 'nodenext', '--target', 'esnext'];
-    await run(app, tsc, ...strict, '--typeRoots', types, '--types', 'node', 'program.mts');
+    await compile(app, 'program.mts');
 
     const port = await freeBase(3);
     const dev = spawn('npx', ['quorate', 'dev', '--port', String(port)], {
@@ -120,6 +133,35 @@ describe('an installed package', function () {
       if (dev.exitCode === null && dev.pid !== undefined) process.kill(-dev.pid, 'SIGINT');
       await ended;
     }
+  });
+
+  it('runs the quorate/testing example of docs/testing.md, with correct types', async () => {
+    writeFileSync(join(app, 'faults.mts'), readTestingExample('ts'));
+    await compile(app, 'faults.mts');
+    expect(await run(app, 'node', 'faults.mjs')).to.equal('300 operations are linearizable\n');
+  });
+
+  it('answers the requests of docs/testing.md in quorate dev --faults', async () => {
+    const port = await freeBase(3);
+    const args = ['quorate', 'dev', '--faults', '--data', 'faults', '--port', String(port)];
+    const dev = execute('npx', args, { cwd: app });
+    const requests = readTestingExample('jsonl');
+    dev.child.stdin?.end(`${requests}{"id":"last","verb":"kill","node":9}\n`);
+    const lines = (await dev).stdout.trimEnd().split('\n');
+    const [ready, ...replies] = lines.map((line) => JSON.parse(line) as Record<string, unknown>);
+    expect(ready).to.deep.include({
+      event: 'ready',
+      endpoints: [0, 10, 20].map((offset) => `127.0.0.1:${port + offset}`),
+    });
+    expect(replies.pop()).to.deep.equal({
+      id: 'last',
+      ok: false,
+      error: 'kill: no node 9; the ids are 1 to 3',
+    });
+    expect(replies).to.have.length(requests.trimEnd().split('\n').length);
+    expect(replies.filter(({ ok }) => ok !== true)).to.deep.equal([]);
+    // The example asks for a leader while node 1 is isolated.
+    expect(replies.find(({ id }) => id === 7)?.['node']).to.be.oneOf([2, 3]);
   });
 
   it('can be installed from a git repository', async () => {

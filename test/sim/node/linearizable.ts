@@ -6,7 +6,7 @@ import {
   checkLinearizability,
   type SearchLimits,
 } from '../../../src/testing/history/linearizability.js';
-import { counter, register } from '../../../src/testing/history/models.js';
+import { counterModel, registerModel } from '../../../src/testing/history/models.js';
 import type { Operation as Judged } from '../../../src/testing/history/history.js';
 import { HistoryBroken, type ClientRecord, type Operation } from './record.js';
 
@@ -19,7 +19,7 @@ export function linearized(record: ClientRecord): readonly ('linearizable' | 'un
     .map(([key, operations]) => {
       const isCounter = operations.some(({ kind }) => kind === 'increment');
       const judged = operations.flatMap((each) => judgedAs(each, isCounter));
-      const model = isCounter ? counter : register;
+      const model = isCounter ? counterModel : registerModel;
       const { valid, details } = checkLinearizability(judged, model, limits);
       if (valid === false) throw new HistoryBroken(`${key}: ${details.join('\n  ')}`);
       return valid === true ? 'linearizable' : 'undecided';

@@ -1,0 +1,110 @@
+/**
+ * The protocol of `quorate dev --faults`, which offers `quorate/testing` to other languages. Each line
+ * of input is a JSON request. Requests run one at a time, and each gets exactly one JSON line in reply:
+ *
+ *     {"id":7,"verb":"leaderOf","key":"a"}   ->   {"id":7,"ok":true,"node":2}
+ */
+import type { Readable } from 'node:stream';
+import { z } from 'zod';
+import { messageOf } from '../../errors.js';
+import { parseArgument } from '../../testing/arguments.js';
+import type { TestCluster } from '../../testing/test-cluster.js';
+
+const lineLengthMax = 65_536;
+
+const id = z.union([z.string(), z.number()]).optional();
+const node = z.int();
+const timeoutMs = z.number().optional();
+
+const requestSchema = z.discriminatedUnion('verb', [
+  z.strictObject({ id, verb: z.literal('leaderOf'), key: z.string(), timeoutMs }),
+  z.strictObject({ id, verb: z.enum(['kill', 'stop', 'pause', 'resume']), node }),
+  z.strictObject({ id, verb: z.literal('restart'), node, timeoutMs }),
+  z.strictObject({ id, verb: z.literal('partition'), sides: z.array(z.array(node)) }),
+  z.strictObject({
+    id,
+    verb: z.literal('slow'),
+    nodes: z.array(node),
+    kilobitsPerSecond: z.number().optional(),
+  }),
+  z.strictObject({ id, verb: z.literal('waitUntilHealthy'), timeoutMs }),
+  z.strictObject({ id, verb: z.enum(['heal', 'close']) }),
+]);
+
+type FaultRequest = z.infer<typeof requestSchema>;
+
+/** Announces the cluster, then answers requests until the input ends or the verb `close` arrives. */
+export async function serveFaultRequests(
+  cluster: TestCluster,
+  input: Readable,
+  writeLine: (line: string) => void,
+): Promise<void> {
+  const { endpoints, nodes } = cluster;
+  writeLine(JSON.stringify({ event: 'ready', endpoints, nodes }));
+  for await (const line of readLines(input)) {
+    if (line.trim() === '') continue;
+    let requestId: unknown;
+    try {
+      const json = parseLine(line);
+      requestId = z.object({ id }).safeParse(json).data?.id;
+      const request = parseArgument('invalid request', requestSchema, json);
+      const result = await executeRequest(cluster, request);
+      writeLine(JSON.stringify({ id: requestId, ok: true, ...result }));
+      if (request.verb === 'close') return;
+    } catch (error) {
+      writeLine(JSON.stringify({ id: requestId, ok: false, error: messageOf(error) }));
+    }
+  }
+}
+
+function parseLine(line: string): unknown {
+  if (line.length > lineLengthMax)
+    throw new RangeError(`invalid request: longer than ${lineLengthMax} characters`);
+  try {
+    return JSON.parse(line);
+  } catch (error) {
+    throw new SyntaxError(`invalid request: not JSON (${messageOf(error)})`, { cause: error });
+  }
+}
+
+/** Returns the fields to add to the reply. */
+async function executeRequest(cluster: TestCluster, request: FaultRequest): Promise<object> {
+  switch (request.verb) {
+    case 'leaderOf':
+      return { node: await cluster.leaderOf(request.key, { timeoutMs: request.timeoutMs }) };
+    case 'kill':
+    case 'stop':
+    case 'pause':
+    case 'resume':
+      await cluster[request.verb](request.node);
+      break;
+    case 'restart':
+      await cluster.restart(request.node, { timeoutMs: request.timeoutMs });
+      break;
+    case 'partition':
+      await cluster.partition(...request.sides);
+      break;
+    case 'slow':
+      await cluster.slow(request.nodes, { kilobitsPerSecond: request.kilobitsPerSecond });
+      break;
+    case 'waitUntilHealthy':
+      await cluster.waitUntilHealthy({ timeoutMs: request.timeoutMs });
+      break;
+    case 'heal':
+    case 'close':
+      await cluster[request.verb]();
+      break;
+  }
+  return {};
+}
+
+/** Splits the input at newlines. An overlong line is truncated just past the limit, to bound memory. */
+async function* readLines(input: Readable): AsyncGenerator<string> {
+  let partialLine = '';
+  for await (const chunk of input.setEncoding('utf8')) {
+    const lines = `${partialLine}${String(chunk)}`.split('\n');
+    partialLine = (lines.pop() ?? '').slice(0, lineLengthMax + 1);
+    yield* lines;
+  }
+  yield partialLine;
+}

@@ -1,0 +1,136 @@
+/**
+ * The worker thread that runs the TCP proxies of `LoopbackNetwork`. In the main thread, any
+ * synchronous call in a test (`execFileSync`, a history check) would stall all Raft traffic.
+ */
+import { once } from 'node:events';
+import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
+import { Transform, type TransformCallback } from 'node:stream';
+import { parentPort } from 'node:worker_threads';
+import { host } from '../ports.js';
+import type { Link } from './network.js';
+import { findSocketOwner } from './socket-owner.js';
+
+export type ProxyRequest =
+  | { readonly kind: 'listen'; readonly node: number; readonly targetPort: number }
+  | { readonly kind: 'register'; readonly node: number; readonly pid: number }
+  | { readonly kind: 'cut'; readonly links: readonly Link[] }
+  | {
+      readonly kind: 'throttle';
+      readonly nodes: readonly number[];
+      readonly kilobitsPerSecond: number;
+    }
+  | { readonly kind: 'count' };
+
+/** Stands in a link for a process that is not a node. Faults never affect such a connection. */
+const client = 0;
+
+const nodesByPid = new Map<number, number>();
+const streams = new Set<LinkStream>();
+let cutLinks: readonly Link[] = [];
+let throttled = { nodes: [] as readonly number[], kilobitsPerSecond: 0 };
+let delayedChunks = 0;
+
+/** Carries one direction of a connection, and delays its chunks while the link is cut or throttled. */
+class LinkStream extends Transform {
+  private readonly link: Link;
+  /** At most one chunk is held, because backpressure stops the sender until that one is forwarded. */
+  private held: { readonly chunk: Buffer; readonly done: TransformCallback } | undefined;
+  private timer: NodeJS.Timeout | undefined;
+
+  constructor(link: Link) {
+    super();
+    this.link = link;
+    streams.add(this);
+  }
+
+  override _transform(chunk: Buffer, _encoding: BufferEncoding, done: TransformCallback): void {
+    this.held = { chunk, done };
+    if (this.isCut() || this.isThrottled()) delayedChunks++;
+    this.schedule();
+  }
+
+  override _destroy(error: Error | null, done: (error: Error | null) => void): void {
+    clearTimeout(this.timer);
+    streams.delete(this);
+    done(error);
+  }
+
+  /** Decides when the held chunk is forwarded. Called again whenever the faults change. */
+  schedule(): void {
+    clearTimeout(this.timer);
+    const { held } = this;
+    if (held === undefined || this.isCut()) return;
+    const forward = (): void => {
+      this.held = undefined;
+      held.done(null, held.chunk);
+    };
+    if (this.isThrottled())
+      this.timer = setTimeout(forward, (held.chunk.byteLength * 8) / throttled.kilobitsPerSecond);
+    else forward();
+  }
+
+  private isCut(): boolean {
+    return cutLinks.some(({ from, to }) => from === this.link.from && to === this.link.to);
+  }
+
+  private isThrottled(): boolean {
+    return this.link.to !== client && throttled.nodes.includes(this.link.from);
+  }
+}
+
+function findCallingNode({ remotePort = 0, localPort = 0 }: Socket): number {
+  if (nodesByPid.size === 0) return client;
+  const pid = findSocketOwner([...nodesByPid.keys()], remotePort, localPort);
+  return pid === undefined ? client : (nodesByPid.get(pid) ?? client);
+}
+
+function relay(incoming: Socket, node: number, targetPort: number): void {
+  const caller = findCallingNode(incoming);
+  const outgoing = connect(targetPort, host);
+  const requests = new LinkStream({ from: caller, to: node });
+  const replies = new LinkStream({ from: node, to: caller });
+  const destroyAll = (): void => {
+    for (const stream of [incoming, outgoing, requests, replies]) stream.destroy();
+  };
+  // A socket error reaches the other side as a closed connection.
+  for (const socket of [incoming, outgoing])
+    socket.setNoDelay(true).on('error', destroyAll).on('close', destroyAll);
+  incoming.pipe(requests).pipe(outgoing);
+  outgoing.pipe(replies).pipe(incoming);
+}
+
+/** Returns the port of the new proxy. */
+async function listen(node: number, targetPort: number): Promise<number> {
+  const server = createServer((incoming) => {
+    relay(incoming, node, targetPort);
+  });
+  await once(server.listen(0, host), 'listening');
+  return (server.address() as AddressInfo).port;
+}
+
+/** Returns the proxy's port for `listen`, and the number of delayed chunks for every other request. */
+async function handleRequest(request: ProxyRequest): Promise<number> {
+  switch (request.kind) {
+    case 'listen':
+      return listen(request.node, request.targetPort);
+    case 'register':
+      for (const [pid, node] of nodesByPid) if (node === request.node) nodesByPid.delete(pid);
+      nodesByPid.set(request.pid, request.node);
+      return delayedChunks;
+    case 'count':
+      return delayedChunks;
+    case 'cut':
+      cutLinks = request.links;
+      break;
+    case 'throttle':
+      throttled = request;
+      break;
+  }
+  for (const stream of streams) stream.schedule();
+  return delayedChunks;
+}
+
+// A rejection terminates the worker, and `LoopbackNetwork` then fails every request with that error.
+parentPort?.on('message', ({ id, request }: { id: number; request: ProxyRequest }) => {
+  void handleRequest(request).then((result) => parentPort?.postMessage({ id, result }));
+});

@@ -1,0 +1,243 @@
+/** The cluster that `startCluster()` returns: the public, validated interface to the launcher. */
+import { z } from 'zod';
+import type { TopologyReply } from '../../proto/messages.js';
+import { KvError } from '../errors.js';
+import { covers } from '../slots/pins.js';
+import { slotOf, type Slot } from '../slots/slot.js';
+import { parseArgument } from './arguments.js';
+import { findConfirmedLeaders, HealthCheck, listReplicas, type Reachability } from './health.js';
+import type { LocalCluster } from './local-cluster.js';
+import { allLinks, FaultUnavailableError, type Network } from './network/network.js';
+
+export interface TestNode {
+  /** The number by which faults name this node, from 1. */
+  readonly id: number;
+  /** The gRPC address, as host:port. */
+  readonly endpoint: string;
+  /** The address for Redis clients without cluster mode. */
+  readonly redisPlainAddress: string | undefined;
+  /** The address for Redis Cluster clients. */
+  readonly redisAddress: string | undefined;
+  /** The address of /metrics, /healthz and /readyz. */
+  readonly httpAddress: string;
+  readonly directory: string;
+  readonly logFile: string;
+}
+
+export interface WaitOptions {
+  /** The call rejects after this time. Default: 30,000. */
+  readonly timeoutMs?: number | undefined;
+}
+
+export interface SlowOptions {
+  /** The bandwidth of each connection to another node. Default: 64. */
+  readonly kilobitsPerSecond?: number | undefined;
+}
+
+const waitOptions = z.strictObject({ timeoutMs: z.number().positive().default(30_000) });
+const slowOptions = z.strictObject({ kilobitsPerSecond: z.number().min(1).default(64) });
+const nodeList = z.array(z.int()).min(1);
+const keySchema = z.union(
+  [z.string(), z.custom<Uint8Array>((key) => ArrayBuffer.isView(key))],
+  'the key must be a string or a Uint8Array',
+);
+
+export class TestCluster {
+  /** The gRPC addresses of all nodes, for `connect({ endpoints })`. They stay valid across restarts. */
+  readonly endpoints: readonly string[];
+  readonly nodes: readonly TestNode[];
+  private readonly launcher: LocalCluster;
+  private readonly network: Network;
+  /** The sides of the current partition. Nodes that no side lists form one more side. */
+  private sides: readonly (readonly number[])[] = [];
+  private closing: Promise<void> | undefined;
+
+  /** Called by `startCluster()` and by `quorate dev --faults`. */
+  constructor(launcher: LocalCluster, network: Network) {
+    this.launcher = launcher;
+    this.network = network;
+    this.endpoints = launcher.endpoints;
+    this.nodes = launcher.nodes.map((node) => ({
+      id: node.node,
+      endpoint: node.clientAddress,
+      redisPlainAddress: node.redisPlainAddress,
+      redisAddress: node.redisAddress,
+      httpAddress: node.httpAddress,
+      directory: node.directory,
+      logFile: node.logFile,
+    }));
+  }
+
+  /** Returns the node that leads the key's shard. Waits until a majority of the shard follows one. */
+  async leaderOf(key: string | Uint8Array, options: WaitOptions = {}): Promise<number> {
+    const bytes = Buffer.from(parseArgument('leaderOf', keySchema, key));
+    let leader = 0;
+    await this.poll('leaderOf', "the key's shard has a leader", options, async () => {
+      const replicas = listReplicas(await this.launcher.statuses());
+      const leaders = findConfirmedLeaders(replicas, this.canReach);
+      // The metadata leader has the newest slot map, but a shard can serve without one.
+      const candidates = [...leaders.values()];
+      const source = candidates.find(({ status }) => status.kind === 'metadata') ?? candidates[0];
+      const shard = source && (await this.findShard(source.node, bytes));
+      leader = shard === undefined ? 0 : (leaders.get(shard)?.node ?? 0);
+      return leader !== 0;
+    });
+    return leader;
+  }
+
+  /** Crashes a node with SIGKILL. Resolves when its process has exited. */
+  async kill(node: number): Promise<void> {
+    this.requireRunning('kill', node);
+    await this.launcher.kill(node);
+  }
+
+  /** Shuts a node down gracefully with SIGTERM. Resolves when its process has exited. */
+  async stop(node: number): Promise<void> {
+    this.requireRunning('stop', node);
+    await this.launcher.terminate(node);
+  }
+
+  /** Starts a node again with its data, after stopping it if it runs. Resolves when the node answers. */
+  async restart(node: number, options: WaitOptions = {}): Promise<void> {
+    this.requireNode('restart', node);
+    parseArgument('restart', waitOptions, options);
+    await this.launcher.terminate(node);
+    this.requireOpen('restart');
+    this.launcher.startNode(node);
+    await this.poll('restart', `node ${node} answers`, options, async () => {
+      return (await this.launcher.status(node)) !== undefined;
+    });
+  }
+
+  /** Freezes a node with SIGSTOP, like a long garbage collection. Its connections stay open. */
+  pause(node: number): Promise<void> {
+    return Promise.resolve().then(() => {
+      this.requireRunning('pause', node);
+      this.launcher.pause(node);
+    });
+  }
+
+  /** Lets a paused node continue. */
+  resume(node: number): Promise<void> {
+    return Promise.resolve().then(() => {
+      this.requireRunning('resume', node);
+      this.launcher.resume(node);
+    });
+  }
+
+  /**
+   * Cuts all links between the given sides, and replaces any earlier partition. Nodes that are not
+   * listed form one more side, so `partition([1])` isolates node 1. Clients still reach every node.
+   */
+  async partition(...sides: readonly (readonly number[])[]): Promise<void> {
+    const parsed = parseArgument('partition', z.array(nodeList).min(1), sides);
+    const listed = parsed.flat();
+    for (const node of listed) this.requireNode('partition', node);
+    if (new Set(listed).size < listed.length)
+      throw new RangeError('partition: a node is listed twice');
+    const links = allLinks(this.launcher.ids).filter(
+      ({ from, to }) => !areOnSameSide(parsed, from, to),
+    );
+    if (links.length === 0) throw new RangeError('partition: all nodes are on the same side');
+    await this.network.cut(links);
+    this.sides = parsed;
+  }
+
+  /** Limits the rate at which these nodes send to other nodes, and replaces any earlier limit. */
+  async slow(nodes: number | readonly number[], options: SlowOptions = {}): Promise<void> {
+    const senders = parseArgument('slow', nodeList, [nodes].flat());
+    const { kilobitsPerSecond } = parseArgument('slow', slowOptions, options);
+    for (const node of senders) this.requireNode('slow', node);
+    await this.network.throttle(senders, kilobitsPerSecond);
+  }
+
+  /** Removes the effects of `partition` and `slow`. It neither restarts nor resumes nodes. */
+  async heal(): Promise<void> {
+    this.requireOpen('heal');
+    await this.network.cut([]);
+    this.sides = [];
+    await this.network.throttle([], 0);
+  }
+
+  /**
+   * Waits until every shard has a leader with a majority, and every replica that can reach its leader
+   * has caught up. Killed, stopped and paused nodes are ignored. Rejects if a node has crashed.
+   */
+  waitUntilHealthy(options: WaitOptions = {}): Promise<void> {
+    const check = new HealthCheck();
+    return this.poll('waitUntilHealthy', 'the cluster is healthy', options, async () => {
+      const replies = await this.launcher.statuses();
+      this.launcher.assertRunning();
+      return (
+        replies.length === this.launcher.activeIds.length &&
+        check.isHealthy(listReplicas(replies), this.canReach)
+      );
+    });
+  }
+
+  /** Stops all nodes and removes temporary data. Calling it again has no effect. */
+  close(): Promise<void> {
+    return (this.closing ??= this.launcher.stop());
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  private readonly canReach: Reachability = (a, b) => areOnSameSide(this.sides, a, b);
+
+  /** Returns the shard that owns `key` according to `node`, or undefined if that node does not answer. */
+  private async findShard(node: number, key: Uint8Array): Promise<number | undefined> {
+    try {
+      return findOwnerShard(await this.launcher.fetchTopology(node), key);
+    } catch (error) {
+      if (error instanceof KvError) return undefined;
+      throw error;
+    }
+  }
+
+  private async poll(
+    verb: string,
+    condition: string,
+    options: WaitOptions,
+    isDone: () => Promise<boolean>,
+  ): Promise<void> {
+    const { timeoutMs } = parseArgument(verb, waitOptions, options);
+    await this.launcher.waitFor(`waiting until ${condition}`, timeoutMs, () => {
+      this.requireOpen(verb);
+      return isDone();
+    });
+  }
+
+  private requireOpen(verb: string): void {
+    if (this.closing !== undefined) throw new Error(`${verb}: the cluster is closed`);
+  }
+
+  private requireNode(verb: string, node: number): void {
+    this.requireOpen(verb);
+    parseArgument(verb, z.int('a node id must be an integer'), node);
+    if (!this.launcher.ids.includes(node))
+      throw new RangeError(`${verb}: no node ${node}; the ids are 1 to ${this.nodes.length}`);
+  }
+
+  private requireRunning(verb: string, node: number): void {
+    this.requireNode(verb, node);
+    if (!this.launcher.isRunning(node))
+      throw new FaultUnavailableError(`${verb}: node ${node} is not running`);
+  }
+}
+
+function areOnSameSide(sides: readonly (readonly number[])[], a: number, b: number): boolean {
+  return sides.every((side) => side.includes(a) === side.includes(b));
+}
+
+/** A pin takes precedence over the key's hash slot. */
+function findOwnerShard({ slots, pins }: TopologyReply, key: Uint8Array): number | undefined {
+  const slot = slotOf(key);
+  const pin = pins.find(
+    (each) =>
+      each.hashSlot === slot &&
+      covers({ slot: each.slot as Slot, key: each.key, isPrefix: each.prefix }, key),
+  );
+  return (pin ?? slots.find(({ first, last }) => first <= slot && slot <= last))?.shardId;
+}
