@@ -77,7 +77,7 @@ export const tiers = {
             'node',
             'node_modules/mocha/bin/mocha.js',
             '--require',
-            './dist/test/resp/through-follower.js',
+            './dist/test/resp/support/through-follower.js',
             ...commandFiles.map(compiledPath),
           ],
         },

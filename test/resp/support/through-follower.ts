@@ -1,6 +1,6 @@
 /**
  * Mocha root hooks that send the Redis command tests through the plain port of a real node that does not lead, instead of
- * to values in memory: `mocha --require ./dist/test/resp/through-follower.js FILES`.
+ * to values in memory: `mocha --require ./dist/test/resp/support/through-follower.js FILES`.
  */
 import type { Context, RootHookObject } from 'mocha';
 import { CommandError, keysOf } from '../../../src/resp/command.js';
