@@ -10,15 +10,15 @@
  * reads of the old role are rejected first.
  */
 import { assertNever } from './assert.js';
-import { Candidate } from './candidate.js';
-import { Follower } from './follower.js';
-import { Leader } from './leader.js';
+import { Candidate } from './roles/candidate.js';
+import { Follower } from './roles/follower.js';
+import { Leader } from './roles/leader.js';
 import { isMember, isVoter } from './membership.js';
 import type { Message, VoteReply, VoteRequest } from './message.js';
 import { isWellFormed } from './message-check.js';
 import type { ReadIndexResult } from './options.js';
 import type { VoteResult } from './quorum.js';
-import { pendingReadsMax } from './read-index.js';
+import { pendingReadsMax } from './roles/read-index.js';
 import type { Replica } from './replica.js';
 import {
   noReplica,

@@ -30,7 +30,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from './types.js';
-import { CommitThrottle } from './commit-pace.js';
+import { CommitThrottle } from './commit-throttle.js';
 
 type PendingRestore = SnapshotMeta & { readonly from: ReplicaId };
 

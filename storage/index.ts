@@ -5,7 +5,7 @@ export * from './raft-log/disk.js';
 export * from './raft-log/failure.js';
 export * from './keys.js';
 export * from './memory-engine.js';
-export * from './replica-meta.js';
+export * from './replica-markers.js';
 export * from './rocks-engine.js';
 export * from './snapshot-stream.js';
 export * from './key-hash.js';

@@ -12,7 +12,7 @@
 import type { GroupId, ReplicaId } from '../raft/index.js';
 import type { KeyRange } from './engine.js';
 import { allocateScratch } from './scratch.js';
-import { joinUint64 } from './halves.js';
+import { joinUint64 } from './uint64.js';
 
 /**
  * The type of record that an engine key holds. `change` and `tombstone` exist only while the slot migrates.

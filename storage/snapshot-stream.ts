@@ -9,7 +9,7 @@
 import { createHash } from 'node:crypto';
 import { crc32 } from 'node:zlib';
 import type { Engine, EngineIterator, KeyRange, Pair } from './engine.js';
-import { joinUint64 } from './halves.js';
+import { joinUint64 } from './uint64.js';
 
 const version = 1;
 const chunkKind = { pairs: 0, end: 1 } as const;

@@ -11,7 +11,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-renewed-by-learners',
     breaks: 'A leader renews its lease with answers of learners (thesis §4.2.1, §6.4.1)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'if (confirmed <= this.confirmedRound) return;',
     replace:
       'const rounds = [replication.round, ...replication.peers.map((peer) => peer.round)].sort((a, b) => b - a);\n    this.lease.onRoundConfirmed(Math.max(confirmed, isJoint(membership) ? 0 : (rounds[membership.incoming.length >> 1] ?? 0)));\n    if (confirmed <= this.confirmedRound) return;',
@@ -96,7 +96,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'elected-by-a-minority',
     breaks: 'A candidate wins unless a majority refuses (§5.2)',
-    file: 'raft/candidate.ts',
+    file: 'raft/roles/candidate.ts',
     find: 'return voteResult(this.replica.membership, (id) => this.votes.get(id));',
     replace:
       "return voteResult(this.replica.membership, (id) => this.votes.get(id)) === 'lost' ? 'lost' : 'won';",
@@ -121,7 +121,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'check-quorum-off',
     breaks: 'A leader that hears no majority continues to lead (R09)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: "if (options.checkQuorum && !this.isQuorumActive()) return 'stepDown';",
     replace: '',
     checks: [elections, sim(100)],
@@ -147,7 +147,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'previous-term-not-checked',
     breaks: 'A follower accepts entries after an entry of another term (§5.3)',
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'if (!log.matches(message.prevIndex, message.prevTerm)) {',
     replace: 'if (message.prevIndex > log.lastIndex) {',
     checks: [replication, sim(160)],
@@ -155,7 +155,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'no-truncation-of-conflicts',
     breaks: "A follower keeps entries that conflict with the leader's (§5.3)",
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'if (entry === undefined || log.matches(entry.index, entry.term)) continue;',
     replace: 'if (entry === undefined || entry.index <= log.lastIndex) continue;',
     checks: [replication, sim(160)],
@@ -163,7 +163,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'truncation-on-every-append',
     breaks: 'A late, shorter append removes acknowledged entries (R06)',
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'if (entry === undefined || log.matches(entry.index, entry.term)) continue;',
     replace: 'if (entry === undefined || entry.index <= log.commitIndex) continue;',
     checks: [replication, sim(160)],
@@ -179,7 +179,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'acknowledges-its-last-index',
     breaks: 'A follower acknowledges more than the append contained (figure 2)',
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'replica.acknowledge(message.from, lastVerifiedIndex);',
     replace: 'replica.acknowledge(message.from, log.lastIndex);',
     checks: [replication, sim(160)],
@@ -187,7 +187,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'match-is-what-was-sent',
     breaks: 'A leader counts entries as received once they are sent (§5.3)',
-    file: 'raft/progress.ts',
+    file: 'raft/roles/progress.ts',
     find: 'this.next = last + 1;',
     replace: 'this.next = last + 1;\n    this.match = Math.max(this.match, last);',
     checks: [tests('raft/progress.property'), sim(160)],
@@ -195,7 +195,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'late-acknowledgement-lowers-match',
     breaks: "A late acknowledgement lowers a follower's match index (figure 2)",
-    file: 'raft/progress.ts',
+    file: 'raft/roles/progress.ts',
     find: 'if (index <= this.match) return false;\n    this.match = index;',
     replace: 'if (index === this.match) return false;\n    this.match = index;',
     checks: [tests('raft/progress.property'), sim(160)],
@@ -205,7 +205,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'old-term-entry-committed-by-counting',
     breaks: 'A leader commits entries of an older term by counting copies (R03)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'if (index <= log.commitIndex || log.termAt(index) !== replica.term) return;',
     replace: 'if (index <= log.commitIndex) return;',
     checks: [replication, sim(160)],
@@ -213,7 +213,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'own-copy-counted-before-its-sync',
     breaks: 'A leader counts its own copy before it is durable (R02)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'voter === id ? log.persistedIndex : (replication.peer(voter)?.match ?? 0),',
     replace: 'voter === id ? log.lastIndex : (replication.peer(voter)?.match ?? 0),',
     checks: [replication, sim(160)],
@@ -221,7 +221,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'commit-not-bounded-by-verified',
     breaks: 'A follower commits entries that the append has not verified (R07)',
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'Math.min(message.commit, lastVerifiedIndex)',
     replace: 'Math.min(message.commit, log.lastIndex)',
     checks: [replication, sim(160)],
@@ -229,7 +229,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'heartbeat-commit-not-bounded',
     breaks: 'A heartbeat commits entries that may differ on the follower (R07)',
-    file: 'raft/replication.ts',
+    file: 'raft/roles/replication.ts',
     find: 'const commit = Math.min(peer.match, log.commitIndex);',
     replace: 'const commit = log.commitIndex;',
     checks: [scenarios, sim(160)],
@@ -272,7 +272,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'joint-left-before-its-commit',
     breaks: 'The leader ends a joint configuration before it is committed (§6)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'if (!isJoint(membership) || !membership.autoLeave || membershipAt.index > log.commitIndex)',
     replace: 'if (!isJoint(membership) || !membership.autoLeave)',
     checks: [membership, sim(160)],
@@ -280,7 +280,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'second-change-while-one-is-pending',
     breaks: 'A membership change starts before the previous one is committed (R21)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.canServeReads;',
     replace: 'return !isJoint(membership) && this.canServeReads;',
     checks: [membership, sim(160)],
@@ -288,7 +288,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'change-before-own-commit',
     breaks: 'A new leader changes the membership before its first commit (R20)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex && this.canServeReads;',
     replace: 'return !isJoint(membership) && membershipAt.index <= log.commitIndex;',
     checks: [membership, sim(160)],
@@ -313,7 +313,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'transfer-without-catch-up',
     breaks: 'Leadership goes to a replica that lacks entries (thesis §3.10)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'return (this.replication.peer(transferTo)?.match ?? -1) >= this.replica.log.lastIndex;',
     replace: 'return true;',
     checks: [scenarios],
@@ -331,7 +331,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'no-no-op',
     breaks: 'A new leader appends no entry of its own (R04)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'this.readIndexMin = this.append(EntryKind.noop, noData);',
     replace: 'this.readIndexMin = replica.log.lastIndex;',
     checks: [reads, sim(160)],
@@ -339,7 +339,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'reads-before-own-commit',
     breaks: 'A new leader answers reads before its first commit (R04)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'return this.replica.log.commitIndex >= this.readIndexMin;',
     replace: 'return true;',
     checks: [reads, sim(160)],
@@ -347,7 +347,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'read-index-without-quorum',
     breaks: 'A leader answers reads without asking a quorum (thesis §6.4)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: "this.reads.add({ context, from: replica.id });\n    return { kind: 'pending' };",
     replace:
       "replica.readStates.push({ context, index: replica.log.commitIndex });\n    return { kind: 'pending' };",
@@ -356,7 +356,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'read-index-with-old-answers',
     breaks: 'An answer to an older round confirms a newer read (thesis §6.4)',
-    file: 'raft/replication.ts',
+    file: 'raft/roles/replication.ts',
     find: 'peer.round = Math.max(peer.round, message.round);',
     replace: 'peer.round = this.round;',
     checks: [reads, sim(320)],
@@ -364,7 +364,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'read-takes-the-index-of-its-answer',
     breaks: 'A read gets a later commit index than was confirmed (R34)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'this.answerRead(read, index);\n    });',
     replace: 'this.answerRead(read, this.replica.log.commitIndex);\n    });',
     checks: [reads],
@@ -372,7 +372,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-longer-than-the-election-timeout',
     breaks: 'A lease is longer than the election timeout (R31)',
-    file: 'raft/read-index.ts',
+    file: 'raft/roles/read-index.ts',
     find: 'Math.max(this.expiresAtTick, last + this.leaseTicks)',
     replace: 'Math.max(this.expiresAtTick, last + 3 * this.leaseTicks)',
     checks: [tests('raft/read-index.property'), sim(320)],
@@ -380,7 +380,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-that-never-ends',
     breaks: 'A lease never ends (D03)',
-    file: 'raft/read-index.ts',
+    file: 'raft/roles/read-index.ts',
     find: 'return !this.isRevoked && this.leaseTicks > 0 && tick < this.expiresAtTick;',
     replace:
       'return (this.ever ||= !this.isRevoked && this.leaseTicks > 0 && tick < this.expiresAtTick);',
@@ -389,7 +389,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-measured-from-receipt',
     breaks: 'A lease counts from the answers, not from the heartbeat (R32)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'this.lease.onRoundSent(round, now);',
     replace:
       'const { replica } = this;\n    this.lease.sent.push({ round, get tick() { return replica.now; } });',
@@ -398,7 +398,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-kept-through-a-transfer',
     breaks: 'A lease survives a leadership transfer (D03)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'this.lease.revoke();',
     replace: '',
     checks: [scenarios, sim(160)],
@@ -406,7 +406,7 @@ export const raftMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'lease-of-a-quiet-group',
     breaks: 'The leader of a quiet group keeps its lease (D03)',
-    file: 'raft/leader.ts',
+    file: 'raft/roles/leader.ts',
     find: 'this.lease.expire();',
     replace: '',
     checks: [scenarios, sim(100)],

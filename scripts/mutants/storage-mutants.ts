@@ -54,7 +54,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'older-disk-goes-on',
     breaks: 'A node continues with a disk that lacks acknowledged entries (R24)',
-    file: 'raft/follower.ts',
+    file: 'raft/roles/follower.ts',
     find: 'replica.lostAcknowledgedIndex = message.commit;',
     replace: '',
     checks: [groupRecovery],

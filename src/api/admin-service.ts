@@ -1,5 +1,5 @@
 /** The Admin service: what a node says of itself, and the little an operator can ask of it. */
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { invalid } from '../errors.js';
 import { identityOf } from '../router/cluster-guard.js';
 import type {

@@ -7,8 +7,8 @@ import type { Duplex } from 'node:stream';
 import { KvError } from '../errors.js';
 import type { ConnectionBudget } from './connection-budget.js';
 import type { Identity } from './identity.js';
-import { PrefixSet } from './prefixes.js';
-import type { Permissions, StoredToken } from './rights.js';
+import { PrefixSet } from './prefix-set.js';
+import type { Permissions, StoredToken } from './permissions.js';
 
 /** A permission that a request can require. Only nodes have `node`. */
 export type Permission = 'read' | 'write' | 'backup' | 'operate' | 'node';

@@ -36,7 +36,7 @@ import type {
   TxnReply,
   TxnRequest,
 } from '../../proto/messages.js';
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import { Batcher } from './batching/batcher.js';
 import { checkToken, closedError, Connections, type Access } from './connections.js';

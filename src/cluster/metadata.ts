@@ -4,7 +4,7 @@
  */
 import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.js';
 import type { Engine } from '../../storage/index.js';
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { invalid, KvError } from '../errors.js';
 import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Host } from '../group/host.js';

@@ -2,7 +2,7 @@
  * Requests that were carried out before. A client whose reply was lost repeats its request, and `apply` refuses
  * some of these: what they ask for is under way. The repetition gets the ids that the first one was given.
  */
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { applyCommand } from '../meta/apply-command.js';
 import type { CommandOf, MetaCommand, MetaResult } from '../meta/commands.js';
 import {

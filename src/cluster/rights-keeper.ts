@@ -5,7 +5,7 @@
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { emptyPermissions, type Permissions } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { writeFileDurably } from '../config/durable-file.js';
 import { KvError, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';

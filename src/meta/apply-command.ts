@@ -5,7 +5,7 @@
  * A command is applied as a whole or not at all. Each change raises the map version by one. A refusal,
  * and a command that changes nothing, return the same topology object.
  */
-import { emptyPermissions, type Permissions } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { applyInit } from './cluster-birth.js';
 import {
   commandVersion,

@@ -1,5 +1,5 @@
 /** The effect of one command on the topology, before the map version rises, and shared refusals. */
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import type { Rejection, RejectionReason } from './commands.js';
 import {
   getNodeHost,

@@ -10,7 +10,7 @@ import {
   type EngineBatch,
   type KeyRange,
 } from '../../storage/index.js';
-import { emptyPermissions, type Permissions } from '../auth/rights.js';
+import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import type { Applied, Leadership, StateMachine } from '../group/state-machine.js';
 import { applyCommand } from './apply-command.js';
 import { decodeMetaCommand, type MetaResult } from './commands.js';

@@ -5,7 +5,7 @@
 import { z } from 'zod';
 import type { Rejection, RejectionReason } from './commands.js';
 import { rejected } from './effect.js';
-import { emptyPermissions, type Permissions, type Role } from '../auth/rights.js';
+import { emptyPermissions, type Permissions, type Role } from '../auth/permissions.js';
 import { roleFields, tokenFields, userFields, type PermissionCommand } from './rights-commands.js';
 
 const [rolesMax, usersMax, tokensMax, prefixesMax, userRolesMax] = [1000, 10_000, 20_000, 100, 100];

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { nodeId, type NodeId } from '../../raft/index.js';
 import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../../storage/index.js';
 import { ConnectionBudget } from '../auth/connection-budget.js';
-import { DenialLog } from '../auth/refusal-log.js';
+import { DenialLog } from '../auth/denial-log.js';
 import { KiB, MiB } from '../bytes.js';
 import type { NodeCalls } from '../router/forwarder.js';
 import { fetchTopology, joinCluster, type JoinResult } from './joining.js';

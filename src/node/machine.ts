@@ -9,7 +9,7 @@ import type { Dial } from '../../proto/dial.js';
 import { watchTopology, type TopologyWatchOptions } from '../../proto/topology-watch.js';
 import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
 import { Forwarder, type NodeCalls } from '../router/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/rights-keeper.js';

@@ -4,8 +4,8 @@
  */
 import { AccessControl } from '../auth/access.js';
 import { identifyPeer } from '../auth/identity.js';
-import { DenialLog } from '../auth/refusal-log.js';
-import type { Permissions } from '../auth/rights.js';
+import { DenialLog } from '../auth/denial-log.js';
+import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
 import { identityOf as clusterIdentityOf } from '../router/cluster-guard.js';
 import { nodeId, replicaId } from '../../raft/index.js';

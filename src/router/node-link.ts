@@ -16,7 +16,7 @@ import type {
   TransferLeaderReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import type { Permissions } from '../auth/rights.js';
+import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeCalls } from './forwarder.js';

@@ -2,7 +2,7 @@
  * Little-endian binary writer and reader for the Raft log. 64-bit fields are handled as two 32-bit halves,
  * because terms and indexes are safe integers and a BigInt costs an allocation.
  */
-import { joinUint64 } from '../halves.js';
+import { joinUint64 } from '../uint64.js';
 
 const twoTo32 = 0x1_0000_0000;
 

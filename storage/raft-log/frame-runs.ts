@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import type { LogIndex } from '../../raft/index.js';
-import type { SegmentUsage } from './segment-use.js';
+import type { SegmentUsage } from './segment-usage.js';
 
 /** The location of a frame in a segment file. */
 export interface FrameLocation {

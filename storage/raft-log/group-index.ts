@@ -9,7 +9,7 @@ import type { MembershipAt, ReplicaId, SnapshotMeta, Term, TermRun } from '../..
 import { FrameRuns, droppedSegment } from './frame-runs.js';
 import type { FrameLocation } from './frame-runs.js';
 import type { GroupCheckpoint, GroupCreatedRecord } from './record.js';
-import type { SegmentUsage } from './segment-use.js';
+import type { SegmentUsage } from './segment-usage.js';
 
 export class GroupIndex {
   readonly group: GroupId;

@@ -8,7 +8,7 @@ import type { GroupId, ReplicaId } from '../../raft/index.js';
 import type { FrameLocation } from './frame-runs.js';
 import { GroupIndex, createEmptyGroupState } from './group-index.js';
 import type { CheckpointRecord, GroupCreatedRecord, LogRecord } from './record.js';
-import { SegmentUsage } from './segment-use.js';
+import { SegmentUsage } from './segment-usage.js';
 
 export class LogState {
   readonly usage = new SegmentUsage();

@@ -6,7 +6,7 @@
 import assert from 'node:assert/strict';
 import type { Entry, Generation, GroupId, LogIndex, Membership } from '../../raft/index.js';
 import type { ReplicaId } from '../../raft/index.js';
-import { WriteValidator, splitIntoRecords } from './admission.js';
+import { WriteValidator, splitIntoRecords } from './write-validator.js';
 import { realDisk } from './disk.js';
 import type { Disk } from './disk.js';
 import { readEntries } from './entry-reader.js';

@@ -11,7 +11,7 @@ import type { Frame } from './frame.js';
 import type { FrameLocation } from './frame-runs.js';
 import { segmentName, segmentSeed } from './segment.js';
 import type { Segment } from './segment.js';
-import type { SegmentUsage } from './segment-use.js';
+import type { SegmentUsage } from './segment-usage.js';
 
 /** Nearby frames are read together up to this size, which is cheaper than another thread-pool call. */
 const spanBytesMax = 262_144;

@@ -16,7 +16,7 @@ import { KiB } from '../../src/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { Deadlines } from '../../src/router/deadlines.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
+import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
   connectTo,

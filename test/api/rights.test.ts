@@ -5,7 +5,7 @@ import type { Identity } from '../../src/auth/identity.js';
 import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../src/router/unary.js';
 import { Entrance, identityHeader, identityIn } from '../../src/api/endpoints/entrance.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
+import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall } from './client-port.js';
 
 const bearer = (user: string): object => ({ authorization: `Bearer ${tokenOf(user)}` });

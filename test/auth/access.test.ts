@@ -2,11 +2,11 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import type { Identity } from '../../src/auth/identity.js';
-import { PrefixSet } from '../../src/auth/prefixes.js';
-import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
+import { PrefixSet } from '../../src/auth/prefix-set.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import type { KvError } from '../../src/errors.js';
 import { toKvError } from '../../src/wire/status.js';
-import { rightsOf, TestControl, tokenOf } from './some-rights.js';
+import { rightsOf, TestControl, tokenOf } from './sample-permissions.js';
 
 const key = (text: string): Buffer => Buffer.from(text);
 

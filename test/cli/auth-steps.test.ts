@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { topologyReply } from '../../src/api/admin-service.js';
-import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
 import { changePermissions } from '../../src/meta/rights.js';
 import type { PermissionCommand } from '../../src/meta/rights-commands.js';

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { PermissionCache } from '../../src/cluster/rights-keeper.js';
 import { ManualClock } from '../support/manual-clock.js';
 

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
-import { emptyPermissions, type Permissions } from '../../src/auth/rights.js';
+import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { applyCommand } from '../../src/meta/apply-command.js';
 import {
   encodeMetaCommand,

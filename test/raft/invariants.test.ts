@@ -11,8 +11,8 @@ import {
   checkDurableBeforeSend,
   checkRestart,
   holdsForQuorum,
-} from '../../raft/invariants.js';
-import type { DurableState, Invariant, LogTerms } from '../../raft/invariants.js';
+} from '../../raft/debug/invariants.js';
+import type { DurableState, Invariant, LogTerms } from '../../raft/debug/invariants.js';
 
 const ids = (...numbers: number[]): ReplicaId[] => numbers.map((id) => replicaId(id));
 

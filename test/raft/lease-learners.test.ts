@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { createMembership } from '../../raft/index.js';
-import { LoneMember, members, stateWith } from './lone-member.js';
+import { LoneMember, members, stateWith } from './support/lone-member.js';
 
 describe('the lease of a group with learners (thesis §6.4.1, §4.2.1)', () => {
   it('is renewed only by answers of voters', () => {

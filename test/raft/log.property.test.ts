@@ -4,7 +4,7 @@ import fc from 'fast-check';
 import { RaftInvariantError } from '../../raft/index.js';
 import type { Entry, EntryId } from '../../raft/index.js';
 import { RaftLog } from '../../raft/log.js';
-import { entry, voters } from './lone-member.js';
+import { entry, voters } from './support/lone-member.js';
 
 const share = fc.double({ min: 0, max: 1, noNaN: true });
 const step = fc.oneof(

@@ -3,9 +3,9 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { decodeMembership, encodeMembership, isJoint, createMembership } from '../../raft/index.js';
 import type { Membership, ReplicaId } from '../../raft/index.js';
-import { checkMembershipForm, holdsForQuorum } from '../../raft/invariants.js';
+import { checkMembershipForm, holdsForQuorum } from '../../raft/debug/invariants.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
-import { ids, members } from './lone-member.js';
+import { ids, members } from './support/lone-member.js';
 
 const numbers = Array.from({ length: 7 }, (_, at) => at + 1);
 const some = (minLength = 0): fc.Arbitrary<number[]> => fc.subarray(numbers, { minLength });

@@ -13,7 +13,7 @@ import {
   stateWith,
   vote,
   voters,
-} from './lone-member.js';
+} from './support/lone-member.js';
 
 const granted = { type: 'voteReply', granted: true } as const;
 

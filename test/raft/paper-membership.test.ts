@@ -18,7 +18,7 @@ import {
   message,
   stateWith,
   voters,
-} from './lone-member.js';
+} from './support/lone-member.js';
 
 function change(member: LoneMember, wanted: Partial<MembershipChange>): ProposeResult {
   const basedOn = member.node.status().membership.index;

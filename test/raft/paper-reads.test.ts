@@ -1,7 +1,7 @@
 /** Reads, leases, transfer and snapshots: thesis §6.4, §3.10, paper §7, §8; rules D03, D08, D13, D15. */
 import { expect } from 'chai';
 import { RaftInvariantError, createMembership, noReplica, replicaId } from '../../raft/index.js';
-import type { Body } from './lone-member.js';
+import type { Body } from './support/lone-member.js';
 import {
   LoneMember,
   append,
@@ -13,7 +13,7 @@ import {
   stateWith,
   vote,
   voters,
-} from './lone-member.js';
+} from './support/lone-member.js';
 
 const payload = Uint8Array.of(7);
 

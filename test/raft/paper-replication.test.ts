@@ -8,7 +8,15 @@ import {
   replicaId,
 } from '../../raft/index.js';
 import type { Entry } from '../../raft/index.js';
-import { LoneMember, append, entry, heartbeat, message, stateWith, voters } from './lone-member.js';
+import {
+  LoneMember,
+  append,
+  entry,
+  heartbeat,
+  message,
+  stateWith,
+  voters,
+} from './support/lone-member.js';
 
 const payload = Uint8Array.of(7);
 

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { replicaId } from '../../raft/index.js';
-import { Progress } from '../../raft/progress.js';
+import { Progress } from '../../raft/roles/progress.js';
 
 const messagesMax = 3;
 const bytesMax = 100;

@@ -3,7 +3,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { committedIndex, createMembership, voteResult } from '../../raft/index.js';
 import type { Membership, ReplicaId } from '../../raft/index.js';
-import { ids, members } from './lone-member.js';
+import { ids, members } from './support/lone-member.js';
 
 const numbers = Array.from({ length: 9 }, (_, at) => at + 1);
 const someIds = (minLength: number): fc.Arbitrary<number[]> => fc.subarray(numbers, { minLength });

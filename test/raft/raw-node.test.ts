@@ -19,7 +19,7 @@ import {
   stateWith,
   usualOptions,
   voters,
-} from './lone-member.js';
+} from './support/lone-member.js';
 
 const payload = Uint8Array.of(7);
 

@@ -2,7 +2,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { replicaId } from '../../raft/index.js';
-import { Lease, ReadIndexQueue } from '../../raft/read-index.js';
+import { Lease, ReadIndexQueue } from '../../raft/roles/read-index.js';
 
 const self = replicaId(1);
 

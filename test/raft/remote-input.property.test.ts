@@ -5,9 +5,9 @@
 import fc from 'fast-check';
 import { EntryKind, encodeMembership, createMembership, noReplica } from '../../raft/index.js';
 import type { Entry, Message } from '../../raft/index.js';
-import { describeMessage } from '../../raft/describe.js';
-import { checkMember } from '../../raft/invariants.js';
-import { LoneMember, members, stateWith, voters } from './lone-member.js';
+import { describeMessage } from '../../raft/debug/describe.js';
+import { checkMember } from '../../raft/debug/invariants.js';
+import { LoneMember, members, stateWith, voters } from './support/lone-member.js';
 
 /** A message as it could come out of a decoder that checks nothing. */
 const asMessage = (fields: object): Message => fields as Message;

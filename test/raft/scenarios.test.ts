@@ -6,7 +6,7 @@ import { readFileSync, readdirSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
 import { projectRoot } from '../../scripts/project-root.js';
-import { intentOf, runScenario } from './scenario-runner.js';
+import { intentOf, runScenario } from './support/scenario-runner.js';
 
 const folder = join(projectRoot, 'test/raft/scenarios');
 const files = readdirSync(folder)

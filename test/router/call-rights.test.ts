@@ -10,7 +10,7 @@ import {
   type CallRight,
 } from '../../src/router/rpc-permissions.js';
 import type { OperationBody } from '../../src/wire/operations.js';
-import { rightsOf, TestControl, tokenOf } from '../auth/some-rights.js';
+import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 
 /** Every call with the right that it needs. A new call needs a line here. */
 const expected: Readonly<Record<string, CallRight>> = {

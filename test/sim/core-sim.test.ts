@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { runCoreSim } from './core-sim.js';
+import { runCoreSim } from './group/core-sim.js';
 
 const run = promisify(execFile);
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { RawNode } from '../../raft/index.js';
-import { runCoreSim } from './core-sim.js';
+import { runCoreSim } from './group/core-sim.js';
 import { failureReport } from './failure-report.js';
 import { coreKind } from './kinds.js';
 

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { runCoreSim } from './core-sim.js';
+import { runCoreSim } from './group/core-sim.js';
 import { keptSeeds } from './kept-seeds.js';
 import { nodeKind } from './kinds.js';
 import { runNodeSim } from './node/node-sim.js';

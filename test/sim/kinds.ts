@@ -1,5 +1,5 @@
 /** The two levels of simulation, as the command line runs them. */
-import { runCoreSim } from './core-sim.js';
+import { runCoreSim } from './group/core-sim.js';
 import { covered } from './coverage.js';
 import { runNodeSim } from './node/node-sim.js';
 import { nodeCovered, nodeRare } from './node/node-coverage.js';

@@ -4,7 +4,7 @@ import { expect } from 'chai';
 import { MiB } from '../../src/bytes.js';
 import { FrameKind, encodeFrame } from '../../src/transport/frame.js';
 import { SimRandom } from '../sim/random.js';
-import { host, numbered, openSockets, Stage, until, type TestNode } from './stage.js';
+import { host, numbered, openSockets, Stage, until, type TestNode } from './fixture.js';
 
 describe('garbage on the peer port', () => {
   let stage = new Stage();

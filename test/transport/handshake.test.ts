@@ -9,7 +9,7 @@ import {
   until,
   type RawPeer,
   type TestNode,
-} from './stage.js';
+} from './fixture.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('D16, D40, R24: the handshake between nodes', () => {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { baseClusterLevel, supportedClusterLevel } from '../../src/config/level.js';
-import { Stage, until, type TestNode } from './stage.js';
+import { Stage, until, type TestNode } from './fixture.js';
 
 /** Lines of a refusal for an old program, at either end. */
 const tooOld = (node: TestNode): readonly string[] =>

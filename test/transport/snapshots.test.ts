@@ -17,7 +17,7 @@ import {
   until,
   type TestNode,
   type Wire,
-} from './stage.js';
+} from './fixture.js';
 
 const chunkBytes = 256 * KiB;
 

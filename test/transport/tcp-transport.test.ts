@@ -16,7 +16,7 @@ import {
   until,
   type FakePeer,
   type TestNode,
-} from './stage.js';
+} from './fixture.js';
 
 describe('the transport over TCP', () => {
   let stage = new Stage();

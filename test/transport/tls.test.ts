@@ -6,7 +6,7 @@ import { createTlsDialer } from '../../src/auth/dial.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { silentLog } from '../../src/observe/log.js';
 import { Certificates, pemOf } from '../auth/certificates.js';
-import { TestNode, until, type NodeOptions } from './stage.js';
+import { TestNode, until, type NodeOptions } from './fixture.js';
 
 describe('the transport with TLS', () => {
   let certificates: Certificates;

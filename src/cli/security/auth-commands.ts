@@ -1,7 +1,7 @@
 /** `quorate auth ...`: users, what they may do, and the tokens by which the cluster knows them. */
 import { Command } from 'commander';
 import { UserPermissions } from '../../auth/access.js';
-import type { Permissions, Role } from '../../auth/rights.js';
+import type { Permissions, Role } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
 import { addToken, nodesWithoutTls } from './auth-steps.js';

@@ -7,7 +7,7 @@ import { Messages } from '../../../src/resp/pubsub/broker.js';
 import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { rightsOf, TestControl, tokenOf } from '../../auth/some-rights.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient, type RedisValue } from '../../support/redis-client.js';
 
 const auth = `AUTH ${tokenOf('ann')}`;

@@ -11,7 +11,7 @@ import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import type { WorkParts } from '../../../src/resp/execution/store.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { rightsOf, TestControl, tokenOf } from '../../auth/some-rights.js';
+import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
 import { RedisClient } from '../../support/redis-client.js';
 
 /** Every command with the right that it needs. A new command needs a place here. */

@@ -9,7 +9,7 @@ import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/errors.js';
 import { KeyKind } from '../../../storage/index.js';
 import { SimRandom } from '../random.js';
-import { ClientCalls, put } from './client-calls.js';
+import { ClientCalls, put } from './clients/client-calls.js';
 import type { NodeOperator } from './node-operator.js';
 import type { Script } from './node-sim.js';
 import { drawNodePlan, type NodePlan } from './plan.js';

@@ -16,7 +16,7 @@ import type { ClientPortOptions } from '../../../src/node/client-port.js';
 import { KvError } from '../../../src/errors.js';
 import type { SimRandom } from '../random.js';
 import type { Timeline } from '../timeline.js';
-import type { Life } from './life.js';
+import type { Life } from './process-lifetime.js';
 import { retransmitMs, type Links } from './links.js';
 
 const admin = { ...serviceDefinition('Admin'), ...serviceDefinition('Backup') };

@@ -8,7 +8,7 @@ import type {
   KeyRange,
   MemoryEngine,
 } from '../../../storage/index.js';
-import type { Life } from './life.js';
+import type { Life } from './process-lifetime.js';
 
 export class LivedEngine implements Engine {
   private readonly inner: MemoryEngine;

@@ -1,6 +1,6 @@
 /** What must hold after every event of every node, of the groups and of the slots. */
 import type { GroupId, RaftStatus, ReplicaId } from '../../../raft/index.js';
-import { checkMember, checkMessage, GroupInvariants } from '../../../raft/invariants.js';
+import { checkMember, checkMessage, GroupInvariants } from '../../../raft/debug/invariants.js';
 import { Driver } from '../../../src/group/driver.js';
 import type { HostedGroup } from '../../../src/group/host.js';
 import { isPin } from '../../../src/slots/pins.js';

@@ -1,5 +1,5 @@
 /** Lets the faults of a plan happen, each about as often as the plan says, and ends them again. */
-import { holdsForQuorum } from '../../../raft/invariants.js';
+import { holdsForQuorum } from '../../../raft/debug/invariants.js';
 import type { SimRandom } from '../random.js';
 import { electionTicks, nodeFaults, type NodeFault } from './plan.js';
 import type { SimNode } from './sim-node.js';

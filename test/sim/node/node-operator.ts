@@ -16,7 +16,7 @@ import { isPinInTransition } from '../../../src/meta/pins.js';
 import { emptyTopology, type MigrationRecord, type Topology } from '../../../src/meta/topology.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { SimRandom } from '../random.js';
-import { Life } from './life.js';
+import { Life } from './process-lifetime.js';
 import { nodeOperations, type NodeOperation } from './plan.js';
 import { addressOf, type SimNode } from './sim-node.js';
 import type { NodeWorld } from './sim-node.js';

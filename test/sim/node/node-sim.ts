@@ -11,7 +11,7 @@ import { Calls } from './calls.js';
 import { linearized } from './linearizable.js';
 import { Links } from './links.js';
 import { NodeChecks } from './node-checks.js';
-import { NodeClient } from './node-client.js';
+import { NodeClient } from './clients/node-client.js';
 import { NodeConvergence } from './node-convergence.js';
 import { nodeCovered, type NodeCovered } from './node-coverage.js';
 import { NodeNemesis } from './node-nemesis.js';

@@ -17,7 +17,7 @@ import {
   type TransportReceiver,
 } from '../../../src/transport/transport.js';
 import type { Timeline } from '../timeline.js';
-import type { Life } from './life.js';
+import type { Life } from './process-lifetime.js';
 import type { Links } from './links.js';
 
 type Verdict = { readonly ok: boolean; readonly reason: string };

@@ -4,7 +4,7 @@
  * that is checked without a search. Whether the values agree, too, is searched for (linearizable.ts).
  */
 import type { Timeline } from '../timeline.js';
-import { JobLedger } from './job-ledger.js';
+import { JobLedger } from './clients/job-ledger.js';
 
 /** `refused`: it was applied, and had no effect, since its condition was not met. `fail`: nor was it applied. */
 export type Ending = 'open' | 'ok' | 'refused' | 'fail' | 'unknown';

@@ -14,7 +14,7 @@ import { QuorateNode } from '../../../src/node/node.js';
 import { SimulatedDisk, type DiskOperation } from '../../storage/raft-log/simulated-disk.js';
 import type { SimRandom } from '../random.js';
 import { LivedEngine } from './engine.js';
-import { Life } from './life.js';
+import { Life } from './process-lifetime.js';
 import { clockRate, electionTicks, leasePercent, type NodePlan } from './plan.js';
 import type { Coverage } from '../coverage.js';
 import type { Timeline } from '../timeline.js';

@@ -1,0 +1,271 @@
+/**
+ * The follower role: handles appends, heartbeats and snapshots from the leader, and requests read indexes
+ * from it (paper §5.1; figure 2, AppendEntries receiver).
+ *
+ * Each append is checked against the preceding entry, so by induction the follower's log equals the leader's
+ * up to that point (log matching, §5.3). Entries are acknowledged only after they are synced, because all
+ * nodes can lose power at once (R02).
+ */
+import { assert } from '../assert.js';
+import type { AppendRequest, Heartbeat, ReadIndexReply, SnapshotRequest } from '../message.js';
+import type { Replica } from '../replica.js';
+import type { Entry, LogIndex, ReplicaId } from '../types.js';
+
+/** Limits for deferring an apply. A larger backlog is applied at once, or it would delay the next append. */
+const deferredApplyMax = { entries: 32, bytes: 6 * 1024, bytesWhileWriting: 64 * 1024 } as const;
+
+/** A local read whose read index has been requested from the leader. */
+interface ForwardedRead {
+  readonly context: string;
+  readonly sinceTick: number;
+}
+
+/** The state of a follower. A new object is created when the leader changes. */
+export class Follower {
+  readonly kind = 'follower';
+  /** The ticks since the follower last heard from the leader or granted a vote. */
+  electionElapsed = 0;
+  /** True if the leader has announced that it stops its heartbeats while the group is idle (D05). */
+  quiet = false;
+  /**
+   * The election timeout, random in [electionTicks, 2 * electionTicks) and redrawn after each campaign. Equal
+   * timeouts would repeat split votes indefinitely (paper §5.2).
+   */
+  readonly electionTimeout: number;
+  private forwardedReads: ForwardedRead[] = [];
+  private readonly replica: Replica;
+
+  constructor(replica: Replica) {
+    this.replica = replica;
+    const { electionTicks } = replica.options;
+    this.electionTimeout = electionTicks + replica.random.nextInt(electionTicks);
+  }
+
+  /**
+   * Resets the election timer on a message from the leader. Our reply may extend its lease, so the promise
+   * not to vote starts here (see `Replica.leaderHeardAt`).
+   */
+  onLeaderContact(leader: ReplicaId): void {
+    this.electionElapsed = 0;
+    this.quiet = false;
+    this.replica.leader = leader;
+    this.replica.leaderHeardAt = this.replica.ticks;
+  }
+
+  /**
+   * Restarts the election timer of a quiet follower, which gives the leader a full timeout to resume
+   * heartbeats.
+   */
+  wake(): void {
+    if (this.quiet) this.onLeaderContact(this.replica.leader);
+  }
+
+  /**
+   * Handles AppendEntries: accepts it, rejects it with a conflict hint, or ignores it during a restore.
+   * Duplicated and reordered appends are safe.
+   */
+  onAppend(message: AppendRequest): void {
+    const { replica } = this;
+    const { log } = replica;
+    // The restore may reset the log, which would invalidate any reply sent now.
+    if (replica.restoring !== undefined) return;
+    if (replica.needsSnapshot) {
+      this.requestSnapshot(message.from);
+      return;
+    }
+    // Committed entries match the leader's log (leader completeness), so reply with the commit index and
+    // never compare or truncate them (R05).
+    if (message.prevIndex < log.commitIndex) {
+      replica.acknowledge(message.from, log.commitIndex);
+      return;
+    }
+    // Paper, figure 2, step 2: reject the append if the previous entry is missing or has another term.
+    if (!log.matches(message.prevIndex, message.prevTerm)) {
+      const hint = log.findConflictByTerm(message.prevIndex, message.prevTerm);
+      this.rejectAppend(message, hint);
+      return;
+    }
+    // Only entries up to this index are known to match the leader's log; later local entries may not (R07).
+    const lastVerifiedIndex = message.prevIndex + message.entries.length;
+    this.appendNewEntries(message.entries);
+    // Paper, figure 2, step 5: commit only up to the last new entry, not to the end of the local log.
+    if (message.commit > log.commitIndex) {
+      log.commitTo(Math.max(log.commitIndex, Math.min(message.commit, lastVerifiedIndex)));
+    }
+    replica.acknowledge(message.from, lastVerifiedIndex);
+  }
+
+  /**
+   * Appends the entries that the log lacks, and truncates only at a conflict (paper, figure 2, steps 3 and
+   * 4). A delayed, shorter append must not remove entries that were already acknowledged (R06).
+   */
+  private appendNewEntries(entries: readonly Entry[]): void {
+    const { replica } = this;
+    const { log } = replica;
+    for (let n = 0; n < entries.length; n++) {
+      const entry = entries[n];
+      if (entry === undefined || log.matches(entry.index, entry.term)) continue;
+      assert(
+        entry.index > log.commitIndex,
+        () => `entry ${entry.index} of term ${entry.term} conflicts with a committed one`,
+      );
+      replica.append(n === 0 ? entries : entries.slice(n));
+      return;
+    }
+  }
+
+  /**
+   * Rejects an append immediately, because a rejection does not depend on the disk. `hintIndex` is the last
+   * index at which this log could match the leader's (see `Replication.onRejected`).
+   */
+  private rejectAppend(message: AppendRequest, hintIndex: LogIndex): void {
+    const { replica } = this;
+    replica.send({
+      type: 'appendReply',
+      from: replica.id,
+      to: message.from,
+      term: replica.term,
+      index: message.prevIndex,
+      rejected: true,
+      hintIndex,
+      hintTerm: replica.log.termAt(hintIndex) ?? 0,
+    });
+  }
+
+  /** Requests a snapshot by sending a rejection with index 0 (see `AppendReply`). */
+  private requestSnapshot(to: ReplicaId): void {
+    const { id: from, term } = this.replica;
+    this.replica.send({
+      type: 'appendReply',
+      from,
+      to,
+      term,
+      index: 0,
+      rejected: true,
+      hintIndex: 0,
+      hintTerm: 0,
+    });
+  }
+
+  /**
+   * Handles a heartbeat and echoes its round at once. The reply confirms only the leadership and not the log,
+   * so a slow disk on this follower does not delay the leader's reads.
+   */
+  onHeartbeat(message: Heartbeat): void {
+    const { replica } = this;
+    const { log } = replica;
+    if (replica.restoring === undefined && replica.needsSnapshot) {
+      // Request the snapshot here too, because an idle leader sends no append that we could reject.
+      this.requestSnapshot(message.from);
+    } else if (replica.restoring === undefined) {
+      // The leader caps `commit` at our match index, so no consistency check is needed. We acknowledged that
+      // index in this term, so if it lies beyond our log, our disk has lost entries.
+      if (message.commit > log.lastIndex) {
+        replica.countDropped('commitBeyondLog');
+        replica.lostAcknowledgedIndex = message.commit;
+      } else if (message.commit > log.commitIndex) log.commitTo(message.commit);
+      // Become quiet only with a fully committed log. Otherwise the election timer must keep running.
+      this.quiet = message.quiet && message.commit === log.lastIndex;
+    }
+    const { id: from, term } = replica;
+    replica.send({ type: 'heartbeatReply', from, to: message.from, term, round: message.round });
+  }
+
+  /**
+   * Handles InstallSnapshot (paper, figure 13). If the snapshot is already committed here, it is only
+   * acknowledged. If the log contains its last entry, the log is committed up to there. Otherwise the state
+   * machine is restored from the snapshot.
+   */
+  onSnapshot({ from, snapshot }: SnapshotRequest): void {
+    const { replica } = this;
+    // Restore one snapshot at a time. The leader will send another later if needed (R10).
+    if (replica.restoring !== undefined) {
+      replica.countDropped('snapshotWhileRestoring');
+      return;
+    }
+    if (snapshot.index <= replica.log.commitIndex && !replica.needsSnapshot) {
+      replica.acknowledge(from, replica.log.commitIndex);
+      return;
+    }
+    if (!replica.needsSnapshot && replica.log.matches(snapshot.index, snapshot.term)) {
+      // The log contains everything in the snapshot, and applying it is cheaper than a restore. A snapshot
+      // covers only committed entries.
+      replica.log.commitTo(snapshot.index);
+      replica.acknowledge(from, snapshot.index);
+      return;
+    }
+    // The state machine must never go back, because readers have seen its state. Each heartbeat requests
+    // another snapshot until the leader has a recent enough one.
+    if (snapshot.index < replica.log.appliedIndex) {
+      replica.countDropped('snapshotTooOld');
+      return;
+    }
+    replica.restoring = { ...snapshot, from };
+    replica.restore = replica.restoring;
+  }
+
+  /**
+   * Requests a read index from the leader for a follower read (thesis §6.4). A lost request is not resent,
+   * because the same context could then be answered twice (D08).
+   */
+  requestReadIndex(context: string): void {
+    const { id: from, leader: to, term } = this.replica;
+    this.replica.commitThrottle.suspend();
+    this.forwardedReads.push({ context, sinceTick: this.replica.ticks });
+    this.replica.send({ type: 'readIndex', from, to, term, context });
+  }
+
+  /**
+   * Completes a forwarded read. Replies of other terms never get here, and a leader change rejects all reads.
+   */
+  onReadIndexReply({ context, index, refused }: ReadIndexReply): void {
+    const at = this.forwardedReads.findIndex((read) => read.context === context);
+    if (at < 0) {
+      this.replica.countDropped('unknownReadContext');
+      return;
+    }
+    this.forwardedReads.splice(at, 1);
+    this.replica.readStates.push({ context, index: refused ? undefined : index });
+  }
+
+  /** Rejects forwarded reads that got no reply within an election timeout. Callers retry with a new context. */
+  expireReads(): void {
+    const { ticks, options, readStates } = this.replica;
+    while (
+      this.forwardedReads.length > 0 &&
+      ticks - (this.forwardedReads[0]?.sinceTick ?? ticks) >= options.electionTicks
+    ) {
+      const read = this.forwardedReads.shift();
+      if (read !== undefined) readStates.push({ context: read.context, index: undefined });
+    }
+  }
+
+  /** Rejects all forwarded reads, because the leader has changed and will not reply. */
+  rejectPendingReads(): void {
+    for (const { context } of this.forwardedReads)
+      this.replica.readStates.push({ context, index: undefined });
+    this.forwardedReads = [];
+  }
+
+  /**
+   * True if a few small committed entries should wait to be applied with later ones (commit-throttle.ts). A
+   * quiet group never defers, because no tick would end the wait.
+   */
+  get defersApply(): boolean {
+    const { log, commitThrottle: pace } = this.replica;
+    const count = log.applicableIndex - log.applyingIndex;
+    const isWriting = log.persistedIndex < log.lastIndex;
+    const isDue = pace.allowsImmediateCommit && !(isWriting && pace.waitsForLogWrite);
+    if (isDue || this.quiet || count > deferredApplyMax.entries) return false;
+    const bytesMax = isWriting ? deferredApplyMax.bytesWhileWriting : deferredApplyMax.bytes;
+    const entries = log.entries(log.applyingIndex + 1, log.applicableIndex, bytesMax);
+    if (entries === 'belowWindow' || entries.length < count) return false;
+    // `log.entries` returns the first entry even if it exceeds the limit, so check its size.
+    return (entries[0]?.data.length ?? 0) <= bytesMax;
+  }
+
+  /** The number of forwarded reads that await a reply. `pendingReadsMax` limits it. */
+  get forwardedReadCount(): number {
+    return this.forwardedReads.length;
+  }
+}

@@ -1,0 +1,143 @@
+/**
+ * ReadIndex and leader leases: linearizable reads without a log entry (thesis §6.4).
+ *
+ * All reads that arrive between two `ready()` calls share one numbered round of heartbeats. The round is
+ * confirmed when a quorum of each active configuration has acknowledged it or a later round. The read index
+ * is the commit index at the start of that round (R34). Replies to earlier rounds do not count.
+ *
+ * This is linearizable: every write acknowledged before the read arrived was committed either by this leader
+ * or by an earlier one, and so lies at or below the read index. No newer leader existed at that time, or the
+ * quorum would have rejected the heartbeats. ReadIndex does not depend on clocks.
+ */
+import type { LogIndex, ReplicaId } from '../types.js';
+
+/** The maximum number of pending reads per replica. 65,536 contexts of about 30 bytes stay below 4 MiB. */
+export const pendingReadsMax = 65_536;
+
+/** A read that is waiting for its read index to be assigned or confirmed. */
+export interface PendingRead {
+  readonly context: string;
+  /** The replica that requested the read: the leader itself or a follower. */
+  readonly from: ReplicaId;
+}
+
+/** A heartbeat round together with the reads that it will confirm. */
+interface ReadRound {
+  readonly number: number;
+  readonly index: LogIndex;
+  readonly reads: readonly PendingRead[];
+}
+
+/**
+ * Tracks the pending reads of one leader. Reads are queued, assigned to a round, then confirmed or rejected.
+ */
+export class ReadIndexQueue {
+  /** Reads that are not yet assigned to a round, including those that wait for the term's first commit. */
+  private queued: PendingRead[] = [];
+  /** Unconfirmed rounds in ascending order. Each has at least one read, so `pendingReadsMax` bounds them. */
+  private readonly rounds: ReadRound[] = [];
+
+  /** True if no read is pending. */
+  get isEmpty(): boolean {
+    return this.queued.length === 0 && this.rounds.length === 0;
+  }
+
+  /** True if some reads are waiting for a new heartbeat round. */
+  get hasQueued(): boolean {
+    return this.queued.length > 0;
+  }
+
+  /** The number of pending reads, which `pendingReadsMax` limits. */
+  get length(): number {
+    return this.rounds.reduce((sum, round) => sum + round.reads.length, this.queued.length);
+  }
+
+  add(read: PendingRead): void {
+    this.queued.push(read);
+  }
+
+  /** Assigns the queued reads to round `number`. `index` is the commit index before its heartbeats are sent. */
+  beginRound(number: number, index: LogIndex): void {
+    this.rounds.push({ number, index, reads: this.queued });
+    this.queued = [];
+  }
+
+  /** Releases the reads of all rounds up to and including `number`, in order of arrival. */
+  confirm(number: number, release: (read: PendingRead, index: LogIndex) => void): void {
+    while (this.rounds.length > 0 && (this.rounds[0]?.number ?? Infinity) <= number) {
+      const round = this.rounds.shift();
+      for (const read of round?.reads ?? []) release(read, round?.index ?? 0);
+    }
+  }
+
+  /** Removes and returns all pending reads. Called when the leader steps down. */
+  removeAll(): readonly PendingRead[] {
+    const all = [...this.rounds.flatMap((round) => round.reads), ...this.queued];
+    this.rounds.length = 0;
+    this.queued = [];
+    return all;
+  }
+}
+
+/**
+ * The leader lease: a period during which no other leader can be elected (thesis §6.4.1). It is counted from
+ * when a confirmed heartbeat round was sent (R32), and is shorter than an election timeout by the allowed
+ * clock drift (R31).
+ *
+ * Each follower that acknowledged the round refuses to vote for an election timeout, and a new leader would
+ * need one of those votes. So while the lease lasts, the local commit index is the highest in the group, and
+ * reads need no messages.
+ *
+ * A restarted follower also refuses to vote for that long (D03). Only TimeoutNow overrides the promise, and
+ * the leader sends that itself.
+ */
+export class Lease {
+  private readonly leaseTicks: number;
+  /** The send ticks of unconfirmed rounds, ascending. Check-quorum limits how many can accumulate. */
+  private readonly unconfirmedRounds: { readonly round: number; readonly tick: number }[] = [];
+  /** The tick at which the lease expires. A late reply to an older round never lowers it. */
+  private expiresAtTick = 0;
+  /** True once TimeoutNow was sent in this term, because its receiver may be elected during the lease (D03). */
+  private isRevoked = false;
+
+  /** A `leaseTicks` of 0 disables the lease. */
+  constructor(leaseTicks: number) {
+    this.leaseTicks = leaseTicks;
+  }
+
+  /**
+   * Records when a round was sent. `tick` may be too early, which only shortens the lease, but never too
+   * late.
+   */
+  onRoundSent(round: number, tick: number): void {
+    if (this.leaseTicks > 0) this.unconfirmedRounds.push({ round, tick });
+  }
+
+  /** Extends the lease after a quorum of each active configuration has acknowledged `round` (D03). */
+  onRoundConfirmed(round: number): void {
+    let last: number | undefined;
+    while (
+      this.unconfirmedRounds.length > 0 &&
+      (this.unconfirmedRounds[0]?.round ?? Infinity) <= round
+    )
+      last = this.unconfirmedRounds.shift()?.tick;
+    if (last !== undefined)
+      this.expiresAtTick = Math.max(this.expiresAtTick, last + this.leaseTicks);
+  }
+
+  /** Expires the lease when the group becomes quiet (D03). The next confirmed round starts a new lease. */
+  expire(): void {
+    this.unconfirmedRounds.length = 0;
+    this.expiresAtTick = 0;
+  }
+
+  /** Disables the lease for the rest of the term, because a sent TimeoutNow may arrive at any time. */
+  revoke(): void {
+    this.isRevoked = true;
+  }
+
+  /** Returns true if the lease holds at `tick`, which must not lag behind real time (see `Replica.now`). */
+  isValid(tick: number): boolean {
+    return !this.isRevoked && this.leaseTicks > 0 && tick < this.expiresAtTick;
+  }
+}

@@ -1,0 +1,345 @@
+/**
+ * Log replication on the leader: tracks each follower's progress, sends appends and processes the replies
+ * (AppendEntries; paper, figure 2 and §5.3).
+ *
+ * A wrong estimate of a follower's log costs messages but never safety: the follower checks the previous
+ * entry of each append, and only its durable acknowledgement raises `match`. Messages may be lost, duplicated
+ * or delayed. The reply to the next heartbeat makes the leader resend whatever is missing.
+ */
+import { entryBytes } from '../log.js';
+import type { AppendReply, HeartbeatReply } from '../message.js';
+import type { ProgressStatus } from '../options.js';
+import { Progress } from './progress.js';
+import type { Replica } from '../replica.js';
+import type { Entry, LogIndex, ReplicaId, Term } from '../types.js';
+
+export class Replication {
+  /** The progress of every other member, in id order so that the output is deterministic. */
+  peers: readonly Progress[] = [];
+  /**
+   * The number of the last heartbeat round sent in this term, from 1. A quorum of replies to a round proves
+   * that this replica was still leader when it sent that round.
+   */
+  round = 0;
+  /** The commit index that was last announced to the followers. */
+  private announcedCommitIndex: LogIndex;
+  private readonly replica: Replica;
+
+  constructor(replica: Replica) {
+    this.replica = replica;
+    this.announcedCommitIndex = replica.log.commitIndex;
+    // No follower has replied in this term yet, so none counts as active for check-quorum.
+    this.syncPeersWithMembership({ newPeersActive: false });
+  }
+
+  /** Returns the progress of `id`, or undefined for this replica and for non-members (D01). */
+  peer(id: ReplicaId): Progress | undefined {
+    for (const peer of this.peers) if (peer.id === id) return peer;
+    return undefined;
+  }
+
+  /**
+   * Updates `peers` to the current membership, keeping the progress of existing members. With
+   * `newPeersActive`, added members count as active until the next quorum check, because they have had no
+   * chance to reply yet.
+   */
+  syncPeersWithMembership({ newPeersActive }: { readonly newPeersActive: boolean }): void {
+    const { id, membership, log } = this.replica;
+    const old = new Map(this.peers.map((peer) => [peer.id, peer]));
+    this.peers = membership.members
+      .filter((member) => member.id !== id)
+      .map((member) => {
+        let peer = old.get(member.id);
+        if (peer === undefined) {
+          // Start `next` at the end of the log (paper, figure 2). Most logs match, and otherwise the first
+          // rejection gives a hint.
+          peer = new Progress(member.id, log.lastIndex + 1, false);
+          peer.active = newPeersActive;
+        }
+        peer.learner = membership.learners.includes(member.id);
+        return peer;
+      });
+  }
+
+  /**
+   * Sends a heartbeat to `peers` and returns the new round number. The commit index is capped at each
+   * follower's match index: heartbeats have no consistency check, so a follower could otherwise commit a
+   * conflicting entry (R07). `quiet` marks the last heartbeat of an idle group (D05).
+   */
+  beginRound({ quiet }: { readonly quiet: boolean }, peers = this.peers): number {
+    this.round++;
+    const { id: from, term, log } = this.replica;
+    for (const peer of peers) {
+      const commit = Math.min(peer.match, log.commitIndex);
+      const { round } = this;
+      this.replica.send({ type: 'heartbeat', from, to: peer.id, term, commit, round, quiet });
+    }
+    return this.round;
+  }
+
+  /** True if every peer, including learners, has the whole log and replied since the last quorum check. */
+  get allCaughtUp(): boolean {
+    const { lastIndex } = this.replica.log;
+    return this.peers.every(({ match, active }) => match === lastIndex && active);
+  }
+
+  /** True if the commit index has advanced and should be announced now. */
+  private get hasCommitToAnnounce(): boolean {
+    const { log, commitThrottle: pace } = this.replica;
+    return this.announcedCommitIndex < log.commitIndex && pace.allowsImmediateCommit;
+  }
+
+  /** True if `flush` would send a message now. The cost is O(members). */
+  get needsFlush(): boolean {
+    const { log } = this.replica;
+    if (this.hasCommitToAnnounce) return true;
+    for (const peer of this.peers) {
+      if (peer.next <= log.lastIndex && !this.isPaused(peer)) return true;
+    }
+    return false;
+  }
+
+  /**
+   * Sends pending entries and commit updates. Called once per `ready()`, so that all proposals of an
+   * event-loop tick share one append. The leader does not wait for its own disk, so followers write in
+   * parallel with it (thesis §10.2.1).
+   */
+  flush(): void {
+    const { log, commitThrottle: pace } = this.replica;
+    const { hasCommitToAnnounce } = this;
+    for (const peer of this.peers) {
+      let hasSentEntries = false;
+      while (peer.next <= log.lastIndex && !this.isPaused(peer)) {
+        if (!this.sendAppend(peer, log.lastIndex)) break;
+        hasSentEntries = true;
+      }
+      // Send an empty append to announce the commit index. Otherwise a follower read would have to wait for
+      // the next heartbeat.
+      if (!hasSentEntries && hasCommitToAnnounce && peer.state === 'replicate')
+        this.sendAppend(peer, peer.next - 1);
+    }
+    if (!hasCommitToAnnounce) return;
+    pace.recordCommit();
+    this.announcedCommitIndex = log.commitIndex;
+  }
+
+  private isPaused(peer: Progress): boolean {
+    const { inflightMessagesMax, inflightBytesMax } = this.replica.options;
+    return peer.isPaused(inflightMessagesMax, inflightBytesMax);
+  }
+
+  // ---- appends
+
+  /**
+   * Sends one append with as many entries from `peer.next` to `last` as fit. Returns false if it sent no
+   * entry.
+   */
+  private sendAppend(peer: Progress, last: LogIndex): boolean {
+    const { log, options } = this.replica;
+    const prevIndex = peer.next - 1;
+    const prevTerm = log.termAt(prevIndex);
+    if (prevTerm === undefined) {
+      // The previous entry was compacted, so the follower needs a snapshot (paper §7).
+      this.requestSnapshot(peer);
+      return false;
+    }
+    const entries = peer.next > last ? [] : log.entries(peer.next, last, options.messageBytesMax);
+    if (entries === 'belowWindow') {
+      this.fetchEntries(peer, last);
+      return false;
+    }
+    this.sendEntries(peer, { prevIndex, prevTerm, entries });
+    return entries.length > 0;
+  }
+
+  private sendEntries(
+    peer: Progress,
+    content: {
+      readonly prevIndex: LogIndex;
+      readonly prevTerm: Term;
+      readonly entries: readonly Entry[];
+    },
+  ): void {
+    const { log, id: from, term } = this.replica;
+    const { prevIndex, prevTerm, entries } = content;
+    const commit = log.commitIndex;
+    const to = peer.id;
+    this.replica.send({ type: 'append', from, to, term, prevIndex, prevTerm, commit, entries });
+    // Except as a probe, an empty append does not count against the in-flight limits.
+    if (entries.length === 0 && peer.state !== 'probe') return;
+    let bytes = 0;
+    for (const entry of entries) bytes += entryBytes(entry);
+    peer.recordSent(prevIndex + entries.length, bytes);
+    peer.probeRound = this.round;
+  }
+
+  /**
+   * Requests entries that are no longer in memory from disk, for a slow follower. Each follower has at most
+   * one fetch in flight, and its replication pauses meanwhile.
+   */
+  private fetchEntries(peer: Progress, last: LogIndex): void {
+    const { log, options, fetches } = this.replica;
+    peer.fetching = true;
+    fetches.push({
+      purpose: 'send',
+      to: peer.id,
+      from: peer.next,
+      // Fetch only entries below the in-memory window, because those in it may not be on disk yet.
+      last: Math.min(last, log.lastBelowWindow),
+      bytesMax: options.messageBytesMax,
+    });
+  }
+
+  /** Sends fetched entries to their follower. `entries` is empty if they were compacted during the fetch. */
+  onFetched(to: ReplicaId, from: LogIndex, entries: readonly Entry[]): void {
+    const peer = this.peer(to);
+    if (peer === undefined || !peer.fetching) return;
+    peer.fetching = false;
+    // The follower's next index changed while the disk was being read.
+    if (peer.next !== from) return;
+    const { log } = this.replica;
+    // A fetch from an earlier term of leadership may contain entries that have since been truncated.
+    if (!entries.every((entry, n) => entry.index === from + n && log.matches(from + n, entry.term)))
+      return;
+    const prevTerm = log.termAt(from - 1);
+    if (entries.length === 0 || prevTerm === undefined) this.requestSnapshot(peer);
+    else this.sendEntries(peer, { prevIndex: from - 1, prevTerm, entries });
+  }
+
+  // ---- replies
+
+  /** Handles an append reply. Returns the peer if its match index advanced, which may allow a commit. */
+  onAppendReply(message: AppendReply): Progress | undefined {
+    const peer = this.peer(message.from);
+    if (peer === undefined) {
+      this.replica.countDropped('replyOfStranger');
+      return undefined;
+    }
+    peer.active = true;
+    if (!message.rejected) return this.onAccepted(peer, message.index) ? peer : undefined;
+    this.onRejected(peer, message);
+    return undefined;
+  }
+
+  private onAccepted(peer: Progress, index: LogIndex): boolean {
+    const { log } = this.replica;
+    if (index > log.lastIndex) {
+      // No member can match entries that this leader does not have.
+      this.replica.countDropped('acknowledgedBeyondLog');
+      return false;
+    }
+    const matchAdvanced = peer.recordAcknowledged(index);
+    // Ignore a late reply to an older append while probing: it says nothing about the probed index.
+    if (peer.state === 'probe' && (matchAdvanced || index === peer.next - 1))
+      peer.becomeReplicate();
+    // The log can continue from the follower's position, so the snapshot is no longer needed.
+    if (peer.state === 'snapshot' && index + 1 >= log.firstIndex) peer.becomeReplicate();
+    return matchAdvanced;
+  }
+
+  /**
+   * Handles a failed consistency check by skipping whole terms (paper §5.3, end). The follower reports its
+   * last index whose term is not above that of the rejected entry, and the logs can match only where ours has
+   * that term or a lower one. So backtracking takes one round trip per conflicting term.
+   */
+  private onRejected(peer: Progress, message: AppendReply): void {
+    const { log } = this.replica;
+    if (message.index === 0) {
+      // Index 0 means that the follower's state machine is unusable (see `AppendReply`).
+      this.requestSnapshot(peer);
+      return;
+    }
+    // Ignore stale rejections: the index has since been acknowledged, or is not the one being probed.
+    if (message.index <= peer.match || peer.state === 'snapshot') return;
+    if (peer.state === 'probe' && message.index !== peer.next - 1) return;
+    const snapshotIndex = log.firstIndex - 1;
+    if (message.hintIndex < snapshotIndex || message.index <= snapshotIndex) {
+      // The logs diverge below our first index, so the needed entries are compacted.
+      this.requestSnapshot(peer);
+      return;
+    }
+    const possibleMatch = log.findConflictByTerm(
+      Math.min(message.hintIndex, message.index - 1),
+      message.hintTerm,
+    );
+    peer.becomeProbe(Math.max(possibleMatch + 1, 1));
+  }
+
+  /** Records a heartbeat reply. Returns the peer, or undefined if the reply is invalid. */
+  onHeartbeatReply(message: HeartbeatReply): Progress | undefined {
+    const peer = this.peer(message.from);
+    if (peer === undefined) {
+      this.replica.countDropped('replyOfStranger');
+      return undefined;
+    }
+    peer.active = true;
+    if (message.round > this.round) {
+      this.replica.countDropped('roundFromTheFuture');
+      return undefined;
+    }
+    peer.round = Math.max(peer.round, message.round);
+    return peer;
+  }
+
+  /**
+   * Retransmits to a follower that replied to a heartbeat but still has unacknowledged appends. There are no
+   * per-message timers, so a lost message costs one heartbeat interval.
+   */
+  retransmitIfNeeded(peer: Progress, answeredRound: number): void {
+    const { log } = this.replica;
+    if (peer.state === 'probe') {
+      // A probe is overdue only if a later round was acknowledged. Otherwise the first heartbeat after an
+      // election, which overtakes the first append, would cause a duplicate.
+      if (answeredRound <= peer.probeRound) return;
+      peer.probeInFlight = false;
+      if (peer.next > log.lastIndex && peer.match < log.lastIndex)
+        this.sendAppend(peer, log.lastIndex);
+    } else if (peer.state === 'replicate' && peer.match < peer.next - 1 && !peer.fetching) {
+      // Send an empty append after the ones in flight. The follower rejects it if one of them was lost.
+      this.sendAppend(peer, peer.next - 1);
+    }
+  }
+
+  /**
+   * Switches a follower to probing after its connection broke, because the appends in flight are probably
+   * lost.
+   */
+  unreachable(id: ReplicaId): void {
+    const peer = this.peer(id);
+    if (peer?.state !== 'replicate') return;
+    peer.becomeProbe(peer.match + 1);
+    peer.probeInFlight = true;
+  }
+
+  // ---- snapshots
+
+  /** Asks the driver once for a snapshot. Appends pause until `onSnapshotSent` or an acknowledgement. */
+  private requestSnapshot(peer: Progress): void {
+    if (peer.state === 'snapshot') return;
+    peer.becomeSnapshot();
+    this.replica.snapshotsWanted.push(peer.id);
+  }
+
+  /**
+   * Switches to probing after a snapshot transfer ends. The probe waits for the next heartbeat, so that a
+   * broken follower does not get snapshots in a tight loop, and a healthy one has time to install it.
+   */
+  onSnapshotSent(to: ReplicaId, index: LogIndex, ok: boolean): void {
+    const peer = this.peer(to);
+    if (peer?.state !== 'snapshot') return;
+    peer.becomeProbe(ok ? index + 1 : peer.match + 1);
+    peer.probeInFlight = true;
+  }
+
+  /** Returns a copy of the progress of all peers, for `RawNode.status()`. */
+  copyProgress(): readonly ProgressStatus[] {
+    return this.peers.map(({ id, match, next, state, learner, active }) => ({
+      id,
+      match,
+      next,
+      state,
+      learner,
+      recentlyActive: active,
+    }));
+  }
+}

@@ -1,0 +1,136 @@
+/**
+ * The markers that each replica keeps in the state engine: its applied index, and the progress of a snapshot
+ * installation. They are not part of the state machine, so Raft snapshots exclude them.
+ */
+import {
+  decodeMembership,
+  encodeMembership,
+  type LogIndex,
+  type SnapshotMeta,
+  type Term,
+} from '../raft/index.js';
+import type { Engine, EngineBatch } from './engine.js';
+import { replicaMarkerKey } from './keys.js';
+import { joinUint64 } from './uint64.js';
+
+const version = 1;
+const appliedName = 'applied';
+const restoringName = 'restoring';
+const installedName = 'installed';
+const appliedBytes = 1 + 8 + 8;
+
+/** The last applied entry. It is written in the same batch as the effects of that entry (R40). */
+export interface AppliedMarker {
+  readonly index: LogIndex;
+  readonly term: Term;
+}
+
+function writeUint64(bytes: Buffer, value: number, at: number): void {
+  bytes.writeUInt32BE(Math.floor(value / 2 ** 32), at);
+  bytes.writeUInt32BE(value >>> 0, at + 4);
+}
+
+function readUint64(bytes: Buffer, at: number): number {
+  const value = joinUint64(bytes.readUInt32BE(at), bytes.readUInt32BE(at + 4));
+  if (!Number.isSafeInteger(value))
+    throw new RangeError(`replica mark holds ${value}, no safe integer`);
+  return value;
+}
+
+function checkVersion(bytes: Buffer, name: string): void {
+  if (bytes[0] !== version)
+    throw new RangeError(`${name} mark has version ${bytes[0]}, this program knows ${version}`);
+}
+
+/** Adds the applied marker to a batch. Its layout is version u8, index u64, term u64. */
+export function putAppliedMarker(
+  batch: EngineBatch,
+  prefix: Uint8Array,
+  { index, term }: AppliedMarker,
+): void {
+  const bytes = Buffer.allocUnsafe(appliedBytes);
+  bytes[0] = version;
+  writeUint64(bytes, index, 1);
+  writeUint64(bytes, term, 9);
+  batch.put(replicaMarkerKey(prefix, appliedName), bytes);
+}
+
+/** Reads the applied marker. Returns index 0 and term 0 if the replica has never applied an entry. */
+export async function readAppliedMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+): Promise<AppliedMarker> {
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, appliedName)]);
+  if (value === undefined) return { index: 0, term: 0 };
+  const bytes = Buffer.from(value);
+  checkVersion(bytes, appliedName);
+  return { index: readUint64(bytes, 1), term: readUint64(bytes, 9) };
+}
+
+/** Encodes snapshot metadata as version u8, index u64, term u64, membership index u64, membership bytes. */
+function encodeSnapshotMarker(snapshot: SnapshotMeta): Uint8Array {
+  const membership = encodeMembership(snapshot.membership.membership);
+  const bytes = Buffer.allocUnsafe(appliedBytes + 8 + membership.length);
+  bytes[0] = version;
+  writeUint64(bytes, snapshot.index, 1);
+  writeUint64(bytes, snapshot.term, 9);
+  writeUint64(bytes, snapshot.membership.index, 17);
+  bytes.set(membership, 25);
+  return bytes;
+}
+
+async function readSnapshotMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+  name: string,
+): Promise<SnapshotMeta | undefined> {
+  const [value] = await engine.getMany([replicaMarkerKey(prefix, name)]);
+  if (value === undefined) return undefined;
+  const bytes = Buffer.from(value);
+  checkVersion(bytes, name);
+  return {
+    index: readUint64(bytes, 1),
+    term: readUint64(bytes, 9),
+    membership: { index: readUint64(bytes, 17), membership: decodeMembership(bytes.subarray(25)) },
+  };
+}
+
+/** Marks the start of a snapshot installation. The state must not be used while this marker exists (D15). */
+export function putRestoringMarker(
+  batch: EngineBatch,
+  prefix: Uint8Array,
+  snapshot: SnapshotMeta,
+): void {
+  batch.put(replicaMarkerKey(prefix, restoringName), encodeSnapshotMarker(snapshot));
+}
+
+/** Returns the snapshot whose installation was started but not finished, if there is one. */
+export function readRestoringMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+): Promise<SnapshotMeta | undefined> {
+  return readSnapshotMarker(engine, prefix, restoringName);
+}
+
+/**
+ * Marks a snapshot installation as finished: sets the applied marker, removes the restoring marker, and
+ * stores the snapshot metadata, from which a restart can finish resetting the Raft log (D15). The batch must
+ * be synced.
+ */
+export function putInstalledMarker(
+  batch: EngineBatch,
+  prefix: Uint8Array,
+  snapshot: SnapshotMeta,
+): void {
+  putAppliedMarker(batch, prefix, snapshot);
+  batch.delete(replicaMarkerKey(prefix, restoringName));
+  batch.put(replicaMarkerKey(prefix, installedName), encodeSnapshotMarker(snapshot));
+}
+
+/** Returns the metadata of the last installed snapshot, if there is one. */
+export function readInstalledMarker(
+  engine: Engine,
+  prefix: Uint8Array,
+): Promise<SnapshotMeta | undefined> {
+  return readSnapshotMarker(engine, prefix, installedName);
+}
