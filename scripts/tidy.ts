@@ -15,7 +15,7 @@ const commentShareMin: readonly (readonly [string, number])[] = [['raft/', 0.2]]
 const bannedNames = /(^|-)(util|utils|helper|helpers|manager|common|misc|data|info)(-|\.|$)/;
 const bannedText: readonly (readonly [RegExp, string])[] = [
   [/\bas any\b|:\s*any\s*[;,)=\]|>[]/, 'any'],
-  [/@ts-ignore|@ts-expect-error|eslint-disable/, 'a silenced check'],
+  [/@ts-ignore|@ts-expect-error|(es|ox)lint-disable/, 'a silenced check'],
   [/\b(TODO|FIXME|XXX)\b/, 'TODO without an issue'],
   [/\b(it|describe)\.(only|skip)\(/, 'a test left out'],
   [/this\.retries\(/, 'a retried test'],
