@@ -1,10 +1,11 @@
 /**
- * Checks the pages: each link leads to a file and a heading that exist, and so does each source file
- * that a page names. Part of `npm test`.
+ * Checks all Markdown pages: every link, heading anchor and named source file must exist, and the manual must stay within
+ * its word budget. Part of `npm test`.
  */
 import { execFileSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, normalize } from 'node:path';
+import { countManualWords, manualWordsMax } from './manual-size.js';
 import { projectRoot } from './project-root.js';
 
 const codeBlock = /^```.*?^```/gms;
@@ -21,8 +22,8 @@ const names = new Set(files.map((file) => basename(file)));
 
 const read = (page: string): string => readFileSync(join(projectRoot, page), 'utf8');
 
-/** Anchors of the headings, as GitHub makes them. */
-function anchorsOf(page: string): readonly string[] {
+/** Lists the anchors that GitHub generates for the headings of a page. */
+function listAnchors(page: string): readonly string[] {
   const headings = [
     ...read(page)
       .replace(codeBlock, '')
@@ -36,32 +37,39 @@ function anchorsOf(page: string): readonly string[] {
   );
 }
 
-/** A name without a folder may be of a file in any folder: the text says which. */
-function isSource(name: string, folder: string): boolean {
+/** Checks that a named source file exists. A bare file name may be in any directory. */
+function sourceFileExists(name: string, directory: string): boolean {
   if (!name.includes('/')) return names.has(name);
-  return [folder, '.'].some((from) => existsSync(join(projectRoot, from, name)));
+  return [directory, '.'].some((from) => existsSync(join(projectRoot, from, name)));
 }
 
-function problemsOf(page: string): readonly string[] {
+function checkPage(page: string): readonly string[] {
   const text = read(page).replace(codeBlock, '');
-  const folder = dirname(page);
+  const directory = dirname(page);
   const links = [...text.matchAll(link)].flatMap(([, path = '', anchor = '']) => {
-    const target = path === '' ? page : normalize(join(folder, path));
+    const target = path === '' ? page : normalize(join(directory, path));
     if (!existsSync(join(projectRoot, target)))
       return [`${page}: links to ${target}, which does not exist`];
-    if (anchor === '' || anchorsOf(target).includes(anchor)) return [];
+    if (anchor === '' || listAnchors(target).includes(anchor)) return [];
     return [`${page}: links to ${target}#${anchor}, which is no heading there`];
   });
   const sources = [...text.matchAll(sourceFile)]
-    .filter(([, name = '']) => !isSource(name, folder))
+    .filter(([, name = '']) => !sourceFileExists(name, directory))
     .map(([, name = '']) => `${page}: names ${name}, which does not exist`);
   return [...links, ...sources];
 }
 
 const pages = files.filter((file) => file.endsWith('.md'));
-const problems = pages.flatMap(problemsOf);
+const problems = pages.flatMap(checkPage);
+const words = countManualWords(pages, read);
+if (words > manualWordsMax)
+  problems.push(
+    `the manual has ${words} words (limit ${manualWordsMax}): shorten it, or generate reference material`,
+  );
 for (const problem of problems) console.error(problem);
 console.log(
-  problems.length === 0 ? `docs: ok (${pages.length})` : `docs: ${problems.length} problems`,
+  problems.length === 0
+    ? `docs: ok (${pages.length} pages, ${words} words in the manual)`
+    : `docs: ${problems.length} problems`,
 );
 process.exitCode = problems.length === 0 ? 0 : 1;

@@ -21,7 +21,7 @@ import { within } from '../shell.js';
 /** Until a node whose disk has failed must have stopped. */
 const stopMsMax = 10_000;
 
-/** Nothing is acknowledged by these files: a node continues without them (src/README.md, "Failures"). */
+/** Nothing is acknowledged by these files: a node continues without them (docs/architecture.md, "Failures"). */
 export const harmless = /\/(topology|identity)\.json\.new failed$/;
 
 /** The fields of the control file, as in native/bad-disk.c. */

@@ -1,11 +1,17 @@
 /** The generated reference pages. `npm run docs` writes them, and a test fails when one is stale. */
+import { renderCliPage } from './cli-page.js';
 import { renderClusterSettingsPage } from './cluster-settings-page.js';
 import { renderMetricsPage } from './metrics-page.js';
+import { renderRedisCommandsPage } from './redis-commands-page.js';
 import { renderServerOptionsPage } from './server-options-page.js';
 
+type RenderPage = () => string | Promise<string>;
+
 /** Maps the path of each page, relative to the project root, to the function that renders it. */
-export const referencePages: ReadonlyMap<string, () => string | Promise<string>> = new Map([
+export const referencePages: ReadonlyMap<string, RenderPage> = new Map<string, RenderPage>([
+  ['docs/reference/cli.md', renderCliPage],
   ['docs/reference/server-options.md', renderServerOptionsPage],
   ['docs/reference/cluster-settings.md', renderClusterSettingsPage],
   ['docs/reference/metrics.md', renderMetricsPage],
+  ['docs/reference/redis-commands.md', renderRedisCommandsPage],
 ]);

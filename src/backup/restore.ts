@@ -1,6 +1,6 @@
 /**
  * A restore is a migration from a backup: the new cluster is created without slots, and each shard gets its slots by the
- * steps that a target takes (src/README.md, "A migration"). Their states say how far it has come, so it can be killed
+ * steps that a target takes (docs/architecture.md, "Slot migration"). Their states say how far it has come, so it can be killed
  * and repeated. A slot serves when it is complete.
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';

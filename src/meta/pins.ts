@@ -1,6 +1,6 @@
 /**
  * Pins as the metadata group records them: what operators want, and what the shards have reported. The
- * shards' logs decide which keys belong to a pin (src/README.md, "A pin").
+ * shards' logs decide which keys belong to a pin (docs/architecture.md, "Slot migration").
  *
  *   pinning -> pinned      the keys have moved from their hash slot to the pin, within one shard
  *   pinned -> unpinning    the pin migrates to the shard of its hash slot, and its keys return to that slot

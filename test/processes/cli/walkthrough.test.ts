@@ -1,4 +1,4 @@
-/** The steps of docs/operations.md, as a newcomer would take them. */
+/** The steps of docs/recovery.md, as a newcomer would take them. */
 import { expect } from 'chai';
 import { spawn, type ChildProcess } from 'node:child_process';
 import { mkdtempSync, readdirSync, readFileSync, rmSync, symlinkSync } from 'node:fs';
@@ -11,7 +11,7 @@ const section = '## Five nodes on one machine, step by step';
 
 /** All lines of the section that are to be typed. */
 function linesToType(): string {
-  const text = readFileSync(join(projectRoot, 'docs/operations.md'), 'utf8');
+  const text = readFileSync(join(projectRoot, 'docs/recovery.md'), 'utf8');
   const from = text.indexOf(section);
   const end = text.indexOf('\n## ', from + section.length);
   const blocks = [...text.slice(from, end).matchAll(/```sh\n(.*?)```/gs)];
@@ -47,7 +47,7 @@ function killNodes(directory: string): void {
   }
 }
 
-describe('the steps of docs/operations.md', function () {
+describe('the steps of docs/recovery.md', function () {
   this.timeout(600_000);
 
   it('create five nodes with 16 shards, of which two die and one is replaced, without a lost record', async () => {

@@ -1,0 +1,85 @@
+/** Generates docs/reference/redis-commands.md from the command table. */
+import { commands } from '../../src/resp/command-table.js';
+import type { Command, CommandGroup, CommandPermission } from '../../src/resp/command.js';
+import { renderPage, renderTable } from './markdown.js';
+
+/** The heading of each group, in the order of the page. */
+const groupTitles: Readonly<Record<CommandGroup, string>> = {
+  string: 'Strings',
+  generic: 'Keys and expiry',
+  hash: 'Hashes',
+  list: 'Lists',
+  set: 'Sets',
+  'sorted-set': 'Sorted sets',
+  bitmap: 'Bitmaps',
+  hyperloglog: 'HyperLogLog',
+  geo: 'Geospatial indexes',
+  transactions: 'Transactions',
+  scripting: 'Scripting',
+  pubsub: 'Pub/sub',
+  connection: 'Connection',
+  cluster: 'Cluster',
+  server: 'Server',
+};
+
+const permissionTexts: Readonly<Record<CommandPermission, string>> = {
+  open: 'none',
+  user: 'any user',
+  operate: 'operate',
+  read: 'read',
+  write: 'write',
+  readWrite: 'read and write',
+  readAll: 'read on all keys',
+  writeAll: 'write on all keys',
+  store: 'write on the destination, read on the sources',
+  copy: 'read on the source, write on the destination',
+  move: 'read and write on the source, write on the destination',
+  readPrefix: 'read on the name, or on the literal prefix of the pattern',
+  publish: 'write on the channel',
+};
+
+function describePermission(command: Command): string {
+  const parts = [permissionTexts[command.permission]];
+  if (command.revealingOptionsIndex !== undefined)
+    parts.push('also read with options that reveal data');
+  for (const [name, permission] of command.subcommandPermissions ?? [])
+    parts.push(`${name.toUpperCase()}: ${permissionTexts[permission]}`);
+  return parts.join('; ');
+}
+
+function describeProperties(command: Command): string {
+  const notes: string[] = command.flags.filter((flag) => flag !== 'fast');
+  if (command.kind === 'slot') {
+    if (command.blocking !== undefined) notes.push('blocking');
+    if (command.mergeReplies !== undefined) notes.push('multi-slot');
+  }
+  return notes.join(', ');
+}
+
+function renderCommandRow(command: Command): readonly string[] {
+  const { name, arity } = command;
+  const argumentCount = arity > 0 ? `${arity - 1}` : `${-arity - 1} or more`;
+  return [
+    name.toUpperCase(),
+    argumentCount,
+    describeProperties(command),
+    describePermission(command),
+  ];
+}
+
+export function renderRedisCommandsPage(): string {
+  const sorted = [...commands.values()].sort((one, other) => (one.name < other.name ? -1 : 1));
+  return renderPage('Redis commands', [
+    `Quorate supports these ${commands.size} commands with the syntax of Redis 7.0. [Redis compatibility](../redis.md) lists the\n` +
+      'differences and limits. Other commands return `ERR unknown command`.',
+    'The permission applies to each key of the command, and only while [access control](../security.md#users-and-permissions) is\n' +
+      'enabled. On the plain port, the keys of a *multi-slot* command may be in different slots.',
+    ...Object.entries(groupTitles).flatMap(([group, title]) => [
+      `## ${title}`,
+      renderTable(
+        ['command', 'arguments', 'properties', 'permission'],
+        sorted.filter((command) => command.group === group).map(renderCommandRow),
+      ),
+    ]),
+  ]);
+}

@@ -1,0 +1,30 @@
+import { expect } from 'chai';
+import { readdirSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { projectRoot } from '../../scripts/project-root.js';
+import { escapeText, renderTable } from '../../scripts/reference/markdown.js';
+import { referencePages } from '../../scripts/reference/pages.js';
+
+describe('the generated reference', function () {
+  // The CLI page loads the modules of every command.
+  this.timeout(60_000);
+
+  for (const [page, render] of referencePages)
+    it(`keeps ${page} up to date with the code`, async () => {
+      const stored = readFileSync(join(projectRoot, page), 'utf8');
+      expect(stored, `${page} is stale: run \`npm run docs\``).to.equal(await render());
+    });
+
+  it('contains only pages that the script generates', () => {
+    const stored = readdirSync(join(projectRoot, 'docs/reference'));
+    expect(stored.map((name) => `docs/reference/${name}`)).to.have.members([
+      ...referencePages.keys(),
+    ]);
+  });
+
+  it('escapes help text that would break a Markdown table', () => {
+    expect(renderTable(['text'], [[escapeText('a|b <n> `<n>` user:*')]])).to.equal(
+      '| text |\n|---|\n| a\\|b \\<n> `<n>` user:\\* |',
+    );
+  });
+});
