@@ -24,7 +24,9 @@ describe('COMMAND LIST', () => {
 describe('the Redis command reference', () => {
   it('names every command', () => {
     const words = new Set(
-      readFileSync(join(projectRoot, 'docs/reference/redis-commands.md'), 'utf8').match(/\b[A-Z_]+\b/g),
+      readFileSync(join(projectRoot, 'docs/reference/redis-commands.md'), 'utf8').match(
+        /\b[A-Z_]+\b/g,
+      ),
     );
     const missing = [...commands.keys()].filter((name) => !words.has(name.toUpperCase()));
     expect(missing).to.deep.equal([]);
