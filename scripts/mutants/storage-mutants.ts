@@ -47,8 +47,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'forgotten-replica-begins-anew',
     breaks: 'A replica that the log has lost keeps its data and forgets its vote (D12, R24)',
     file: 'src/group/host.ts',
-    find: 'await refuseForgotten({ group: id, replica }, engine, prefix);',
-    replace: 'void refuseForgotten({ group: id, replica }, engine, prefix).catch(() => undefined);',
+    find: 'await assertNoEngineState({ group: id, replica }, engine, prefix);',
+    replace:
+      'void assertNoEngineState({ group: id, replica }, engine, prefix).catch(() => undefined);',
     checks: [groupRecovery],
   },
   {
@@ -232,7 +233,7 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'large-old-values-read-in-one-turn',
     breaks: 'Deleting large values blocks the event loop',
     file: 'src/shard/apply/overlay.ts',
-    find: 'await this.options.nextTurn();',
+    find: 'await this.options.nextTick();',
     replace: '',
     checks: [tests('shard/large-values')],
   },
@@ -256,9 +257,9 @@ export const storageMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'compaction-relies-on-what-is-applied',
     breaks: 'The log is compacted up to what is applied, durable or not (D13, D14)',
     file: 'src/group/applier.ts',
-    find: 'if (this.appliedBytes - this.markedBytes < durableMarkBytes) return;\n    this.markedBytes = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
+    find: 'if (this.appliedBytes - this.checkpointBytes < durableMarkBytes) return;\n    this.checkpointBytes = this.appliedBytes;\n    const mark = dependencies.engine.batch();\n    putAppliedMarker(mark, prefix, last);\n    await dependencies.engine.write(mark, { sync: true });',
     replace:
-      'if (this.appliedBytes - this.markedBytes >= durableMarkBytes) {\n      this.markedBytes = this.appliedBytes;\n      const mark = dependencies.engine.batch();\n      putAppliedMarker(mark, prefix, last);\n      await dependencies.engine.write(mark, { sync: true });\n    }',
+      'if (this.appliedBytes - this.checkpointBytes >= durableMarkBytes) {\n      this.checkpointBytes = this.appliedBytes;\n      const mark = dependencies.engine.batch();\n      putAppliedMarker(mark, prefix, last);\n      await dependencies.engine.write(mark, { sync: true });\n    }',
     checks: [tests('group/compaction-durable')],
   },
 ];

@@ -1,7 +1,7 @@
 /** The Admin service: what a node says of itself, and the little an operator can ask of it. */
 import type { Permissions } from '../auth/permissions.js';
 import { invalid } from '../errors.js';
-import { identityOf } from '../router/cluster-guard.js';
+import { formatClusterIdentity } from '../router/cluster-guard.js';
 import type {
   ChangeClusterReply,
   ChangeClusterRequest,
@@ -76,7 +76,7 @@ export function adminMethods(options: AdminServiceOptions): AdminMethods {
       leaderCalls.transferLeader(request as TransferLeaderRequest, forwarded),
     TakeHash: (request, forwarded) => leaderCalls.takeHash(request as TakeHashRequest, forwarded),
     ShardFigures: (request, forwarded) =>
-      leaderCalls.shardFigures(request as ShardFiguresRequest, forwarded),
+      leaderCalls.getShardStats(request as ShardFiguresRequest, forwarded),
     StepMigration: (request, forwarded) =>
       leaderCalls.stepMigration(request as StepMigrationRequest, forwarded),
     ReplicaHash: (request) => leaderCalls.replicaHash(request as ReplicaHashRequest),
@@ -126,7 +126,7 @@ function knownReply(topology: Topology): TopologyReply {
     migrations: [],
     pins: [],
   };
-  const identity = identityOf(topology);
+  const identity = formatClusterIdentity(topology);
   return { clusterId, version, level, ...nothing, document: '', identity };
 }
 
@@ -192,7 +192,7 @@ export function routingReply(topology: Topology): TopologyReply {
     settings: [],
     migrations: [],
     pins: topology.pins.map(pinInfo),
-    identity: identityOf(topology),
+    identity: formatClusterIdentity(topology),
   };
 }
 

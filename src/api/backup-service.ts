@@ -12,7 +12,7 @@ import { MiB } from '../bytes.js';
 import { invalid, KvError, messageOf } from '../errors.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { timeSlice } from '../observe/time-slice.js';
-import type { Moment } from '../shard/backup-snapshot.js';
+import type { BackupSnapshot } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
 import { anySlot, type Slot } from '../slots/slot.js';
@@ -44,7 +44,7 @@ const noBytes = new Uint8Array();
 interface OpenView {
   readonly id: string;
   readonly shard: number;
-  readonly moment: Moment;
+  readonly moment: BackupSnapshot;
   usedMs: number;
 }
 
@@ -89,7 +89,7 @@ export class BackupService {
     if (isDiskFull()) throw diskFull();
     const shard = shardOf(shardId);
     if (shard === undefined) throw invalid(`this node has no replica of shard ${shardId}`);
-    const moment = await shard.openMoment();
+    const moment = await shard.openBackupSnapshot();
     const id = `${this.startedMs}-${++this.opened}`;
     this.views.set(id, { id, shard: shardId, moment, usedMs: clock.monotonicMs() });
     const ofShard = [...this.views.values()].filter((view) => view.shard === shardId);
@@ -153,7 +153,7 @@ function slotNumbered(number: number): Slot {
 }
 
 function slotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
-  const { ownership, epoch, change, sum, migration, pins } = state;
+  const { ownership, epoch, change, checksum: sum, migration, pins } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
     ...{ slot, epoch, change, sum, owned: isServing(state) || owners.has(ownership) },

@@ -7,14 +7,14 @@ import type {
 } from '../../proto/messages.js';
 import type { UserPermissions } from '../auth/access.js';
 import type { KvError } from '../errors.js';
-import type { Expiring } from '../router/deadlines.js';
+import type { DeadlineWaiter } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyRoom } from './endpoints/reply-flow.js';
 import { fitted, replyBytesMaxOf, valueBytesOf } from './reply-size.js';
 import { errorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, deadlineOf } from './endpoints/unary-call.js';
-import type { CallContext, CallTerms, UnaryDone } from '../router/unary.js';
+import type { CallContext, RpcEnvironment, UnaryDone } from '../router/unary.js';
 
 /** Batches in work on one stream; further ones wait unread. */
 const depthMax = 256;
@@ -28,14 +28,14 @@ export type RunBatch = (
 ) => void;
 
 export class BatchPipeline {
-  private readonly terms: CallTerms;
+  private readonly terms: RpcEnvironment;
   private readonly run: RunBatch;
   private readonly sink: PipelineSink;
   private readonly room: ReplyRoom;
   private readonly underWay = new Set<Promise<void>>();
   private onBroken: (error: unknown) => void = () => undefined;
 
-  constructor(terms: CallTerms, run: RunBatch, sink: PipelineSink) {
+  constructor(terms: RpcEnvironment, run: RunBatch, sink: PipelineSink) {
     this.terms = terms;
     this.run = run;
     this.sink = sink;
@@ -93,14 +93,14 @@ export class BatchPipeline {
       const timeoutMs = request.timeoutMs || undefined;
       const deadlineMs = deadlineOf(timeoutMs, clock.monotonicMs(), limits);
       const call = new PipelineCall(deadlineMs, (reply) => {
-        deadlines.leave(call);
+        deadlines.remove(call);
         resolve(reply);
       });
       const failAll = (error: KvError): void => {
         call.answer(allFailed(request, error));
       };
       call.onExpire = failAll;
-      deadlines.enter(call);
+      deadlines.add(call);
       try {
         call.access = this.sink.access();
       } catch (error) {
@@ -135,7 +135,7 @@ function allFailed(request: BatchRequest, error: KvError): BatchReply {
 }
 
 /** One batch of a stream as a call with a deadline of its own. */
-class PipelineCall implements CallContext, Expiring {
+class PipelineCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   access: UserPermissions | undefined;
   ended = false;

@@ -16,28 +16,39 @@ import {
 } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
-import type { ValueRoom } from '../shard/shard.js';
+import type { ReplyBudget } from '../shard/shard.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import { BatchPipeline } from './batch-pipeline.js';
-import { checkOperation } from '../router/rpc-permissions.js';
-import { overLimit, resultMessage, bodyIn, writeOf, checkKey } from '../router/convert.js';
+import { authorizeOperation } from '../router/rpc-permissions.js';
 import {
-  isMisrouting,
-  isPassing,
+  overLimitError,
+  toResultMessage,
+  requireOperationBody,
+  parseWrite,
+  checkKey,
+} from '../router/convert.js';
+import {
+  isRoutingError,
+  isTransientError,
   type Dispatch,
   type ReadResult,
-  type Asked,
+  type RequestContext,
   type Destination,
   growsData,
 } from '../router/dispatch.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
-import { levelOf, type Level } from '../router/read-level.js';
+import { parseReadLevel, type Level } from '../router/read-level.js';
 import { fitted, replyBytesMaxOf } from './reply-size.js';
-import { positionsOf, tokenFor, within, type Positions } from '../router/session-token.js';
+import {
+  decodeToken,
+  buildReplyToken,
+  filterPositions,
+  type Positions,
+} from '../router/session-token.js';
 import { errorDetail, toKvError } from '../wire/status.js';
-import type { CallContext, CallTerms, UnaryDone, UnaryMethod } from '../router/unary.js';
+import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
 import { isWrite, bodyOf } from '../wire/operations.js';
 import type { WriteResults } from '../router/outcomes.js';
@@ -61,7 +72,7 @@ interface Placed<T> {
   slot: Slot;
 }
 
-export interface BatchServiceOptions extends CallTerms {
+export interface BatchServiceOptions extends RpcEnvironment {
   readonly dispatch: Dispatch;
 }
 
@@ -115,7 +126,7 @@ export class BatchService {
     if (operations.length === 0) {
       refuse(invalid('the batch is empty: give at least one operation'), undefined);
     } else if (operations.length > batchLengthMax) {
-      refuse(overLimit('number of operations', operations.length, batchLengthMax), undefined);
+      refuse(overLimitError('number of operations', operations.length, batchLengthMax), undefined);
     } else {
       new BatchRun(this.options.dispatch, this.options.limits, request, call, done).start(refuse);
     }
@@ -127,14 +138,14 @@ export class BatchService {
  * others: one that surely had none would make a promise for one that may have had (rule D04).
  */
 class ShareCall implements CallContext {
-  readonly room: ValueRoom;
+  readonly replyBudget: ReplyBudget;
   private readonly call: CallContext;
   private readonly onChange: (change: 1 | -1) => void;
   private may = false;
 
-  constructor(call: CallContext, room: ValueRoom, onChange: (change: 1 | -1) => void) {
+  constructor(call: CallContext, room: ReplyBudget, onChange: (change: 1 | -1) => void) {
     this.call = call;
-    this.room = room;
+    this.replyBudget = room;
     this.onChange = onChange;
   }
 
@@ -171,8 +182,8 @@ class BatchRun {
   private logTimeMs = 0;
   private sharesThatMayHaveApplied = 0;
   /** For the values that its shares read, and for those that its writes bring: these cannot be read again. */
-  private readonly room: ValueRoom;
-  private readonly writeRoom: ValueRoom;
+  private readonly room: ReplyBudget;
+  private readonly writeRoom: ReplyBudget;
   /** What the token of the batch as a whole names, and what the one of its reply will. */
   private positions: Positions = new Map();
   private readonly seen = new Map<Slot, SlotPosition>();
@@ -206,7 +217,7 @@ class BatchRun {
   start(refuse: UnaryDone): void {
     this.refuse = refuse;
     try {
-      this.positions = positionsOf(this.request.header, this.dispatch.clusterId);
+      this.positions = decodeToken(this.request.header, this.dispatch.clusterId);
     } catch (error) {
       refuse(toKvError(error), undefined);
       return;
@@ -232,19 +243,19 @@ class BatchRun {
     writes: Placed<Write>[],
     reads: Map<string, Placed<Read>[]>,
   ): void {
-    const body = bodyIn(message);
-    if (this.call.access !== undefined) checkOperation(this.call.access, body);
+    const body = requireOperationBody(message);
+    if (this.call.access !== undefined) authorizeOperation(this.call.access, body);
     const { key, header } = body.request;
     const home = slotOf(key);
-    const slot = this.dispatch.slotOf(key);
-    const own = positionsOf(header, this.dispatch.clusterId, home);
+    const slot = this.dispatch.findSlot(key);
+    const own = decodeToken(header, this.dispatch.clusterId, home);
     if (isWrite(body)) {
-      writes.push({ at, what: writeOf(body, this.limits), key, home, slot });
+      writes.push({ at, what: parseWrite(body, this.limits), key, home, slot });
       return;
     }
     checkKey(key, this.limits);
-    const positions = own.size > 0 ? own : within(this.positions, home);
-    const level = levelOf(body.request, positions);
+    const positions = own.size > 0 ? own : filterPositions(this.positions, home);
+    const level = parseReadLevel(body.request, positions);
     const bounded = level.kind === 'stale' || level.kind === 'atLeast';
     const name = bounded ? `${level.kind} ${level.maxStalenessMs}` : level.kind;
     const group = reads.get(name);
@@ -257,7 +268,7 @@ class BatchRun {
   private sharesOf<T>(placed: readonly Placed<T>[]): readonly (readonly Placed<T>[])[] {
     const shares = new Map<unknown, Placed<T>[]>();
     for (const each of placed) {
-      const owner = this.dispatch.ownerOf(each.slot);
+      const owner = this.dispatch.getOwnerIdentity(each.slot);
       const share = shares.get(owner);
       if (share === undefined) shares.set(owner, [each]);
       else share.push(each);
@@ -295,7 +306,7 @@ class BatchRun {
 
   private takeWritten(
     share: readonly Placed<Write>[],
-    { results, logTimeMs, positionsOf: positionsAt }: WriteResults,
+    { results, logTimeMs, getPositions: positionsAt }: WriteResults,
   ): void {
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
     const misrouted: Placed<Write>[] = [];
@@ -307,7 +318,7 @@ class BatchRun {
       else if (result.kind !== 'failed')
         this.set(
           at,
-          resultMessage(
+          toResultMessage(
             result,
             this.headerAt(at, () => positionsAt(key)),
           ),
@@ -322,7 +333,7 @@ class BatchRun {
    * the whole would have been refused.
    */
   private isSentOn<T>(placed: Placed<T>, error: KvError, misrouted: Placed<T>[]): boolean {
-    if (!isPassing(error)) return false;
+    if (!isTransientError(error)) return false;
     this.aim(placed, this.explained(error, placed).fields);
     misrouted.push(placed);
     return true;
@@ -349,14 +360,14 @@ class BatchRun {
   }
 
   private takeRead(share: readonly Placed<Read>[], result: ReadResult): void {
-    const { values, positionsAt, logTimeMs, refused } = result;
+    const { values, positionsAt, logTimeMs, keyErrors: refused } = result;
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
     const misrouted: Placed<Read>[] = [];
     for (const [n, placed] of share.entries()) {
       const error = refused.get(n);
       if (error === undefined) {
         const header = this.headerAt(placed.at, () => positionsAt(n));
-        this.set(placed.at, resultMessage({ kind: 'get', kv: values[n] }, header));
+        this.set(placed.at, toResultMessage({ kind: 'get', kv: values[n] }, header));
       } else if (!this.isSentOn(placed, error, misrouted)) this.fail(placed.at, error);
     }
     for (const each of bySlot(misrouted)) this.read(each);
@@ -369,15 +380,15 @@ class BatchRun {
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
     if (ofBatch) for (const position of positions) mergePosition(this.seen, position);
-    const token = tokenFor(header, this.dispatch.clusterId, () => positions);
+    const token = buildReplyToken(header, this.dispatch.clusterId, () => positions);
     return token.token === undefined ? undefined : token;
   }
 
   /** What all operations of a share have in common. */
   private asked(
     share: readonly Placed<unknown>[],
-    room: ValueRoom,
-  ): Asked & { readonly destination: Destination; readonly severalSlots: boolean } {
+    room: ReplyBudget,
+  ): RequestContext & { readonly destination: Destination; readonly spansSlots: boolean } {
     const [first] = share;
     const { header } = this.request;
     const call = new ShareCall(this.call, room, (change) => {
@@ -387,11 +398,11 @@ class BatchRun {
     const asked = askedBy(header, call);
     const wantPositions = asked.wantPositions || share.some(({ at }) => this.wantsToken(at));
     const destination = {
-      home: first?.home ?? (0 as Slot),
+      hashSlot: first?.home ?? (0 as Slot),
       slot: () => first?.slot ?? (0 as Slot),
     };
-    const severalSlots = share.some(({ slot }) => slot !== first?.slot);
-    return Object.assign(asked, { wantPositions, destination, severalSlots });
+    const spansSlots = share.some(({ slot }) => slot !== first?.slot);
+    return Object.assign(asked, { wantPositions, destination, spansSlots });
   }
 
   private wantsToken(at: number): boolean {
@@ -404,7 +415,7 @@ class BatchRun {
     error: KvError,
     again: (share: readonly Placed<T>[]) => void,
   ): void {
-    const parts = isMisrouting(error) ? bySlot(share) : [];
+    const parts = isRoutingError(error) ? bySlot(share) : [];
     if (parts.length > 1) for (const each of parts) again(each);
     else this.failShare(share, error);
   }
@@ -414,16 +425,17 @@ class BatchRun {
   }
 
   private explained(error: KvError, { home, slot }: Placed<unknown>): KvError {
-    return this.dispatch.explain(error, { home, slot: () => slot });
+    return this.dispatch.addOwnerHint(error, { hashSlot: home, slot: () => slot });
   }
 
   /** Where it goes next: by what was said of it, or by what is known by now. */
-  private aim(placed: Placed<unknown>, said: Parameters<Dispatch['hinted']>[1]): void {
-    placed.slot = this.dispatch.hinted(placed.home, said) ?? this.dispatch.slotOf(placed.key);
+  private aim(placed: Placed<unknown>, said: Parameters<Dispatch['findHintedSlot']>[1]): void {
+    placed.slot =
+      this.dispatch.findHintedSlot(placed.home, said) ?? this.dispatch.findSlot(placed.key);
   }
 
   private fail(at: number, error: KvError): void {
-    if (isPassing(error)) this.passing.push(error);
+    if (isTransientError(error)) this.passing.push(error);
     this.set(at, { error: errorDetail(error) });
   }
 
@@ -440,7 +452,7 @@ class BatchRun {
     const header: ReplyHeader = {
       mapVersion: this.dispatch.mapVersion(),
       logTimeMs: this.logTimeMs,
-      ...tokenFor(this.request.header, this.dispatch.clusterId, () => this.seen.values()),
+      ...buildReplyToken(this.request.header, this.dispatch.clusterId, () => this.seen.values()),
     };
     this.done({ header, results: this.results.filter((each) => each !== undefined) });
   }

@@ -10,26 +10,30 @@ import type { SlotPosition } from '../shard/slot-position.js';
 import { slotOf } from '../slots/slot.js';
 import {
   checkKey,
-  resultMessage,
-  sessionOf,
-  transactionKeys,
-  transactionOf,
-  writeOf,
+  toResultMessage,
+  parseSession,
+  listTransactionKeys,
+  parseTransaction,
+  parseWrite,
 } from '../router/convert.js';
-import { checkGet, checkOperation, checkTransaction } from '../router/rpc-permissions.js';
+import {
+  authorizeGet,
+  authorizeOperation,
+  authorizeTransaction,
+} from '../router/rpc-permissions.js';
 import type { Dispatch } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
-import { levelOf } from '../router/read-level.js';
+import { parseReadLevel } from '../router/read-level.js';
 import { fitted, replyBytesMaxOf } from './reply-size.js';
-import { positionsOf, tokenFor } from '../router/session-token.js';
+import { decodeToken, buildReplyToken } from '../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../router/unary.js';
 import type { WriteKind, WriteBody } from '../wire/operations.js';
 import { rpc } from '../wire/rpc.js';
 import { writeKinds } from '../wire/operations.js';
 import type { WriteOutcome } from '../router/outcomes.js';
 import { askedBy } from './request-header.js';
-import { refusalError } from '../router/rejections.js';
+import { toRejectionError } from '../router/rejections.js';
 
 /** Decoding fails on the client's bytes, not on ours: say so. */
 function decoded<T extends object>(
@@ -85,10 +89,10 @@ export class KvService {
   private get(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
     const request = decoded(rpc.get, bytes);
     checkKey(request.key, this.limits);
-    const mayRead = call.access === undefined || checkGet(call.access, request);
-    const destination = this.dispatch.destinationOf(request.key);
-    const positions = positionsOf(request.header, this.dispatch.clusterId, destination.home);
-    const level = levelOf(request, positions);
+    const mayRead = call.access === undefined || authorizeGet(call.access, request);
+    const destination = this.dispatch.findDestination(request.key);
+    const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
+    const level = parseReadLevel(request, positions);
     const { redirect, mapVersion, wantPositions } = askedBy(request.header, call);
     this.dispatch.read(
       {
@@ -104,9 +108,9 @@ export class KvService {
         withoutValue: request.withoutValue === true,
       },
       (error, result) => {
-        const failed = error ?? result?.refused.get(0);
+        const failed = error ?? result?.keyErrors.get(0);
         if (failed !== undefined || result === undefined) {
-          done(failed && this.dispatch.explain(failed, destination), undefined);
+          done(failed && this.dispatch.addOwnerHint(failed, destination), undefined);
           return;
         }
         const { values, logTimeMs, positionsAt } = result;
@@ -125,36 +129,36 @@ export class KvService {
   private single(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeCalls[kind];
     const encode: WriteCall['reply'] = (result, header) =>
-      reply.encode(resultMessage(expectKind(result, kind), header)[kind] ?? {});
+      reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {});
     return (bytes, call, done) => {
       const request = decoded(codecs, bytes);
       const body = { kind, request } as WriteBody;
-      const write = writeOf(body, this.limits);
-      if (call.access !== undefined) checkOperation(call.access, body);
+      const write = parseWrite(body, this.limits);
+      if (call.access !== undefined) authorizeOperation(call.access, body);
       this.write(call, { header: request.header, write, key: request.key, reply: encode }, done);
     };
   }
 
   private txn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
     const request = decoded(rpc.txn, bytes);
-    const operation = transactionOf(request, this.limits);
-    if (call.access !== undefined) checkTransaction(call.access, request);
-    const keys = transactionKeys(operation);
+    const operation = parseTransaction(request, this.limits);
+    if (call.access !== undefined) authorizeTransaction(call.access, request);
+    const keys = listTransactionKeys(operation);
     const [key] = keys;
     // Whether some of them are pinned is for the shard to say.
     if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
-      throw refusalError('tooManySlots');
+      throw toRejectionError('tooManySlots');
     const bytesMax = replyBytesMaxOf(request.header, this.limits);
-    call.room = { bytesMax, bytes: 0 };
+    call.replyBudget = { bytesMax, bytes: 0 };
     this.write(
       call,
       {
         header: request.header,
-        write: { operation, session: sessionOf(request.session) },
+        write: { operation, session: parseSession(request.session) },
         key,
         reply: (result, header) => {
           const { succeeded, results, revision } = expectKind(result, 'transaction');
-          const messages = results.map((each) => resultMessage(each, undefined));
+          const messages = results.map((each) => toResultMessage(each, undefined));
           const reply = { header, succeeded, results: messages, revision };
           const encoded = rpc.txn.reply.encode(reply);
           const bytes = encoded.length;
@@ -170,19 +174,19 @@ export class KvService {
   private write(call: CallContext, called: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply } = called;
     // Names no condition of a write, but it must be of this cluster.
-    positionsOf(header, this.dispatch.clusterId);
-    const destination = this.dispatch.destinationOf(key);
+    decodeToken(header, this.dispatch.clusterId);
+    const destination = this.dispatch.findDestination(key);
     const { redirect, mapVersion, wantPositions } = askedBy(header, call);
     this.dispatch.write(
       { call, redirect, mapVersion, wantPositions, destination, writes: [write] },
       (error, result) => {
         const first = result?.results[0];
         const failed = first?.kind === 'failed' ? first.error : error;
-        if (failed !== undefined) done(this.dispatch.explain(failed, destination), undefined);
+        if (failed !== undefined) done(this.dispatch.addOwnerHint(failed, destination), undefined);
         else if (result === undefined || first === undefined)
           done(toKvError(new Error('a command of one write has no result')), undefined);
         else {
-          const seen = (): readonly SlotPosition[] => result.positionsOf(key);
+          const seen = (): readonly SlotPosition[] => result.getPositions(key);
           done(undefined, reply(first, this.header(header, result.logTimeMs, seen)));
         }
       },
@@ -194,7 +198,7 @@ export class KvService {
     logTimeMs: number,
     seen: () => readonly SlotPosition[],
   ): ReplyHeader {
-    const { token } = tokenFor(asked, this.dispatch.clusterId, seen);
+    const { token } = buildReplyToken(asked, this.dispatch.clusterId, seen);
     const mapVersion = this.dispatch.mapVersion();
     return token === undefined ? { mapVersion, logTimeMs } : { mapVersion, logTimeMs, token };
   }

@@ -1,8 +1,8 @@
 /** How large the reply to a batch or a transaction may be, and what becomes of values that do not fit. */
 import type { OperationResultMessage, RequestHeader } from '../../proto/messages.js';
 import type { ApiLimits } from '../config/limits.js';
-import { leftOut } from '../router/outcomes.js';
-import type { ValueOwner } from '../shard/apply/command.js';
+import { valueOmittedError } from '../router/outcomes.js';
+import type { ValueOrigin } from '../shard/apply/command.js';
 import { errorDetail } from '../wire/status.js';
 import { resultOf, recordOf } from '../wire/operations.js';
 
@@ -41,13 +41,15 @@ export function fitted(
       const result = left[at] ?? {};
       const saved = valueBytesOf(result) - errorBytesMax;
       if (saved <= 0 || !isTurn(result)) continue;
-      left[at] = { error: errorDetail(leftOut(ownerOf(result), { size: bytes, limit: bytesMax })) };
+      left[at] = {
+        error: errorDetail(valueOmittedError(ownerOf(result), { size: bytes, limit: bytesMax })),
+      };
       excess -= saved;
     }
   return left;
 }
 
-function ownerOf({ get, put, delete: del }: OperationResultMessage): ValueOwner {
+function ownerOf({ get, put, delete: del }: OperationResultMessage): ValueOrigin {
   if (get) return 'read';
   return (put ?? del)?.applied === true ? 'applied' : 'notApplied';
 }

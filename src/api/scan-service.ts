@@ -9,12 +9,12 @@ import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { slot, slotCount, type Slot } from '../slots/slot.js';
 import { checkKey } from '../router/convert.js';
-import type { Deadlines, Expiring } from '../router/deadlines.js';
+import type { Deadlines, DeadlineWaiter } from '../router/deadlines.js';
 import type { Dispatch, ScanPage, ScanPageRequest } from '../router/dispatch.js';
 import type { ReplySink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
-import { levelOf } from '../router/read-level.js';
-import { positionsOf, tokenFor, within } from '../router/session-token.js';
+import { parseReadLevel } from '../router/read-level.js';
+import { decodeToken, buildReplyToken, filterPositions } from '../router/session-token.js';
 import { toKvError } from '../wire/status.js';
 import { deadlineError } from './endpoints/unary-call.js';
 import type { CallContext, UnaryMethod } from '../router/unary.js';
@@ -59,7 +59,7 @@ export class ScanService {
   private replyOf(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
     const { kvs, cursor, done, positions, logTimeMs, leftOut = 0 } = page;
     const { dispatch } = this.options;
-    const token = tokenFor(asked, dispatch.clusterId, () => positions);
+    const token = buildReplyToken(asked, dispatch.clusterId, () => positions);
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs, ...token };
     const next = cursor.byteLength === 0 ? {} : { nextSlot: this.slotBehind(cursor) };
     return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
@@ -67,7 +67,7 @@ export class ScanService {
 
   /** Whom to ask next: a pin's shard, if the keys that follow are pinned. */
   private slotBehind(cursor: Uint8Array): Slot {
-    return this.options.dispatch.slotBehind({ cursor, slot: undefined, afterKey: undefined });
+    return this.options.dispatch.findScanSlot({ cursor, slot: undefined, afterKey: undefined });
   }
 
   /** Sends pages until the keys, the limit or the client's patience end. Rejects with KvError. */
@@ -104,7 +104,7 @@ export class ScanService {
         ? pageBytesDefault
         : request.pageBytes;
     const slot = slotOfRequest(request.slot);
-    const positions = positionsOf(request.header, this.options.dispatch.clusterId);
+    const positions = decodeToken(request.header, this.options.dispatch.clusterId);
     return {
       prefix: request.prefix ?? new Uint8Array(),
       slot,
@@ -113,7 +113,10 @@ export class ScanService {
       bytesMax: Math.min(pageBytes, pageBytesMax),
       keysOnly: request.keysOnly ?? false,
       collections: request.collections ?? false,
-      level: levelOf(request, slot === undefined ? positions : within(positions, slot)),
+      level: parseReadLevel(
+        request,
+        slot === undefined ? positions : filterPositions(positions, slot),
+      ),
     };
   }
 
@@ -121,11 +124,11 @@ export class ScanService {
     const { clock, limits, deadlines } = this.options;
     return new Promise((resolve, reject) => {
       const call = new PageCall(clock.monotonicMs() + limits.timeoutMsDefault, reject);
-      deadlines.enter(call);
+      deadlines.add(call);
       this.page(page, request, call, (error, result) => {
         if (call.ended) return;
         call.ended = true;
-        deadlines.leave(call);
+        deadlines.remove(call);
         if (result === undefined) reject(error ?? invalid('no page'));
         else resolve(result);
       });
@@ -162,7 +165,7 @@ function slotOfRequest(value: number | null | undefined): Slot | undefined {
 }
 
 /** The wait for one page, with a deadline of its own. */
-class PageCall implements CallContext, Expiring {
+class PageCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   mayHaveApplied = false;
   ended = false;

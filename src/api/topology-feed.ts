@@ -14,7 +14,7 @@ import { digestTopology, applyPatch } from '../meta/topology-patch.js';
 import { findNode, parseTopology, type Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import { clusterHeader, identityOf } from '../router/cluster-guard.js';
+import { clusterHeader, formatClusterIdentity } from '../router/cluster-guard.js';
 import type { NodeLink } from '../router/node-link.js';
 
 /** Between two looks at whether a node is to be watched. */
@@ -41,7 +41,7 @@ export interface TopologyFeedOptions {
   /** Client addresses of the other first nodes: the ones to ask while no topology is known. */
   readonly firstAddresses: readonly string[];
   readonly view: ClusterView;
-  readonly link: Pick<NodeLink, 'topology'>;
+  readonly link: Pick<NodeLink, 'getTopology'>;
   /** True if this node has a replica of the metadata group, and need not watch another node. */
   readonly isInformed: () => boolean;
   readonly onTopology: (topology: Topology) => void;
@@ -129,7 +129,7 @@ export class TopologyFeed {
         withDocument: true,
         withChanges: true,
       },
-      headers: { [clusterHeader]: identityOf(view.topology) },
+      headers: { [clusterHeader]: formatClusterIdentity(view.topology) },
       after: (ms, fire) => clock.after(ms, fire),
       holdsProcess: true,
       onEvent: (event) => {
@@ -221,7 +221,7 @@ export class TopologyFeed {
     const before = known.version;
     for (const address of this.others()) {
       try {
-        const topology = await link.topology(address, before, this.digestToName(known));
+        const topology = await link.getTopology(address, before, this.digestToName(known));
         const { version, patches = [] } = topology;
         if (version > view.version)
           this.take(this.read(known, patches.length > 0 ? { patches } : { topology }));

@@ -1,10 +1,10 @@
 /** Keys and values of a backup in the form of a dump, which `quorate kv load` reads. */
 import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../slots/slot.js';
-import { birthOf, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
-import { sizeInHead } from '../shard/values/collections.js';
+import { getCollectionId, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
+import { readElementCount } from '../shard/values/collections.js';
 import type { CollectionType } from '../shard/values/collection-type.js';
-import { birthBytes, decodeElement } from '../shard/values/element-codec.js';
+import { collectionIdBytes, decodeElement } from '../shard/values/element-codec.js';
 import { PackedReader } from '../shard/values/packed.js';
 import { Unhealthy } from '../command-errors.js';
 import { encodeWords, type Item } from './dump-item.js';
@@ -14,7 +14,7 @@ import { PackReader } from './packs.js';
 import { recordsIn, type SavedRecord } from './records.js';
 
 /** An element's key has the hash of its name between birth and name. */
-const nameAt = birthBytes + 4;
+const nameAt = collectionIdBytes + 4;
 /** Elements of one line, unless a single one is larger. */
 const lineBytes = 512 * 1024;
 /** `kv load` writes a line in one transaction, whose number of operations is limited. */
@@ -81,9 +81,9 @@ class SlotItems {
       return;
     }
     const parts = new Parts({ key: Buffer.from(key), type, expiresAtMs });
-    const birth = birthOf(value);
+    const birth = getCollectionId(value);
     if (birth !== undefined) {
-      this.open.set(nameOfBirth(birth), { parts, left: sizeInHead(bytes) });
+      this.open.set(nameOfBirth(birth), { parts, left: readElementCount(bytes) });
       return;
     }
     for (const reader = new PackedReader(bytes); !reader.isDone;) {
@@ -152,10 +152,10 @@ const wordsOf: Readonly<
 
 function packedElement(type: CollectionType, reader: PackedReader): readonly Buffer[] {
   if (type === 'zset') {
-    const score = scoreText(reader.score());
-    return [reader.element(), score];
+    const score = scoreText(reader.readScore());
+    return [reader.readElement(), score];
   }
-  return type === 'hash' ? [reader.element(), reader.element()] : [reader.element()];
+  return type === 'hash' ? [reader.readElement(), reader.readElement()] : [reader.readElement()];
 }
 
 function scoreText(score: number): Buffer {
@@ -163,5 +163,5 @@ function scoreText(score: number): Buffer {
 }
 
 function nameOfBirth(key: Uint8Array): string {
-  return Buffer.from(key.subarray(0, birthBytes)).toString('latin1');
+  return Buffer.from(key.subarray(0, collectionIdBytes)).toString('latin1');
 }

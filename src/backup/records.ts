@@ -1,10 +1,10 @@
 /** The records of a slot as a backup has them: whole ones, one after the other. */
 import { KeyKind } from '../../storage/index.js';
 import { ByteReader } from '../bytes.js';
-import { addSum, recordSum } from '../shard/apply/content-checksum.js';
-import { decodeRecord, type MovedRecord } from '../shard/migration/migration-step.js';
+import { addChecksum, computeRecordChecksum } from '../shard/apply/content-checksum.js';
+import { decodeRecord, type MigrationRecord } from '../shard/migration/migration-step.js';
 
-export type SavedRecord = MovedRecord & { readonly stored: Uint8Array };
+export type SavedRecord = MigrationRecord & { readonly stored: Uint8Array };
 
 /** Reads whole records, which alias `piece`. Throws RangeError for other bytes. */
 export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
@@ -26,7 +26,7 @@ export interface Content {
 export const noContent: Content = { keys: 0, bytes: 0, sum: 0 };
 
 export function addContent(a: Content, b: Content): Content {
-  return { keys: a.keys + b.keys, bytes: a.bytes + b.bytes, sum: addSum(a.sum, b.sum) };
+  return { keys: a.keys + b.keys, bytes: a.bytes + b.bytes, sum: addChecksum(a.sum, b.sum) };
 }
 
 export function contentOf(piece: Uint8Array): Content {
@@ -34,7 +34,7 @@ export function contentOf(piece: Uint8Array): Content {
   for (const { kind, key, stored } of recordsIn(piece)) {
     if (kind === KeyKind.value) keys++;
     bytes += key.byteLength + stored.byteLength;
-    sum = addSum(sum, recordSum(kind, key, stored));
+    sum = addChecksum(sum, computeRecordChecksum(kind, key, stored));
   }
   return { keys, bytes, sum };
 }

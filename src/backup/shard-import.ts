@@ -2,13 +2,13 @@
 import { ByteReader, ByteWriter, KiB } from '../bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import {
-  bytesOfParts,
+  countPartBytes,
   encodeStep,
-  noTerms,
+  emptyStepArgs,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
-  type SlotTerms,
+  type SlotStepArgs,
 } from '../shard/migration/migration-step.js';
 import { decodeSlotState, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Slot } from '../slots/slot.js';
@@ -78,7 +78,7 @@ export class ShardImport {
         { ...home, copied, sent: cursor.byteLength === 0 ? 0 : new ByteReader(cursor).u64() },
       ];
     }
-    if (state !== undefined && state.ended >= migration) return [];
+    if (state !== undefined && state.lastEndedMigration >= migration) return [];
     throw new UsageError(
       `slot ${home.slot} has data that is not from a backup: restore into new nodes, with empty data directories and ` +
         'this version of the program',
@@ -90,7 +90,7 @@ export class ShardImport {
     for (const home of homes) {
       for await (const part of this.partsOf(home, reader)) {
         parts.push(part);
-        bytes += bytesOfParts([part]);
+        bytes += countPartBytes([part]);
         if (bytes < chunkBytes) continue;
         await this.step([], [{ kind: 'chunk', id: migration, peer, parts }]);
         [parts, bytes] = [[], 0];
@@ -104,7 +104,7 @@ export class ShardImport {
     const ready = await this.step(homes, [chunk, stepOf('seal', ends)]);
     for (const [n, home] of homes.entries()) this.compare(home, ready[n]);
     const active = await this.step(homes, [stepOf('activate', ends)]);
-    const late = homes.find((_, n) => (active[n]?.ended ?? 0) < migration);
+    const late = homes.find((_, n) => (active[n]?.lastEndedMigration ?? 0) < migration);
     if (late !== undefined)
       throw new Unhealthy(`slot ${late.slot} does not serve yet: repeat the same command`);
   }
@@ -141,12 +141,12 @@ export class ShardImport {
   }
 
   private compare({ slot, content }: SavedHome, state: SlotState | undefined): void {
-    if (state === undefined || state.ended >= migration) return;
+    if (state === undefined || state.lastEndedMigration >= migration) return;
     if (state.ownership !== SlotOwnership.ready)
       throw new Unhealthy(
         `slot ${slot} is not complete, perhaps because another restore is running: repeat the same command when it has ended`,
       );
-    if (state.keys === content.keys && state.sum === content.sum) return;
+    if (state.keys === content.keys && state.checksum === content.sum) return;
     const { id } = this.options.manifest;
     throw new Unhealthy(
       `slot ${slot} has ${state.keys} keys, which differ from the ${content.keys} of backup ${id}, and does not serve: ` +
@@ -193,11 +193,11 @@ function* batchesOf(homes: readonly SavedHome[]): Generator<readonly SavedHome[]
   if (batch.length > 0) yield batch;
 }
 
-function termsOf({ slot, change, logTimeMs }: SavedHome): SlotTerms {
-  return { ...noTerms, slot, epoch: 1, change, logTimeMs };
+function termsOf({ slot, change, logTimeMs }: SavedHome): SlotStepArgs {
+  return { ...emptyStepArgs, slot, epoch: 1, change, logTimeMs };
 }
 
-function stepOf(kind: SlotStepKind, slots: readonly SlotTerms[]): MigrationStep {
+function stepOf(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
   return { kind, id: migration, peer, slots };
 }
 

@@ -143,7 +143,7 @@ export class RemoteReplicas {
     this.nodes = [...known, ...now.filter((node) => !known.includes(node))];
   }
 
-  learn(leader: number): void {
+  learnLeader(leader: number): void {
     const found = this.nodes.find((node) => node === leader);
     if (found !== undefined) this.nodes = [found, ...this.nodes.filter((node) => node !== leader)];
   }

@@ -31,7 +31,7 @@ import type { Slot } from '../slots/slot.js';
 import type { CommandResult } from '../shard/apply/command.js';
 import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
-import { goneTo, isServing, type SlotState } from '../shard/migration/slot-state.js';
+import { findNewOwner, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { SlotOwner } from './cluster-view.js';
 import { listShardsMovingWithinHost } from './instance-spreading.js';
 import { isMembershipReconciled, nextMembershipStep } from './membership-keeper.js';
@@ -64,7 +64,7 @@ export type LocalReplica = Pick<
   | 'status'
   | 'transferLeadership'
   | 'learnGeneration'
-  | 'rouse'
+  | 'wakeUp'
   | 'changeMembership'
 >;
 
@@ -342,7 +342,7 @@ export class LocalShards {
       const { id, replica, leaderNode } = group;
       const isUnwanted = isOrphaned(topology, id, replica);
       // A replica that was removed while it was away and quiet would never hear of it from a leader.
-      if (isUnwanted) group.rouse();
+      if (isUnwanted) group.wakeUp();
       const isAlone = isUnwanted && leaderNode === undefined;
       if (isAlone) this.orphanedRounds.set(replica, (this.orphanedRounds.get(replica) ?? 0) + 1);
       else this.orphanedRounds.delete(replica);
@@ -430,7 +430,7 @@ export class LocalShards {
 export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner | undefined {
   const { epoch } = state;
   if (isServing(state)) return { shard, epoch };
-  const target = goneTo(state);
+  const target = findNewOwner(state);
   return target === undefined ? undefined : { shard: target, epoch };
 }
 

@@ -13,6 +13,6 @@ export function sampleGroupMetrics(group: HostedGroup): ShardSample {
     appliedIndex,
     lastIndex,
     logLag: role === 'leader' ? lastIndex - Math.min(lastIndex, ...matches) : undefined,
-    stats: group.figures(),
+    stats: group.getStats(),
   };
 }

@@ -16,7 +16,7 @@ import type { ProposeOutcome } from './group.js';
 import type { StateHashes } from './state-hashes.js';
 
 /** The log position at a durable mark, to find where the kept part of the log begins. */
-interface Milestone {
+interface Checkpoint {
   readonly index: LogIndex;
   /** Bytes applied up to it, since the node started. */
   readonly bytes: number;
@@ -33,10 +33,10 @@ export class Applier<R> {
   appliedEntries = 0;
   private running: Promise<void> | undefined;
   private appliedBytes = 0;
-  private markedBytes = 0;
+  private checkpointBytes = 0;
   /** The applied index that was last made durable; 0 before the first mark. */
-  markedIndex: LogIndex = 0;
-  private readonly milestones: Milestone[] = [];
+  checkpointIndex: LogIndex = 0;
+  private readonly checkpoints: Checkpoint[] = [];
   private indexWaiters: IndexWaiter[] = [];
   private readonly driver: GroupContext<R>;
   private readonly hashes: StateHashes<R>;
@@ -51,14 +51,14 @@ export class Applier<R> {
   apply(entries: readonly Entry[]): void {
     if (entries.length === 0) return;
     // The durable mark of the batch before may still be under way.
-    const run =
+    const applyBatch =
       this.running === undefined
-        ? this.runAll(entries)
-        : this.running.then(() => this.runAll(entries));
-    this.running = run;
-    this.driver.background(
-      run.then(() => {
-        if (this.running === run) this.running = undefined;
+        ? this.applyAll(entries)
+        : this.running.then(() => this.applyAll(entries));
+    this.running = applyBatch;
+    this.driver.runInBackground(
+      applyBatch.then(() => {
+        if (this.running === applyBatch) this.running = undefined;
       }),
     );
   }
@@ -69,10 +69,10 @@ export class Applier<R> {
 
   /** For a membership entry: `done` when the entry at its place is applied. */
   waitForIndex(
-    place: { readonly term: Term; readonly index: LogIndex },
+    position: { readonly term: Term; readonly index: LogIndex },
     done: IndexWaiter['done'],
   ): void {
-    this.indexWaiters.push({ ...place, done });
+    this.indexWaiters.push({ ...position, done });
   }
 
   /** Calls back when the engine has all up to this index, between two batches. */
@@ -83,39 +83,39 @@ export class Applier<R> {
 
   reset({ index }: SnapshotMeta): void {
     this.appliedIndex = index;
-    this.markedIndex = index;
-    this.milestones.length = 0;
-    this.loseWaiters('snapshotInstalled');
+    this.checkpointIndex = index;
+    this.checkpoints.length = 0;
+    this.abandonWaiters('snapshotInstalled');
   }
 
   /** What they wait for may still be applied elsewhere. */
-  loseWaiters(reason: 'snapshotInstalled' | 'closed'): void {
+  abandonWaiters(reason: 'snapshotInstalled' | 'closed'): void {
     for (const { done } of this.indexWaiters.splice(0)) done({ kind: 'unknown', reason });
   }
 
   /** A batch ends with a command that asks for a hash: the engine then holds just what is to be hashed. */
-  private async runAll(entries: readonly Entry[]): Promise<void> {
+  private async applyAll(entries: readonly Entry[]): Promise<void> {
     let from = 0;
     for (let at = 0; at < entries.length; at++) {
       const entry = entries[at];
-      if (entry?.kind !== EntryKind.command || !this.driver.machine.asksForHash(entry.data))
+      if (entry?.kind !== EntryKind.command || !this.driver.machine.isHashRequest(entry.data))
         continue;
-      await this.run(entries.slice(from, at + 1), true);
+      await this.applyBatch(entries.slice(from, at + 1), true);
       from = at + 1;
     }
-    await this.run(from === 0 ? entries : entries.slice(from), false);
+    await this.applyBatch(from === 0 ? entries : entries.slice(from), false);
   }
 
-  private async run(entries: readonly Entry[], hashed: boolean): Promise<void> {
+  private async applyBatch(entries: readonly Entry[], endsWithHash: boolean): Promise<void> {
     const { machine, dependencies, prefix } = this.driver;
     const { engine } = dependencies;
     const last = entries[entries.length - 1];
     if (last === undefined) return;
-    if (dependencies.throttle.isSlowing('apply')) await this.waitForCompaction(entries);
+    if (dependencies.throttle.isThrottling('apply')) await this.waitForCompaction(entries);
     const commands = entries.filter((entry) => entry.kind === EntryKind.command);
     const batch = engine.batch();
-    const { results, clears } = await machine.apply(commands, batch, this.nextTurn, (entry) =>
-      this.driver.roomOf(entry),
+    const { results, clears } = await machine.apply(commands, batch, this.nextTick, (entry) =>
+      this.driver.getResultBudget(entry),
     );
     if (results.length !== commands.length) {
       throw new Error(
@@ -125,17 +125,17 @@ export class Applier<R> {
     putAppliedMarker(batch, prefix, last);
     // Nothing can have changed meanwhile: the next batch waits for this one, and so does an install.
     await engine.write(batch, { sync: false });
-    machine.written();
+    machine.onWritten();
     for (const range of clears) await engine.clear(range);
     // Before anybody hears that the index is applied, and would find no hash of it.
-    if (hashed) this.hashes.take(last.index);
-    this.count(entries, last.index);
-    this.finishPlaces(last.index);
+    if (endsWithHash) this.hashes.startHash(last.index);
+    this.advanceApplied(entries, last.index);
+    this.resolveIndexWaiters(last.index);
     this.driver.onApplied(entries, results);
-    await this.maybeMark(last);
+    await this.maybeCheckpoint(last);
   }
 
-  private readonly nextTurn = async (): Promise<void> => {
+  private readonly nextTick = async (): Promise<void> => {
     const { clock } = this.driver.dependencies;
     await new Promise<void>((resolve) => {
       clock.atEndOfTick(resolve);
@@ -157,13 +157,13 @@ export class Applier<R> {
     this.driver.node.reportApplyProgress();
   }
 
-  private count(entries: readonly Entry[], lastIndex: LogIndex): void {
+  private advanceApplied(entries: readonly Entry[], lastIndex: LogIndex): void {
     this.appliedIndex = lastIndex;
     this.appliedEntries += entries.length;
     for (const entry of entries) this.appliedBytes += entry.data.length + 64;
   }
 
-  private finishPlaces(applied: LogIndex): void {
+  private resolveIndexWaiters(applied: LogIndex): void {
     if (this.indexWaiters.length === 0) return;
     const due = this.indexWaiters.filter(({ index }) => index <= applied);
     this.indexWaiters = this.indexWaiters.filter(({ index }) => index > applied);
@@ -178,17 +178,17 @@ export class Applier<R> {
    * A small synced batch makes durable everything written before it (rule D14). It syncs on the
    * loop, so it comes every few MB and not more often.
    */
-  private async maybeMark(last: Entry): Promise<void> {
+  private async maybeCheckpoint(last: Entry): Promise<void> {
     const { dependencies, prefix } = this.driver;
     const { durableMarkBytes } = dependencies.limits;
-    if (this.appliedBytes - this.markedBytes < durableMarkBytes) return;
-    this.markedBytes = this.appliedBytes;
+    if (this.appliedBytes - this.checkpointBytes < durableMarkBytes) return;
+    this.checkpointBytes = this.appliedBytes;
     const mark = dependencies.engine.batch();
     putAppliedMarker(mark, prefix, last);
     await dependencies.engine.write(mark, { sync: true });
     // An entry applied meanwhile? No: the next batch waits for this one.
-    this.milestones.push({ index: last.index, bytes: this.appliedBytes });
-    this.markedIndex = last.index;
+    this.checkpoints.push({ index: last.index, bytes: this.appliedBytes });
+    this.checkpointIndex = last.index;
     this.compactLog();
   }
 
@@ -197,15 +197,15 @@ export class Applier<R> {
     const { dependencies, id, node, catchUps } = this.driver;
     const bytesLimit = this.appliedBytes - dependencies.limits.logKeptBytes;
     const indexLimit = catchUps.compactionLimit;
-    const kept = this.milestones.findIndex(
+    const kept = this.checkpoints.findIndex(
       ({ bytes, index }) => bytes > bytesLimit || index > indexLimit,
     );
-    const keepFrom = this.milestones.splice(0, kept < 0 ? Infinity : kept).at(-1);
+    const keepFrom = this.checkpoints.splice(0, kept < 0 ? Infinity : kept).at(-1);
     if (keepFrom === undefined || keepFrom.index + 1 <= node.firstIndex) return;
     dependencies.log.compact({
       group: id,
       firstIndex: keepFrom.index + 1,
-      appliedDurable: this.markedIndex,
+      appliedDurable: this.checkpointIndex,
     });
     node.compacted(keepFrom.index + 1);
   }

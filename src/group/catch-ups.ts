@@ -25,8 +25,8 @@ export interface CatchUpStatus {
 
 /** How the sender of a snapshot reports on it. */
 export interface SnapshotProgress {
-  sent(bytes: number): void;
-  ended(verdict: { readonly ok: boolean; readonly reason: string }): void;
+  onSent(bytes: number): void;
+  onEnded(verdict: { readonly ok: boolean; readonly reason: string }): void;
 }
 
 interface CatchUp {
@@ -47,7 +47,7 @@ interface LeadingGroup {
   };
 }
 
-export class CatchUps {
+export class CatchUpTracker {
   private readonly followers = new Map<ReplicaId, CatchUp>();
   private readonly group: LeadingGroup;
 
@@ -82,12 +82,12 @@ export class CatchUps {
     };
     this.followers.set(to, catchUp);
     return {
-      sent: (bytes) => {
+      onSent: (bytes) => {
         if (catchUp.phase.kind !== 'snapshot') return;
         catchUp.phase = { kind: 'snapshot', sentBytes: catchUp.phase.sentBytes + bytes };
         catchUp.progressMs = clock.monotonicMs();
       },
-      ended: ({ ok, reason }) => {
+      onEnded: ({ ok, reason }) => {
         if (catchUp.phase.kind !== 'snapshot') return;
         catchUp.phase = ok
           ? { kind: 'log', entriesBehind: this.group.node.lastIndex - catchUp.index }
@@ -101,7 +101,7 @@ export class CatchUps {
    * Called with each tick. A follower has caught up when its log reaches `recentIndex`, which must lie well within the
    * log that is always kept, so that it does not fall out again at once.
    */
-  review(recentIndex: LogIndex): void {
+  updateProgress(recentIndex: LogIndex): void {
     const { progress, lastIndex } = this.group.node.status();
     const nowMs = this.group.dependencies.clock.monotonicMs();
     for (const [replica, catchUp] of this.followers) {

@@ -30,18 +30,18 @@ import {
 import { keepable } from '../bytes.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
-import { CatchUps } from './catch-ups.js';
+import { CatchUpTracker } from './catch-ups.js';
 import type { DriverDependencies, GroupContext } from './group-context.js';
-import type { Group, GroupFigures, HashAt, ProposeOutcome, ReplicaHash } from './group.js';
-import { Hold } from './write-barrier.js';
-import { Pace } from './group-ticker.js';
-import { Places } from './replica-nodes.js';
-import { Proposals, reasonOf } from './proposals.js';
+import type { Group, GroupStats, HashAt, ProposeOutcome, ReplicaHash } from './group.js';
+import { WriteBarrier } from './write-barrier.js';
+import { GroupTicker } from './group-ticker.js';
+import { ReplicaNodes } from './replica-nodes.js';
+import { Proposals, getRejectionReason } from './proposals.js';
 import { Reads, type ReadDone } from './reads.js';
 import { DiskOutdated } from './recover.js';
 import { Snapshots } from './snapshots.js';
 import { StateHashes } from './state-hashes.js';
-import type { ResultRoom, StateMachine } from './state-machine.js';
+import type { ResultBudget, StateMachine } from './state-machine.js';
 import { ProposalThrottle } from './write-throttle.js';
 
 export interface DriverOptions<R> {
@@ -52,7 +52,7 @@ export interface DriverOptions<R> {
   readonly raft: RaftOptions;
   readonly state: RestoredState;
   /** It is the one of the group's first members that is to lead first, so that no member waits for a timeout. */
-  readonly campaignsAtBirth: boolean;
+  readonly campaignsAtBootstrap: boolean;
   readonly dependencies: DriverDependencies;
 }
 
@@ -68,17 +68,17 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private readonly proposals = new Proposals<R>();
   private readonly reads: Reads;
   private readonly applier: Applier<R>;
-  private readonly pace: Pace;
+  private readonly ticker: GroupTicker;
   private readonly snapshots: Snapshots<R>;
   private readonly hashes: StateHashes<R>;
-  readonly places: Places;
-  readonly catchUps: CatchUps = new CatchUps(this);
+  readonly replicaNodes: ReplicaNodes;
+  readonly catchUps: CatchUpTracker = new CatchUpTracker(this);
   private readonly throttle: ProposalThrottle;
   private leading = false;
-  private held: Hold | undefined;
+  private barrier: WriteBarrier | undefined;
   closed = false;
   private outdatedBy: Generation = 0;
-  private readonly lastOfTurn: (() => void)[] = [];
+  private readonly endOfTickCallbacks: (() => void)[] = [];
   private readonly counts = {
     proposals: 0,
     proposalsRefused: 0,
@@ -94,20 +94,20 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.raft = options.raft;
     this.dependencies = dependencies;
     this.node = new RawNode(options.raft, options.state);
-    this.pace = new Pace({ ...options, node: this.node });
-    this.places = new Places(this.node);
+    this.ticker = new GroupTicker({ ...options, node: this.node });
+    this.replicaNodes = new ReplicaNodes(this.node);
     this.throttle = new ProposalThrottle(dependencies, options.raft.uncommittedBytesMax);
     this.snapshots = new Snapshots(this);
     this.hashes = new StateHashes(this);
     this.applier = new Applier(this, options.state.appliedIndex, this.hashes);
     this.reads = new Reads({
       node: this.node,
-      contextPrefix: dependencies.readContexts,
+      contextPrefix: dependencies.readContextPrefix,
       queueLengthMax: dependencies.limits.readsMax,
-      patienceTicks: options.raft.electionTicks * 4,
-      now: () => ({ tick: this.pace.ticks, monotonicMs: dependencies.clock.monotonicMs() }),
+      retryTicks: options.raft.electionTicks * 4,
+      now: () => ({ tick: this.ticker.ticks, monotonicMs: dependencies.clock.monotonicMs() }),
       accountTime: () => {
-        this.pace.account();
+        this.ticker.accountElapsedTime();
       },
       onFresh: (sinceMs) => {
         this.caughtUpAtMs = Math.max(this.caughtUpAtMs, sinceMs);
@@ -131,7 +131,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   get leaderNode(): NodeId | undefined {
     const { leader } = this.node;
-    return leader === noReplica ? undefined : this.places.of(leader);
+    return leader === noReplica ? undefined : this.replicaNodes.findNode(leader);
   }
 
   get appliedIndex(): LogIndex {
@@ -149,62 +149,65 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   propose(
     payload: Uint8Array,
     done: (outcome: ProposeOutcome<R>) => void,
-    room?: ResultRoom,
+    reserveResult?: ResultBudget,
   ): void {
-    const refuse = (reason: Extract<ProposeOutcome<R>, { kind: 'notApplied' }>['reason']): void => {
+    const reject = (reason: Extract<ProposeOutcome<R>, { kind: 'notApplied' }>['reason']): void => {
       this.counts.proposalsRefused++;
       queueMicrotask(() => {
         done({ kind: 'notApplied', reason });
       });
     };
     // The throttle's queue has the older commands, and hands them on to the hold of a backup.
-    const pause = this.throttle.hold ?? this.held;
+    const pause = this.throttle.barrier ?? this.barrier;
     if (this.closed) {
-      refuse('closed');
-    } else if (this.commandsWaiting >= this.dependencies.limits.proposalsMax) {
-      refuse('overloaded');
+      reject('closed');
+    } else if (this.pendingCommandCount >= this.dependencies.limits.proposalsMax) {
+      reject('overloaded');
     } else if (pause !== undefined) {
       const propose = (): void => {
-        this.propose(payload, done, room);
+        this.propose(payload, done, reserveResult);
       };
-      if (!pause.defer(propose, payload.length)) refuse('overloaded');
+      if (!pause.defer(propose, payload.length)) reject('overloaded');
     } else {
       // The core keeps 16 MiB of entries, counted by their own size.
       const verdict = this.node.propose(keepable(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
-        this.proposals.add(verdict, done, room);
+        this.proposals.add(verdict, done, reserveResult);
         this.throttle.charge(payload.length);
         this.dependencies.wake();
       } else {
-        refuse(reasonOf(verdict));
+        reject(getRejectionReason(verdict));
       }
     }
   }
 
-  hold(): Hold | undefined {
-    if (this.closed || !this.leading || !this.isLeader || this.held !== undefined) return undefined;
-    const hold = new Hold(this.raft.uncommittedBytesMax, () => {
-      this.held = undefined;
+  openWriteBarrier(): WriteBarrier | undefined {
+    if (this.closed || !this.leading || !this.isLeader || this.barrier !== undefined)
+      return undefined;
+    const hold = new WriteBarrier(this.raft.uncommittedBytesMax, () => {
+      this.barrier = undefined;
     });
-    this.held = hold;
+    this.barrier = hold;
     this.applier.whenApplied(this.node.lastIndex, () => {
-      hold.allApplied();
+      hold.markApplied();
     });
     return hold;
   }
 
-  private get commandsWaiting(): number {
-    return this.proposals.length + (this.held?.length ?? 0) + (this.throttle.hold?.length ?? 0);
+  private get pendingCommandCount(): number {
+    return (
+      this.proposals.length + (this.barrier?.length ?? 0) + (this.throttle.barrier?.length ?? 0)
+    );
   }
 
-  atEndOfTurn(run: () => void): void {
+  atEndOfTick(run: () => void): void {
     if (this.closed) {
       // The driver no longer runs: it refuses proposals.
       queueMicrotask(run);
       return;
     }
-    this.lastOfTurn.push(run);
+    this.endOfTickCallbacks.push(run);
     this.dependencies.wake();
   }
 
@@ -230,14 +233,14 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.dependencies.wake();
       return;
     }
-    const reason = verdict === undefined ? 'closed' : reasonOf(verdict);
+    const reason = verdict === undefined ? 'closed' : getRejectionReason(verdict);
     queueMicrotask(() => {
       done({ kind: 'notApplied', reason });
     });
   }
 
   transferLeadership(to: ReplicaId): boolean {
-    const accepted = this.held === undefined && this.node.transferLeadership(to);
+    const accepted = this.barrier === undefined && this.node.transferLeadership(to);
     this.dependencies.wake();
     return accepted;
   }
@@ -245,11 +248,11 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   learnGeneration(generation: Generation): void {
     if (generation <= this.node.generation) return;
     this.node.learnGeneration(generation);
-    this.noticeGeneration();
+    this.checkGeneration();
     this.dependencies.wake();
   }
 
-  rouse(): void {
+  wakeUp(): void {
     this.node.wake();
     this.dependencies.wake();
   }
@@ -260,18 +263,18 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   /** Nodes of all members. */
   memberNodes(): readonly NodeId[] {
-    return this.places.nodes();
+    return this.replicaNodes.nodes();
   }
 
-  figures(): GroupFigures {
+  getStats(): GroupStats {
     return {
       ...this.counts,
       ...this.snapshots.counts,
-      proposalsWaiting: this.commandsWaiting,
+      proposalsWaiting: this.pendingCommandCount,
       proposalsApplied: this.proposals.outcomes.applied,
       proposalsOverwritten: this.proposals.outcomes.overwritten,
       proposalsUnknown: this.proposals.outcomes.unknown,
-      reads: this.reads.taken,
+      reads: this.reads.acceptedCount,
       readsWaiting: this.reads.length,
       readRounds: this.reads.rounds,
       appliedEntries: this.applier.appliedEntries,
@@ -281,22 +284,22 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   async hash(): Promise<ReplicaHash> {
     // Between two batches the engine holds exactly what appliedIndex says.
     await this.applier.idle();
-    return this.hashes.now();
+    return this.hashes.hashNow();
   }
 
   hashAt(index: LogIndex): HashAt {
-    return this.hashes.at(index);
+    return this.hashes.getHashAt(index);
   }
 
   // ---- what the host brings
 
   tick(): void {
-    this.pace.tick();
-    this.proposals.tick(this.pace.ticks);
-    this.reads.tick(this.pace.ticks);
-    this.pace.watch();
+    this.ticker.tick();
+    this.proposals.tick(this.ticker.ticks);
+    this.reads.tick(this.ticker.ticks);
+    this.ticker.checkQuiescence();
     if (!this.catchUps.isEmpty) {
-      this.catchUps.review(this.applier.markedIndex);
+      this.catchUps.updateProgress(this.applier.checkpointIndex);
       this.applier.compactLog();
     }
     // A quiet group with nothing to do costs no more than these counters.
@@ -308,34 +311,35 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
    * Quiet, with no request waiting, and looked at since: ticks would do nothing. The host gives it none
    * until it is woken, or a connection comes or goes.
    */
-  get sleeps(): boolean {
+  get isAsleep(): boolean {
     return (
-      this.closed || (this.pace.restful && this.reads.length === 0 && this.proposals.length === 0)
+      this.closed ||
+      (this.ticker.canSleep && this.reads.length === 0 && this.proposals.length === 0)
     );
   }
 
   /** `from`: the node the message came from; its replica lives there. */
   step(from: NodeId, { message, generation }: Omit<GroupMessage, 'group'>): void {
-    this.pace.heard();
-    this.places.learn(message.from, from);
+    this.ticker.onMessage();
+    this.replicaNodes.learn(message.from, from);
     this.node.step(message, generation);
     const { lostAcknowledgedIndex: forgottenIndex } = this.node;
     if (forgottenIndex > 0)
-      this.fatal(new DiskOutdated({ group: this.id, replica: this.replica }, forgottenIndex));
-    this.noticeGeneration();
+      this.reportFatal(new DiskOutdated({ group: this.id, replica: this.replica }, forgottenIndex));
+    this.checkGeneration();
     this.dependencies.wake();
   }
 
   /** A snapshot is offered; taken if the core accepts it, refused otherwise. */
   onSnapshot(incoming: IncomingSnapshot): void {
-    if (!this.snapshots.hold(incoming)) return;
+    if (!this.snapshots.acceptOffer(incoming)) return;
     const { generation, from, to, term, snapshot } = incoming.header;
     this.step(incoming.node, {
       generation,
       message: { type: 'snapshot', from, to, term, snapshot },
     });
-    this.pump();
-    this.snapshots.refuseUnwanted();
+    this.processReady();
+    this.snapshots.rejectUnwanted();
   }
 
   onDisconnected(node: NodeId): void {
@@ -345,21 +349,21 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     }
   }
 
-  private endTurn(): void {
-    for (const run of this.lastOfTurn.splice(0)) run();
+  private runEndOfTickCallbacks(): void {
+    for (const run of this.endOfTickCallbacks.splice(0)) run();
   }
 
   /** Everything the core wants done now. Called by the host at the end of a turn. */
-  pump(): void {
+  processReady(): void {
     if (this.closed) return;
     try {
-      this.endTurn();
-      this.reads.ask();
-      while (this.node.hasReady()) this.carryOut(this.node.ready());
-      this.noticeLeadership();
-      this.reads.applied(this.applier.appliedIndex);
+      this.runEndOfTickCallbacks();
+      this.reads.requestReadIndexes();
+      while (this.node.hasReady()) this.handleReady(this.node.ready());
+      this.checkLeadership();
+      this.reads.onApplied(this.applier.appliedIndex);
     } catch (error) {
-      this.fatal(error);
+      this.reportFatal(error);
     }
   }
 
@@ -367,12 +371,12 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     this.closed = true;
     // Its keys may be about to go: a read or scan under way must not take what is left for the whole.
     this.caughtUpAtMs = Number.NEGATIVE_INFINITY;
-    this.endTurn();
-    this.throttle.hold?.end();
-    this.held?.end();
-    this.proposals.loseAll('closed');
+    this.runEndOfTickCallbacks();
+    this.throttle.barrier?.end();
+    this.barrier?.end();
+    this.proposals.abandonAll('closed');
     this.reads.failAll('closed');
-    this.applier.loseWaiters('closed');
+    this.applier.abandonWaiters('closed');
     this.hashes.close();
     this.snapshots.close();
   }
@@ -386,18 +390,18 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- carrying out
 
-  private carryOut(ready: Ready): void {
+  private handleReady(ready: Ready): void {
     for (const message of ready.messages) this.send(message);
     this.persist(ready);
     this.applier.apply(ready.committed);
-    for (const { context, index } of ready.readStates) this.reads.answered(context, index);
+    for (const { context, index } of ready.readStates) this.reads.onReadIndex(context, index);
     for (const fetch of ready.fetches) this.fetch(fetch);
-    for (const to of ready.snapshotsWanted) this.snapshots.offer(to);
+    for (const to of ready.snapshotsWanted) this.snapshots.sendTo(to);
     if (ready.restore !== undefined) this.snapshots.restore(ready.restore);
   }
 
   private send(message: Message): void {
-    const node = this.places.of(message.to);
+    const node = this.replicaNodes.findNode(message.to);
     if (node === undefined) return;
     const { generation } = this.node;
     this.dependencies.transport.send(node, { group: this.id, generation, message });
@@ -406,7 +410,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   private persist({ hardState, entries, logReset: reset, messagesAfterPersist }: Ready): void {
     if (hardState === undefined && entries.length === 0 && reset === undefined) return;
     if (reset !== undefined || entries.some((entry) => entry.kind === EntryKind.membership)) {
-      this.places.follow();
+      this.replicaNodes.syncWithMembership();
     }
     const lastEntry = entries[entries.length - 1];
     const last: EntryId | undefined = lastEntry ?? reset;
@@ -427,13 +431,13 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       this.node.persisted(last === undefined ? undefined : { term: last.term, index: last.index });
       this.dependencies.wake();
     } catch (error) {
-      this.fatal(error);
+      this.reportFatal(error);
     }
   }
 
   private fetch(fetch: Fetch): void {
     const { log } = this.dependencies;
-    this.background(
+    this.runInBackground(
       log
         .read({ group: this.id, from: fetch.from, last: fetch.last, bytesMax: fetch.bytesMax })
         .then((entries) => {
@@ -455,7 +459,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
   onInstalled(snapshot: SnapshotMeta): void {
     this.applier.reset(snapshot);
     // Their entries may be inside the snapshot: whether they were applied is unknown.
-    this.proposals.loseAll('snapshotInstalled');
+    this.proposals.abandonAll('snapshotInstalled');
   }
 
   /** Waits until no entry is being applied. */
@@ -465,8 +469,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
 
   // ---- applied
 
-  roomOf(entry: Entry): ResultRoom {
-    return this.proposals.roomOf(entry);
+  getResultBudget(entry: Entry): ResultBudget {
+    return this.proposals.getResultBudget(entry);
   }
 
   /** Called by the applier after the batch of `entries` was written. */
@@ -477,19 +481,19 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
         const result = results[next++];
         if (result !== undefined) this.proposals.applied(entry.term, entry.index, result);
       } else {
-        this.proposals.passed(entry.term, entry.index);
+        this.proposals.onNonCommandApplied(entry.term, entry.index);
       }
     }
     const last = entries[entries.length - 1];
     if (last !== undefined) this.node.applied(last.index);
-    this.reads.applied(this.applier.appliedIndex);
+    this.reads.onApplied(this.applier.appliedIndex);
     this.dependencies.wake();
   }
 
   // ---- small stuff
 
   /** Notes that the group was recovered without this replica, which may then answer no read at all (D07). */
-  private noticeGeneration(): void {
+  private checkGeneration(): void {
     const { generation, outdatedBy } = this.node;
     if (outdatedBy === this.outdatedBy) return;
     this.outdatedBy = outdatedBy;
@@ -501,15 +505,15 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     );
   }
 
-  private noticeLeadership(): void {
+  private checkLeadership(): void {
     const leading = this.node.isLeader;
     if (leading === this.leading) return;
     this.leading = leading;
     // What waits can go to the next leader.
-    this.throttle.hold?.end();
-    this.held?.end();
-    if (leading) this.proposals.leading();
-    else this.proposals.steppedDown(this.pace.ticks + this.raft.electionTicks * 2);
+    this.throttle.barrier?.end();
+    this.barrier?.end();
+    if (leading) this.proposals.onElected();
+    else this.proposals.onSteppedDown(this.ticker.ticks + this.raft.electionTicks * 2);
     const { logLine, readClocks } = this.dependencies;
     logLine(
       'info',
@@ -518,8 +522,8 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     );
     this.machine.onLeadership({
       leading,
-      readClocks: () => readClocks(this.places.voters()),
-      open: (command) => {
+      readClocks: () => readClocks(this.replicaNodes.voters()),
+      proposeFirstCommand: (command) => {
         const verdict = this.node.propose(command);
         if (verdict.kind === 'appended') this.node.serveReadsFrom(verdict.index);
         this.dependencies.wake();
@@ -527,13 +531,13 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
     });
   }
 
-  background(work: Promise<void>): void {
+  runInBackground(work: Promise<void>): void {
     work.catch((error: unknown) => {
-      this.fatal(error);
+      this.reportFatal(error);
     });
   }
 
-  fatal(error: unknown): void {
+  reportFatal(error: unknown): void {
     if (this.closed) return;
     this.dependencies.onFatal(error instanceof Error ? error : new Error(String(error)));
   }

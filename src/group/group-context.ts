@@ -16,10 +16,10 @@ import type { Engine, RaftLog } from '../../storage/index.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Transport } from '../transport/transport.js';
-import type { CatchUps } from './catch-ups.js';
+import type { CatchUpTracker } from './catch-ups.js';
 import type { ClockRange } from './clock-range.js';
-import type { Places } from './replica-nodes.js';
-import type { ResultRoom, StateMachine } from './state-machine.js';
+import type { ReplicaNodes } from './replica-nodes.js';
+import type { ResultBudget, StateMachine } from './state-machine.js';
 import type { WriteThrottle } from './write-throttle.js';
 
 /** What all groups of a node share. */
@@ -35,7 +35,7 @@ export interface DriverDependencies {
   /** The disk has so little room that no log is kept for followers that catch up. */
   readonly isNearDiskReserve: () => boolean;
   /** Prefix of read contexts, new for each start of the node: no such context was ever used before (D08). */
-  readonly readContexts: string;
+  readonly readContextPrefix: string;
   /** There is a live connection to the node, or it is this one. */
   readonly isConnected: (node: NodeId) => boolean;
   /** This group has something to do at the end of this turn. */
@@ -69,12 +69,12 @@ export interface GroupContext<R> {
   readonly appliedIndex: LogIndex;
   /** The replica is closed, and nothing of it may touch the core any more. */
   readonly closed: boolean;
-  readonly places: Places;
-  readonly catchUps: CatchUps;
+  readonly replicaNodes: ReplicaNodes;
+  readonly catchUps: CatchUpTracker;
   /** Resolves when no entry is being applied. */
   applierIdle(): Promise<void>;
   /** For what applying an entry brings to its proposer, if it waits here. */
-  roomOf(entry: Entry): ResultRoom;
+  getResultBudget(entry: Entry): ResultBudget;
   /** The batch of `entries` is in the engine, with one result for each command among them. */
   onApplied(entries: readonly Entry[], results: readonly R[]): void;
   /** A snapshot is being installed: from here on the state is only a part of one. */
@@ -82,7 +82,7 @@ export interface GroupContext<R> {
   /** The state is the snapshot's. */
   onInstalled(snapshot: SnapshotMeta): void;
   /** Runs work that no caller waits for; if it fails, the node stops. */
-  background(work: Promise<void>): void;
+  runInBackground(work: Promise<void>): void;
   /** The node stops. */
-  fatal(error: unknown): void;
+  reportFatal(error: unknown): void;
 }

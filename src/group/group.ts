@@ -12,8 +12,8 @@ import type {
   ReplicaId,
   Term,
 } from '../../raft/index.js';
-import type { Hold } from './write-barrier.js';
-import type { ResultRoom } from './state-machine.js';
+import type { WriteBarrier } from './write-barrier.js';
+import type { ResultBudget } from './state-machine.js';
 
 /**
  * What became of a proposal (rule D04).
@@ -49,7 +49,7 @@ export type ReadOutcome =
        * Call after the read and before answering: false when a lease has run out meanwhile; then
        * ask again. Always true for a read confirmed by a round.
        */
-      readonly holds: () => boolean;
+      readonly isLeaseValid: () => boolean;
     }
   | {
       readonly kind: 'notReady';
@@ -80,14 +80,18 @@ export interface Group<R> {
    * `done` is called exactly once, never synchronously. The bytes are the entry's payload. `room`: for the values
    * in its result; without it there is room for all.
    */
-  propose(data: Uint8Array, done: (outcome: ProposeOutcome<R>) => void, room?: ResultRoom): void;
+  propose(
+    data: Uint8Array,
+    done: (outcome: ProposeOutcome<R>) => void,
+    reserveResult?: ResultBudget,
+  ): void;
   /**
    * Commands wait from now on, and leadership is not handed over. Undefined: this replica does not lead, or is held
    * already. The hold ends by itself with the leadership; who began it must end it soon.
    */
-  hold(): Hold | undefined;
+  openWriteBarrier(): WriteBarrier | undefined;
   /** Calls `run` at the end of this turn of the event loop, in time for what it proposes to go out then. */
-  atEndOfTurn(run: () => void): void;
+  atEndOfTick(run: () => void): void;
   /** Works on leader and follower. `done` is called exactly once. */
   readIndex(options: { readonly lease: boolean }, done: (outcome: ReadOutcome) => void): void;
   changeMembership(
@@ -98,17 +102,17 @@ export interface Group<R> {
   /** Who knows says that the group is of this generation: a replica of a lower one falls silent. */
   learnGeneration(generation: Generation): void;
   /** Ends the quiet of the group (rule D05): somebody may be lost, this replica among them. */
-  rouse(): void;
+  wakeUp(): void;
   status(): RaftStatus;
   /** Counters and queue lengths, for metrics. */
-  figures(): GroupFigures;
+  getStats(): GroupStats;
   /** Hash over the state machine's keys and values, at the index that is applied now. */
   hash(): Promise<ReplicaHash>;
   /** The hash at an index whose command asked for it. */
   hashAt(index: LogIndex): HashAt;
 }
 
-export type GroupFigures = Readonly<Record<string, number>>;
+export type GroupStats = Readonly<Record<string, number>>;
 
 export interface ReplicaHash {
   readonly appliedIndex: LogIndex;

@@ -24,7 +24,7 @@ import { findClockRange, type ClockRange } from './clock-range.js';
 import { Driver } from './driver.js';
 import type { DriverDependencies, GroupLimits } from './group-context.js';
 import type { Group } from './group.js';
-import { recoverReplica, refuseForgotten } from './recover.js';
+import { recoverReplica, assertNoEngineState } from './recover.js';
 import { clearRemovedReplicas } from './removed-replicas.js';
 import type { StateMachine } from './state-machine.js';
 import { WriteThrottle } from './write-throttle.js';
@@ -71,16 +71,16 @@ export type HostedGroup = Pick<
   | 'generation'
   | 'isLeader'
   | 'tick'
-  | 'sleeps'
+  | 'isAsleep'
   | 'step'
   | 'onSnapshot'
   | 'onDisconnected'
-  | 'pump'
+  | 'processReady'
   | 'close'
   | 'idle'
   | 'transferLeadership'
   | 'status'
-  | 'figures'
+  | 'getStats'
   | 'hash'
   | 'hashAt'
   | 'leaderNode'
@@ -89,7 +89,7 @@ export type HostedGroup = Pick<
 
 export class Host {
   /** The generation that a group has by what this node was told; 0 if it was not told. */
-  generationOf: (group: GroupId) => Generation = () => 0;
+  getKnownGeneration: (group: GroupId) => Generation = () => 0;
   /** Set by the node once it measures its disk. */
   isNearDiskReserve: () => boolean = () => false;
   readonly throttle: WriteThrottle;
@@ -98,7 +98,7 @@ export class Host {
   private readonly awake = new Set<HostedGroup>();
   /** Those to whom time means something: all that do not sleep. */
   private readonly ticking = new Set<HostedGroup>();
-  private readonly firstOfPass: (() => void)[] = [];
+  private readonly beforePassCallbacks: (() => void)[] = [];
   private passScheduled = false;
   /** Undefined while everybody sleeps, and before the start. */
   private stopTicker: Cancel | undefined;
@@ -124,7 +124,7 @@ export class Host {
     const { raft, seed } = this.options;
     const prefix = replicaPrefix(id, replica);
     const machine = options.createMachine(prefix);
-    const { state, isNew, needsSnapshot } = await this.restore(options, prefix);
+    const { state, isNew, needsSnapshot } = await this.restoreReplica(options, prefix);
     if (!needsSnapshot) await machine.load();
     // Two drivers of one replica would apply its log twice, and vote twice in a term.
     if (this.groups.has(id))
@@ -143,8 +143,8 @@ export class Host {
         // A vote forgotten in a restart may stand in a lease: keep silent for as long (rule D03).
         silentTicks: isNew ? 0 : raft.electionTicks,
       },
-      campaignsAtBirth: isNew && options.firstMembers[0]?.id === replica,
-      dependencies: this.dependencies(() => {
+      campaignsAtBootstrap: isNew && options.firstMembers[0]?.id === replica,
+      dependencies: this.createDependencies(() => {
         this.wake(driver);
       }),
     });
@@ -210,10 +210,10 @@ export class Host {
 
   /** A group that sleeps costs nothing, until it is woken or a connection comes or goes. */
   private tick(): void {
-    const all = this.lookAtConnections();
+    const all = this.refreshConnections();
     for (const group of all ? this.groups.values() : this.ticking) {
       group.tick();
-      if (group.sleeps) this.ticking.delete(group);
+      if (group.isAsleep) this.ticking.delete(group);
     }
     if (this.ticking.size > 0) return;
     this.stopTicker?.();
@@ -221,7 +221,7 @@ export class Host {
   }
 
   /** True when a node came or went since the last look. */
-  private lookAtConnections(): boolean {
+  private refreshConnections(): boolean {
     let changed = false;
     for (const { node, connected } of this.options.transport.peers()) {
       if (connected === this.connected.has(node)) continue;
@@ -241,7 +241,7 @@ export class Host {
     const { proposalsMax, readsMax } = this.options.limits;
     let [proposals, reads] = [0, 0];
     for (const group of this.groups.values()) {
-      const { proposalsWaiting = 0, readsWaiting = 0 } = group.figures();
+      const { proposalsWaiting = 0, readsWaiting = 0 } = group.getStats();
       proposals = Math.max(proposals, proposalsWaiting);
       reads = Math.max(reads, readsWaiting);
     }
@@ -265,7 +265,7 @@ export class Host {
   }
 
   /** Hands leadership of every group to somebody else; gives up after `graceMs`. */
-  async handOver(graceMs: number): Promise<void> {
+  async transferAllLeaderships(graceMs: number): Promise<void> {
     const { clock } = this.options;
     const deadline = clock.monotonicMs() + graceMs;
     const leading = (): HostedGroup[] =>
@@ -285,14 +285,14 @@ export class Host {
     });
   }
 
-  private async restore<R>(
+  private async restoreReplica<R>(
     { id, replica, firstMembers, generation = 0 }: GroupOptions<R>,
     prefix: Uint8Array,
   ): Promise<{ state: RestoredState; isNew: boolean; needsSnapshot: boolean }> {
     const { log, engine, logLine } = this.options;
     const recovered = log.recovered.find((group) => group.group === id);
     if (recovered === undefined) {
-      await refuseForgotten({ group: id, replica }, engine, prefix);
+      await assertNoEngineState({ group: id, replica }, engine, prefix);
       const membership = createMembership(firstMembers);
       await log.createGroup({ group: id, replica, membership, generation });
       return { state: newGroupState(membership, generation), isNew: true, needsSnapshot: false };
@@ -317,7 +317,7 @@ export class Host {
     });
   }
 
-  private dependencies(wake: () => void): DriverDependencies {
+  private createDependencies(wake: () => void): DriverDependencies {
     const { log, engine, transport, clock, tickMs, logLine, limits } = this.options;
     return {
       log,
@@ -335,7 +335,7 @@ export class Host {
         this.failed = true;
         this.options.onFatal(error);
       },
-      readContexts: this.readContexts,
+      readContextPrefix: this.readContexts,
       isConnected: (node) => node === this.options.node || this.connected.has(node),
       readClocks: (nodes) => this.readClocks(nodes),
     };
@@ -352,29 +352,29 @@ export class Host {
     this.awake.add(driver);
     this.ticking.add(driver);
     this.startTicking();
-    this.passSoon();
+    this.schedulePass();
   }
 
   /** Calls `run` at the end of this turn, just before the groups act: what it asks of them waits for no further turn. */
   beforePass(run: () => void): void {
-    this.firstOfPass.push(run);
-    this.passSoon();
+    this.beforePassCallbacks.push(run);
+    this.schedulePass();
   }
 
-  private passSoon(): void {
+  private schedulePass(): void {
     if (this.passScheduled) return;
     this.passScheduled = true;
     this.options.clock.atEndOfTick(() => {
-      this.pass();
+      this.runPass();
     });
   }
 
-  private pass(): void {
-    while (this.firstOfPass.length > 0) this.firstOfPass.shift()?.();
+  private runPass(): void {
+    while (this.beforePassCallbacks.length > 0) this.beforePassCallbacks.shift()?.();
     this.passScheduled = false;
     const groups = [...this.awake];
     this.awake.clear();
-    for (const group of groups) group.pump();
+    for (const group of groups) group.processReady();
   }
 
   /** A replica is created by an order, never by a message (rule D01): unknown ones are dropped. */
@@ -387,7 +387,8 @@ export class Host {
       }
       if (driver === undefined) this.dropped.unknownGroup++;
       else this.dropped.otherReplica++;
-      if (generation < this.generationOf(group)) this.answerOutdated(from, { group, message });
+      if (generation < this.getKnownGeneration(group))
+        this.answerOutdated(from, { group, message });
     }
   }
 
@@ -396,7 +397,7 @@ export class Host {
    * recovery may have moved on since, and the old majority knows no other place where to ask.
    */
   private answerOutdated(node: NodeId, { group, message }: Omit<GroupMessage, 'generation'>): void {
-    const generation = this.generationOf(group);
+    const generation = this.getKnownGeneration(group);
     const { from: to, to: from, term } = message;
     const answer = { type: 'heartbeatReply', from, to, term, round: 0 } as const;
     this.options.transport.send(node, { group, generation, message: answer });

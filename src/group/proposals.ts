@@ -4,18 +4,18 @@
  */
 import type { LogIndex, RawNode, Term } from '../../raft/index.js';
 import type { ProposeOutcome } from './group.js';
-import type { ResultRoom } from './state-machine.js';
+import type { ResultBudget } from './state-machine.js';
 
 type Done<R> = (outcome: ProposeOutcome<R>) => void;
 
 interface Waiter<R> {
   readonly term: Term;
   readonly done: Done<R>;
-  readonly room: ResultRoom;
+  readonly reserveResult: ResultBudget;
 }
 
-const roomForAll: ResultRoom = () => true;
-const noRoom: ResultRoom = () => false;
+const unlimitedBudget: ResultBudget = () => true;
+const emptyBudget: ResultBudget = () => false;
 
 export class Proposals<R> {
   /** In the order of their indexes: entries are appended and applied in order. */
@@ -30,21 +30,27 @@ export class Proposals<R> {
   }
 
   add(
-    place: { readonly term: Term; readonly index: LogIndex },
+    position: { readonly term: Term; readonly index: LogIndex },
     done: Done<R>,
-    room = roomForAll,
+    reserveResult = unlimitedBudget,
   ): void {
     // Two waiters at one index: the first one's entry was truncated, but its fate elsewhere is open.
-    const before = this.waiting.get(place.index);
+    const before = this.waiting.get(position.index);
     if (before !== undefined) this.outcomes.unknown++;
     before?.done({ kind: 'unknown', reason: 'steppedDown' });
-    this.waiting.set(place.index, { term: place.term, done, room });
+    this.waiting.set(position.index, { term: position.term, done, reserveResult });
   }
 
   /** For the values in the result of an entry: none where no proposer waits for it. */
-  roomOf({ term, index }: { readonly term: Term; readonly index: LogIndex }): ResultRoom {
+  getResultBudget({
+    term,
+    index,
+  }: {
+    readonly term: Term;
+    readonly index: LogIndex;
+  }): ResultBudget {
     const waiter = this.waiting.get(index);
-    return waiter?.term === term ? waiter.room : noRoom;
+    return waiter?.term === term ? waiter.reserveResult : emptyBudget;
   }
 
   /** The entry at (term, index) was applied here. */
@@ -60,7 +66,7 @@ export class Proposals<R> {
   }
 
   /** For entries without a result of their own (no-ops, membership): only their place counts. */
-  passed(term: Term, index: LogIndex): void {
+  onNonCommandApplied(term: Term, index: LogIndex): void {
     const waiter = this.waiting.get(index);
     if (waiter === undefined || waiter.term === term) return;
     this.waiting.delete(index);
@@ -76,21 +82,21 @@ export class Proposals<R> {
    * Leadership is lost. The next leader may well commit what is under way, and then the outcome is
    * known after all: wait until `giveUpTick` before it is called unknown.
    */
-  steppedDown(giveUpTick: number): void {
+  onSteppedDown(giveUpTick: number): void {
     this.giveUpTick ??= giveUpTick;
   }
 
-  leading(): void {
+  onElected(): void {
     this.giveUpTick = undefined;
   }
 
   tick(now: number): void {
     if (this.giveUpTick === undefined || now < this.giveUpTick) return;
     this.giveUpTick = undefined;
-    this.loseAll('steppedDown');
+    this.abandonAll('steppedDown');
   }
 
-  loseAll(reason: 'steppedDown' | 'snapshotInstalled' | 'closed'): void {
+  abandonAll(reason: 'steppedDown' | 'snapshotInstalled' | 'closed'): void {
     const waiters = [...this.waiting.values()];
     this.waiting.clear();
     this.outcomes.unknown += waiters.length;
@@ -98,11 +104,11 @@ export class Proposals<R> {
   }
 }
 
-type Refused = Exclude<ReturnType<RawNode['propose']>, { kind: 'appended' }>;
+type RejectedProposal = Exclude<ReturnType<RawNode['propose']>, { kind: 'appended' }>;
 
 /** Finds the reason why a proposal was not appended. */
-export function reasonOf(
-  verdict: Refused,
+export function getRejectionReason(
+  verdict: RejectedProposal,
 ): Extract<ProposeOutcome<unknown>, { kind: 'notApplied' }>['reason'] {
   if (verdict.kind === 'notLeader') return 'notLeader';
   return verdict.reason;

@@ -18,10 +18,10 @@ interface WaitingRead {
   readonly sinceMs: number;
 }
 
-interface Confirmed {
+interface ConfirmedReads {
   readonly index: LogIndex;
   readonly reads: WaitingRead[];
-  readonly holds: () => boolean;
+  readonly isLeaseValid: () => boolean;
 }
 
 const alwaysValid = (): boolean => true;
@@ -32,7 +32,7 @@ export interface ReadsOptions {
   readonly contextPrefix: string;
   readonly queueLengthMax: number;
   /** Ticks for which a read is repeated while the group has no leader. */
-  readonly patienceTicks: number;
+  readonly retryTicks: number;
   readonly now: () => { readonly tick: number; readonly monotonicMs: number };
   /** Ages the lease by the time that passed without ticks; before every use of a lease. */
   readonly accountTime: () => void;
@@ -41,17 +41,17 @@ export interface ReadsOptions {
 }
 
 export class Reads {
-  private gathered: WaitingRead[] = [];
-  private gatheredAt: ReturnType<ReadsOptions['now']> | undefined;
-  private readonly asked = new Map<string, WaitingRead[]>();
+  private queued: WaitingRead[] = [];
+  private queuedAt: ReturnType<ReadsOptions['now']> | undefined;
+  private readonly inFlight = new Map<string, WaitingRead[]>();
   /** Confirmed, waiting for the applied index; in order of arrival. */
-  private confirmed: Confirmed[] = [];
+  private confirmed: ConfirmedReads[] = [];
   private waitingLength = 0;
-  private contexts = 0;
+  private contextCount = 0;
   private readonly options: ReadsOptions;
   rounds = 0;
   /** Reads taken, since the start. */
-  taken = 0;
+  acceptedCount = 0;
 
   constructor(options: ReadsOptions) {
     this.options = options;
@@ -69,53 +69,53 @@ export class Reads {
       return;
     }
     // One look at the clock serves all reads of a turn.
-    const { tick, monotonicMs } = (this.gatheredAt ??= this.options.now());
+    const { tick, monotonicMs } = (this.queuedAt ??= this.options.now());
     this.waitingLength++;
-    this.taken++;
-    this.gathered.push({
+    this.acceptedCount++;
+    this.queued.push({
       lease,
       done,
-      untilTick: tick + this.options.patienceTicks,
+      untilTick: tick + this.options.retryTicks,
       sinceMs: monotonicMs,
     });
   }
 
-  get hasGathered(): boolean {
-    return this.gathered.length > 0;
+  get hasQueued(): boolean {
+    return this.queued.length > 0;
   }
 
   /** Asks for everything gathered; called once a turn, before `ready()`. */
-  ask(): void {
-    this.gatheredAt = undefined;
-    if (this.gathered.length === 0) return;
-    const reads = this.gathered;
-    this.gathered = [];
+  requestReadIndexes(): void {
+    this.queuedAt = undefined;
+    if (this.queued.length === 0) return;
+    const reads = this.queued;
+    this.queued = [];
     const withLease = reads.filter((read) => read.lease);
-    if (withLease.length > 0) this.askFor(withLease, true);
+    if (withLease.length > 0) this.requestReadIndex(withLease, true);
     if (withLease.length < reads.length)
-      this.askFor(
+      this.requestReadIndex(
         reads.filter((read) => !read.lease),
         false,
       );
   }
 
-  private askFor(reads: WaitingRead[], lease: boolean): void {
+  private requestReadIndex(reads: WaitingRead[], lease: boolean): void {
     const { node, accountTime } = this.options;
-    const context = `${this.options.contextPrefix}-${++this.contexts}`;
+    const context = `${this.options.contextPrefix}-${++this.contextCount}`;
     if (lease) accountTime();
     const verdict = node.readIndex(context, lease);
     switch (verdict.kind) {
       case 'pending':
         this.rounds++;
-        this.asked.set(context, reads);
+        this.inFlight.set(context, reads);
         break;
       case 'lease': {
         const { index, term } = verdict;
-        const holds = (): boolean => {
+        const isLeaseValid = (): boolean => {
           accountTime();
           return node.leaseValid(term);
         };
-        this.confirmed.push({ index, reads, holds });
+        this.confirmed.push({ index, reads, isLeaseValid });
         break;
       }
       case 'notLeader':
@@ -127,37 +127,37 @@ export class Reads {
   }
 
   /** A read state of the core: confirmed at `index`, or refused. */
-  answered(context: string, index: LogIndex | undefined): void {
-    const reads = this.asked.get(context);
+  onReadIndex(context: string, index: LogIndex | undefined): void {
+    const reads = this.inFlight.get(context);
     if (reads === undefined) return;
-    this.asked.delete(context);
+    this.inFlight.delete(context);
     if (index === undefined) this.retry(reads);
-    else this.confirmed.push({ index, reads, holds: alwaysValid });
+    else this.confirmed.push({ index, reads, isLeaseValid: alwaysValid });
   }
 
-  private readonly refused: WaitingRead[] = [];
+  private readonly toRetry: WaitingRead[] = [];
 
   private retry(reads: readonly WaitingRead[]): void {
-    for (const read of reads) this.refused.push(read);
+    for (const read of reads) this.toRetry.push(read);
   }
 
   /** Gathers the refused ones again, under a new context; gives up on those out of patience. */
   tick(now: number): void {
-    for (const read of this.refused.splice(0)) {
-      if (now < read.untilTick) this.gathered.push(read);
+    for (const read of this.toRetry.splice(0)) {
+      if (now < read.untilTick) this.queued.push(read);
       else this.finish(read, { kind: 'notReady', reason: 'noQuorum' });
     }
   }
 
   /** The state machine has applied `index`. */
-  applied(applied: LogIndex): void {
+  onApplied(onApplied: LogIndex): void {
     if (this.confirmed.length === 0) return;
-    const ready = this.confirmed.filter((each) => each.index <= applied);
+    const ready = this.confirmed.filter((each) => each.index <= onApplied);
     if (ready.length === 0) return;
-    this.confirmed = this.confirmed.filter((each) => each.index > applied);
-    for (const { index, reads, holds } of ready) {
+    this.confirmed = this.confirmed.filter((each) => each.index > onApplied);
+    for (const { index, reads, isLeaseValid } of ready) {
       this.options.onFresh(reads[0]?.sinceMs ?? 0);
-      const outcome = { kind: 'ready', index, holds } as const;
+      const outcome = { kind: 'ready', index, isLeaseValid } as const;
       // Emptied, because old tables of `asked` keep the list until a full garbage collection.
       for (const read of reads.splice(0)) this.finish(read, outcome);
     }
@@ -165,12 +165,12 @@ export class Reads {
 
   failAll(reason: 'closed' | 'restoring'): void {
     const all = [
-      ...this.gathered.splice(0),
-      ...this.refused.splice(0),
-      ...[...this.asked.values()].flat(),
+      ...this.queued.splice(0),
+      ...this.toRetry.splice(0),
+      ...[...this.inFlight.values()].flat(),
       ...this.confirmed.flatMap(({ reads }) => reads),
     ];
-    this.asked.clear();
+    this.inFlight.clear();
     this.confirmed = [];
     for (const read of all) this.finish(read, { kind: 'notReady', reason });
   }

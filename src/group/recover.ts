@@ -52,7 +52,7 @@ export async function recoverReplica(
   const restoring = await readRestoringMarker(engine, prefix);
   if (restoring !== undefined) {
     // Half a state is in the engine: keep the log, and wait for another snapshot (rule D15).
-    return withoutState(
+    return recoverWithoutState(
       recovered,
       `the install of a snapshot at ${restoring.index} was interrupted`,
     );
@@ -61,14 +61,22 @@ export async function recoverReplica(
     const gap =
       `the engine has applied ${applied.index}, the log was compacted up to ${recovered.firstIndex - 1} ` +
       `relying on ${recovered.appliedDurable}`;
-    return withoutState(recovered, `the engine lost data: ${gap} (rule D13)`);
+    return recoverWithoutState(recovered, `the engine lost data: ${gap} (rule D13)`);
   }
   if (termAt(recovered, applied.index) === applied.term) {
-    return { state: stateOf(recovered, applied.index, false), reset: undefined, reason: undefined };
+    return {
+      state: toRestoredState(recovered, applied.index, false),
+      reset: undefined,
+      reason: undefined,
+    };
   }
   const installed = await readInstalledMarker(engine, prefix);
   if (installed?.index === applied.index && installed.term === applied.term) {
-    return { state: afterReset(recovered, installed), reset: installed, reason: undefined };
+    return {
+      state: buildStateAfterReset(recovered, installed),
+      reset: installed,
+      reason: undefined,
+    };
   }
   throw new ReplicaDamaged(
     `group ${recovered.group}, replica ${recovered.replica}: the state engine has applied entry ` +
@@ -81,7 +89,7 @@ export async function recoverReplica(
  * A replica that is not in the Raft log is new, unless the engine has its state. Then it would forget
  * its vote, and apply its log a second time. Throws ReplicaDamaged.
  */
-export async function refuseForgotten(
+export async function assertNoEngineState(
   { group, replica }: Pick<RecoveredGroup, 'group' | 'replica'>,
   engine: Engine,
   prefix: Uint8Array,
@@ -94,11 +102,15 @@ export async function refuseForgotten(
   );
 }
 
-function withoutState(recovered: RecoveredGroup, reason: string): Recovery {
-  return { state: stateOf(recovered, recovered.firstIndex - 1, true), reset: undefined, reason };
+function recoverWithoutState(recovered: RecoveredGroup, reason: string): Recovery {
+  return {
+    state: toRestoredState(recovered, recovered.firstIndex - 1, true),
+    reset: undefined,
+    reason,
+  };
 }
 
-function stateOf(
+function toRestoredState(
   recovered: RecoveredGroup,
   appliedIndex: number,
   restoring: boolean,
@@ -107,7 +119,7 @@ function stateOf(
   return { ...state, appliedIndex, restoring };
 }
 
-function afterReset(recovered: RecoveredGroup, snapshot: SnapshotMeta): RestoredState {
+function buildStateAfterReset(recovered: RecoveredGroup, snapshot: SnapshotMeta): RestoredState {
   const { index, term, membership } = snapshot;
   const hardTerm = Math.max(recovered.hardState.term, term);
   return {

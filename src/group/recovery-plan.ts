@@ -57,12 +57,12 @@ export interface PlanOptions {
   readonly force: boolean;
   /** Recovers also groups with a replica that has to be passed over. */
   readonly giveUpUnusable: boolean;
-  /** Generation that only this plan uses: see `freshGeneration`. */
+  /** Generation that only this plan uses: see `createGeneration`. */
   readonly generation: Generation;
 }
 
 const randomBits = 20;
-/** Exclusive bound of the random number that `freshGeneration` takes. */
+/** Exclusive bound of the random number that `createGeneration` takes. */
 export const randomBound = 2 ** randomBits;
 
 /**
@@ -70,7 +70,7 @@ export const randomBound = 2 ** randomBits;
  * not take each other's members for their own. The later plan has the higher one, by seconds of its
  * wall clock; `random`, an integer below `randomBound`, tells those of one second apart.
  */
-export function freshGeneration(wallMs: number, random: number): Generation {
+export function createGeneration(wallMs: number, random: number): Generation {
   return Math.floor(wallMs / 1000) * randomBound + random;
 }
 
@@ -84,39 +84,39 @@ export function planRecovery(
   const passedOver: ReplicaListing[] = [];
   const groups = [...new Set(listings.map(({ group }) => group))].sort((a, b) => a - b);
   for (const group of groups) {
-    const present = newestGeneration(listings.filter((each) => each.group === group));
-    const best = present.toSorted(byNewestLog)[0];
+    const present = filterNewestGeneration(listings.filter((each) => each.group === group));
+    const best = present.toSorted(compareSurvivors)[0];
     if (best === undefined) continue;
     if (!force && hasQuorum(best, present)) {
       alive.push(group);
       continue;
     }
-    const survivor = present.filter(({ usable }) => usable).toSorted(byNewestLog)[0];
+    const survivor = present.filter(({ usable }) => usable).toSorted(compareSurvivors)[0];
     if (survivor === undefined) {
       hopeless.push(group);
       continue;
     }
-    const newer = present.filter((each) => !each.usable && byLog(each, survivor) < 0);
+    const newer = present.filter((each) => !each.usable && compareLogs(each, survivor) < 0);
     passedOver.push(...newer);
     if (newer.length === 0 || giveUpUnusable)
-      recoveries.push(recoveryWith(survivor, present, generation));
+      recoveries.push(buildRecovery(survivor, present, generation));
   }
   return { recoveries, alive, hopeless, passedOver };
 }
 
 /** Those of a lower one were recovered from once already, and have nothing to say any more. */
-function newestGeneration(listings: readonly ReplicaListing[]): readonly ReplicaListing[] {
+function filterNewestGeneration(listings: readonly ReplicaListing[]): readonly ReplicaListing[] {
   const newest = Math.max(...listings.map(({ generation }) => generation));
   return listings.filter(({ generation }) => generation === newest);
 }
 
 /** As a voter compares (paper, §5.4.1), the newest first. */
-function byLog(a: ReplicaListing, b: ReplicaListing): number {
+function compareLogs(a: ReplicaListing, b: ReplicaListing): number {
   return b.lastTerm - a.lastTerm || b.lastIndex - a.lastIndex;
 }
 
-function byNewestLog(a: ReplicaListing, b: ReplicaListing): number {
-  return byLog(a, b) || a.node - b.node;
+function compareSurvivors(a: ReplicaListing, b: ReplicaListing): number {
+  return compareLogs(a, b) || a.node - b.node;
 }
 
 /** By the membership of the newest log; one that is not usable votes all the same. */
@@ -128,7 +128,7 @@ function hasQuorum({ majorities }: ReplicaListing, present: readonly ReplicaList
   );
 }
 
-function recoveryWith(
+function buildRecovery(
   { group, replica, node, generation: before, lastIndex, lastTerm, members }: ReplicaListing,
   present: readonly ReplicaListing[],
   fresh: Generation,

@@ -3,7 +3,7 @@ import { groupId, type GroupId, type ReplicaId } from '../../raft/index.js';
 import { prefixUpperBound, replicaPrefix, replicaRange, type Engine } from '../../storage/index.js';
 
 const prefixBytes = replicaPrefix(groupId(0), 0 as ReplicaId).length;
-const behindAll = Buffer.alloc(prefixBytes + 1, 0xff);
+const keySpaceEnd = Buffer.alloc(prefixBytes + 1, 0xff);
 
 /**
  * Clears the ranges of replicas at or below the floor of their group, and gives back how many there
@@ -12,31 +12,31 @@ const behindAll = Buffer.alloc(prefixBytes + 1, 0xff);
  */
 export async function clearRemovedReplicas(
   engine: Engine,
-  floorOf: (group: GroupId) => ReplicaId,
+  getHighestRemoved: (group: GroupId) => ReplicaId,
 ): Promise<number> {
   let cleared = 0;
-  let prefix = await firstPrefix(engine, Buffer.alloc(prefixBytes));
+  let prefix = await findFirstPrefix(engine, Buffer.alloc(prefixBytes));
   while (prefix !== undefined) {
-    const floor = floorOf(groupId(prefix.readUInt32BE(0)));
-    if (prefix.readUInt32BE(4) <= floor) {
+    const highestRemoved = getHighestRemoved(groupId(prefix.readUInt32BE(0)));
+    if (prefix.readUInt32BE(4) <= highestRemoved) {
       await engine.clear(replicaRange(prefix));
       cleared++;
     }
-    prefix = await firstPrefix(engine, prefixUpperBound(prefix));
+    prefix = await findFirstPrefix(engine, prefixUpperBound(prefix));
   }
   return cleared;
 }
 
 /** False for an engine that no replica has written to. */
 export async function hasKeys(engine: Engine): Promise<boolean> {
-  return (await firstPrefix(engine, Buffer.alloc(prefixBytes))) !== undefined;
+  return (await findFirstPrefix(engine, Buffer.alloc(prefixBytes))) !== undefined;
 }
 
 /** Finds the replica prefix of the first key at or behind `start`. */
-async function firstPrefix(engine: Engine, start: Uint8Array): Promise<Buffer | undefined> {
+async function findFirstPrefix(engine: Engine, start: Uint8Array): Promise<Buffer | undefined> {
   const iterator = engine.iterate({
     start,
-    end: behindAll,
+    end: keySpaceEnd,
     pageBytesMax: 1,
     pageLengthMax: 1,
     keysOnly: true,

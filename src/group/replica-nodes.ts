@@ -1,23 +1,23 @@
 /** Which node hosts a replica of a group: from the membership, and from whom messages came. */
 import type { NodeId, RawNode, ReplicaId } from '../../raft/index.js';
 
-export class Places {
+export class ReplicaNodes {
   private readonly node: RawNode;
-  private readonly nodeOf = new Map<ReplicaId, NodeId>();
+  private readonly nodeByReplica = new Map<ReplicaId, NodeId>();
   private membershipIndex = -1;
 
   constructor(node: RawNode) {
     this.node = node;
-    this.follow();
+    this.syncWithMembership();
   }
 
-  of(replica: ReplicaId): NodeId | undefined {
-    return this.nodeOf.get(replica);
+  findNode(replica: ReplicaId): NodeId | undefined {
+    return this.nodeByReplica.get(replica);
   }
 
   /** A message of the replica came from this node. */
   learn(replica: ReplicaId, node: NodeId): void {
-    if (this.nodeOf.get(replica) !== node) this.nodeOf.set(replica, node);
+    if (this.nodeByReplica.get(replica) !== node) this.nodeByReplica.set(replica, node);
   }
 
   /** Nodes of all members. */
@@ -32,10 +32,10 @@ export class Places {
   }
 
   /** Looks at the membership in force; cheap when it is the one of the last time. */
-  follow(): void {
+  syncWithMembership(): void {
     const { index, membership } = this.node.membership;
     if (index === this.membershipIndex) return;
     this.membershipIndex = index;
-    for (const { id, node } of membership.members) this.nodeOf.set(id, node);
+    for (const { id, node } of membership.members) this.nodeByReplica.set(id, node);
   }
 }

@@ -29,7 +29,7 @@ export class Snapshots<R> {
   }
 
   /** Keeps what is offered until the core has said whether it wants it; false: refused. */
-  hold(incoming: IncomingSnapshot): boolean {
+  acceptOffer(incoming: IncomingSnapshot): boolean {
     if (this.driver.closed || this.incoming !== undefined || this.installing !== undefined) {
       incoming.finish({ ok: false, reason: 'another snapshot is being installed' });
       return false;
@@ -39,7 +39,7 @@ export class Snapshots<R> {
   }
 
   /** The core has seen the offer: what it has not asked for by now is not wanted. */
-  refuseUnwanted(): void {
+  rejectUnwanted(): void {
     this.incoming?.finish({ ok: false, reason: 'not wanted' });
     this.incoming = undefined;
   }
@@ -53,14 +53,14 @@ export class Snapshots<R> {
     await this.installing;
   }
 
-  offer(to: ReplicaId): void {
-    const node = this.driver.places.of(to);
+  sendTo(to: ReplicaId): void {
+    const node = this.driver.replicaNodes.findNode(to);
     if (node === undefined) {
       this.driver.node.snapshotSent({ to, index: 0, ok: false });
       return;
     }
     this.counts.snapshotsSent++;
-    this.driver.background(
+    this.driver.runInBackground(
       sendSnapshot(this.driver, { to, node }).then((result) => {
         // The term may have changed: the core ignores a result that it does not wait for.
         if (!this.driver.closed) this.driver.node.snapshotSent({ to, ...result });
@@ -89,7 +89,7 @@ export class Snapshots<R> {
         incoming.finish(ok ? { ok } : { ok, reason: 'the install failed' });
       })
       .catch((error: unknown) => {
-        this.driver.fatal(error);
+        this.driver.reportFatal(error);
       });
   }
 
@@ -99,7 +99,7 @@ export class Snapshots<R> {
       this.driver.onInstalled(snapshot);
     }
     this.driver.node.restored(snapshot, ok);
-    this.driver.places.follow();
+    this.driver.replicaNodes.syncWithMembership();
     this.driver.dependencies.wake();
   }
 }
@@ -119,14 +119,14 @@ async function sendSnapshot<R>(
   const chunks = exportSnapshot(dependencies.engine, machine.range);
   const progress = driver.catchUps.begin(to, node, index);
   const { generation } = driver.node;
-  const { id: group, replica: from, term: inTerm } = driver;
-  const header = { group, generation, from, to, term: inTerm, snapshot };
+  const { id: group, replica: from, term: leaderTerm } = driver;
+  const header = { group, generation, from, to, term: leaderTerm, snapshot };
   try {
     const sliced = inTimeSlices(chunks, dependencies.clock, (bytes) => {
-      progress.sent(bytes);
+      progress.onSent(bytes);
     });
     const { ok, reason } = await dependencies.transport.sendSnapshot(node, header, sliced);
-    progress.ended({ ok, reason });
+    progress.onEnded({ ok, reason });
     dependencies.logLine(
       ok ? 'info' : 'warn',
       { group: driver.id, to, index, reason },

@@ -15,18 +15,18 @@ import type { HashAt, ReplicaHash } from './group.js';
 const runningMax = 2;
 const keptMax = 16;
 /** A hash is given up when no client has asked for it for this long: its check was interrupted, or is long over. */
-export const unaskedMsMax = 30_000;
+export const unpolledMsMax = 30_000;
 
 /** `ended`: it is done, or a newer one was wanted more. */
-interface Running {
-  givenUp: boolean;
+interface RunningHash {
+  isAbandoned: boolean;
   hashedBytes: number;
-  askedMs: number;
+  polledAtMs: number;
   readonly ended: Promise<void>;
 }
 
 export class StateHashes<R> {
-  private readonly running = new Map<LogIndex, Running>();
+  private readonly running = new Map<LogIndex, RunningHash>();
   private readonly kept = new Map<LogIndex, ReplicaHash>();
   private readonly context: GroupContext<R>;
   private closed = false;
@@ -39,56 +39,56 @@ export class StateHashes<R> {
    * To be called between two batches, with `index` just applied: the view is taken here and now, and
    * read in slices while other batches are applied.
    */
-  take(index: LogIndex): void {
+  startHash(index: LogIndex): void {
     if (this.closed) return;
     // The newest is what somebody waits for: a replica that catches up meets old ones on its way.
-    for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.givenUp = true;
+    for (const old of [...this.running.values()].slice(0, 1 - runningMax)) old.isAbandoned = true;
     const { dependencies, machine, id } = this.context;
     const { keys } = machine;
     const { clock } = dependencies;
     const pause = timeSlice(clock);
-    const sliced = async (hashedBytes: number): Promise<void> => {
+    const onProgress = async (hashedBytes: number): Promise<void> => {
       running.hashedBytes = hashedBytes;
       await pause();
-      running.givenUp ||= clock.monotonicMs() - running.askedMs > unaskedMsMax;
-      if (running.givenUp) throw new GivenUp();
+      running.isAbandoned ||= clock.monotonicMs() - running.polledAtMs > unpolledMsMax;
+      if (running.isAbandoned) throw new HashAbandoned();
     };
-    const ended = hashReplica(dependencies.engine, machine.range, sliced)
+    const ended = hashReplica(dependencies.engine, machine.range, onProgress)
       .then(({ hash, pairs }) => {
-        this.keep({ appliedIndex: index, hash, pairs, keys });
+        this.storeResult({ appliedIndex: index, hash, pairs, keys });
         dependencies.logLine('info', { group: id, index, hash, keys }, 'hashed its state');
       })
       .catch((error: unknown) => {
-        if (!(error instanceof GivenUp)) throw error;
+        if (!(error instanceof HashAbandoned)) throw error;
       })
       .finally(() => {
         this.running.delete(index);
       });
-    const running: Running = {
-      givenUp: false,
+    const running: RunningHash = {
+      isAbandoned: false,
       hashedBytes: 0,
-      askedMs: clock.monotonicMs(),
+      polledAtMs: clock.monotonicMs(),
       ended,
     };
     this.running.set(index, running);
-    this.context.background(ended);
+    this.context.runInBackground(ended);
   }
 
   /** Hashes what is applied now. To be called between two batches. */
-  async now(): Promise<ReplicaHash> {
+  async hashNow(): Promise<ReplicaHash> {
     const { appliedIndex, dependencies, machine } = this.context;
     const { keys, range } = machine;
     const hash = await hashReplica(dependencies.engine, range, timeSlice(dependencies.clock));
     return { appliedIndex, keys, ...hash };
   }
 
-  at(index: LogIndex): HashAt {
+  getHashAt(index: LogIndex): HashAt {
     const hash = this.kept.get(index);
     if (hash !== undefined) return { kind: 'hash', hash };
     const { appliedIndex, dependencies } = this.context;
     const running = this.running.get(index);
-    if (running?.givenUp === false) {
-      running.askedMs = dependencies.clock.monotonicMs();
+    if (running?.isAbandoned === false) {
+      running.polledAtMs = dependencies.clock.monotonicMs();
       return { kind: 'pending', appliedIndex: index, hashedBytes: running.hashedBytes };
     }
     return appliedIndex < index
@@ -99,7 +99,7 @@ export class StateHashes<R> {
   /** What is being computed is given up, and nothing is begun any more. */
   close(): void {
     this.closed = true;
-    for (const running of this.running.values()) running.givenUp = true;
+    for (const running of this.running.values()) running.isAbandoned = true;
   }
 
   /** Resolves when no view is open any more. */
@@ -107,13 +107,13 @@ export class StateHashes<R> {
     await Promise.allSettled([...this.running.values()].map(({ ended }) => ended));
   }
 
-  private keep(hash: ReplicaHash): void {
+  private storeResult(hash: ReplicaHash): void {
     this.kept.set(hash.appliedIndex, hash);
     const [oldest] = this.kept.keys();
     if (this.kept.size > keptMax && oldest !== undefined) this.kept.delete(oldest);
   }
 }
 
-class GivenUp extends Error {
+class HashAbandoned extends Error {
   override readonly name = 'GivenUp';
 }

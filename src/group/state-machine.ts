@@ -21,7 +21,7 @@ export interface Applied<R> {
  * Whether the proposer has room for a value of so many bytes, which `part` of its result would bring. So results
  * differ between replicas; what is written must not.
  */
-export type ResultRoom = (part: number, bytes: number) => boolean;
+export type ResultBudget = (part: number, bytes: number) => boolean;
 
 export interface StateMachine<R> {
   /** All keys of this replica in the engine lie in this range; snapshots carry just these. */
@@ -31,19 +31,19 @@ export interface StateMachine<R> {
   /**
    * Applies committed commands in order and puts their writes into `batch`; the applier adds the
    * applied index to the same batch and writes it. Reads see the engine and the batch so far. The
-   * next call comes only after the batch was written. Long work waits for `nextTurn` every few
-   * milliseconds, so that other groups and this one's heartbeats go on. `roomOf`: for the result of a command.
+   * next call comes only after the batch was written. Long work waits for `nextTick` every few
+   * milliseconds, so that other groups and this one's heartbeats go on. `getResultBudget`: for the result of a command.
    */
   apply(
     commands: readonly Entry[],
     batch: EngineBatch,
-    nextTurn: () => Promise<void>,
-    roomOf: (command: Entry) => ResultRoom,
+    nextTick: () => Promise<void>,
+    getResultBudget: (command: Entry) => ResultBudget,
   ): Promise<Applied<R>>;
   /** The batch of the last `apply` is in the engine: what readers may see moves on, with the data. */
-  written(): void;
+  onWritten(): void;
   /** The command wants the hash of the state right behind it to be taken (applying it does nothing). */
-  asksForHash(command: Uint8Array): boolean;
+  isHashRequest(command: Uint8Array): boolean;
   /** What users would count, as of `written`; 0 where there is nothing to count. */
   readonly keys: number;
   /** Leadership came or went: only a leader proposes on its own (expiry, log time). */
@@ -55,5 +55,5 @@ export interface Leadership {
   /** Reads the wall clocks of the group's current voters (rule D70). */
   readonly readClocks: () => ClockRange;
   /** Proposes the first command of a new leader, which answers no read before that is applied. */
-  readonly open?: (command: Uint8Array) => void;
+  readonly proposeFirstCommand?: (command: Uint8Array) => void;
 }

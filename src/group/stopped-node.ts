@@ -24,10 +24,15 @@ import { recoverReplica, ReplicaDamaged, type Recovery } from './recover.js';
 import type { PlannedRecovery, ReplicaListing } from './recovery-plan.js';
 
 /** No entries are looked at, and nothing is written but one entry for each group. */
-const sizes = { mustExist: true, segmentBytes: 64 * MiB, tailBytesMax: 0, heldSegmentsMax: 16 };
+const logOptions = {
+  mustExist: true,
+  segmentBytes: 64 * MiB,
+  tailBytesMax: 0,
+  heldSegmentsMax: 16,
+};
 
 /** The plan does not fit what this node has: nothing was changed by it. */
-export class RecoveryRefused extends Error {
+export class RecoveryRejected extends Error {
   override readonly name = 'RecoveryRefused';
 }
 
@@ -59,7 +64,7 @@ export class StoppedNode {
   static async open(directory: string, node: number): Promise<StoppedNode> {
     const state = join(directory, 'state');
     if (!existsSync(state)) {
-      throw new RecoveryRefused(
+      throw new RecoveryRejected(
         `${state} is missing: this node has no state (one with --engine memory keeps none)`,
       );
     }
@@ -73,7 +78,7 @@ export class StoppedNode {
     failed.catch(() => undefined);
     try {
       const at = join(directory, 'raft-log');
-      const log = await RaftLog.open({ directory: at, ...sizes, onFailure: fail });
+      const log = await RaftLog.open({ directory: at, ...logOptions, onFailure: fail });
       return new StoppedNode({ node, log, engine, failed });
     } catch (error) {
       await engine.close();
@@ -89,7 +94,7 @@ export class StoppedNode {
   /** Ascending by group. */
   async list(): Promise<readonly ReplicaListing[]> {
     const listings: ReplicaListing[] = [];
-    for (const group of this.log.recovered) listings.push(await this.listing(group));
+    for (const group of this.log.recovered) listings.push(await this.describeReplica(group));
     return listings;
   }
 
@@ -100,20 +105,22 @@ export class StoppedNode {
   async recover(plan: PlannedRecovery, dryRun: boolean): Promise<RecoveryVerdict> {
     const { group, replica, generation } = plan;
     const recovered = this.log.recovered.find((each) => each.group === group);
-    const refuse = (why: string): never => {
-      throw new RecoveryRefused(`group ${group}, replica ${replica}: ${why}: list and plan again`);
+    const reject = (detail: string): never => {
+      throw new RecoveryRejected(
+        `group ${group}, replica ${replica}: ${detail}: list and plan again`,
+      );
     };
     if (recovered?.replica !== replica || plan.node !== this.node)
-      return refuse('this node has no such replica');
+      return reject('this node has no such replica');
     if (recovered.generation === generation) return 'done before';
-    const { lastIndex, lastTerm, usable, reason } = await this.listing(recovered);
-    if (!usable) return refuse(reason);
+    const { lastIndex, lastTerm, usable, reason } = await this.describeReplica(recovered);
+    if (!usable) return reject(reason);
     if (recovered.generation > generation)
-      return refuse(`it already has generation ${recovered.generation}`);
+      return reject(`it already has generation ${recovered.generation}`);
     if (lastIndex !== plan.lastIndex || lastTerm !== plan.lastTerm)
-      return refuse(`its log ends at ${lastIndex} of term ${lastTerm}, it has run since`);
+      return reject(`its log ends at ${lastIndex} of term ${lastTerm}, it has run since`);
     if (dryRun) return 'recovers';
-    const { state, reset } = await this.restored(recovered);
+    const { state, reset } = await this.restoreReplica(recovered);
     const member = { id: replicaId(replica), node: this.node };
     await this.append({
       group: recovered.group,
@@ -130,38 +137,46 @@ export class StoppedNode {
     return Promise.race([written, this.failed]);
   }
 
-  private restored(recovered: RecoveredGroup): Promise<Recovery> {
+  private restoreReplica(recovered: RecoveredGroup): Promise<Recovery> {
     const { group, replica } = recovered;
     return recoverReplica(recovered, this.engine, replicaPrefix(group, replica));
   }
 
-  private async listing(recovered: RecoveredGroup): Promise<ReplicaListing> {
+  private async describeReplica(recovered: RecoveredGroup): Promise<ReplicaListing> {
     const { group, replica, generation } = recovered;
     try {
-      const { state, reason = '' } = await this.restored(recovered);
+      const { state, reason = '' } = await this.restoreReplica(recovered);
       const usable = !state.restoring;
-      return { group, replica, generation, node: this.node, ...standOf(state), usable, reason };
+      return {
+        group,
+        replica,
+        generation,
+        node: this.node,
+        ...summarizeLog(state),
+        usable,
+        reason,
+      };
     } catch (error) {
       if (!(error instanceof ReplicaDamaged)) throw error;
-      const stand = standOf({ ...recovered, appliedIndex: 0 });
+      const logSummary = summarizeLog({ ...recovered, appliedIndex: 0 });
       const reason = error.message;
-      return { group, replica, generation, node: this.node, ...stand, usable: false, reason };
+      return { group, replica, generation, node: this.node, ...logSummary, usable: false, reason };
     }
   }
 }
 
-type Stand = Pick<
+type LogState = Pick<
   RestoredState,
   'hardState' | 'lastIndex' | 'termRuns' | 'memberships' | 'appliedIndex'
 >;
 
-function standOf({
+function summarizeLog({
   hardState,
   lastIndex,
   termRuns,
   memberships,
   appliedIndex,
-}: Stand): Pick<
+}: LogState): Pick<
   ReplicaListing,
   'term' | 'lastIndex' | 'lastTerm' | 'commitIndex' | 'appliedIndex' | 'majorities' | 'members'
 > {

@@ -1,9 +1,9 @@
 /** A pause in a leader's log. Commands wait in their order until it ends: to their callers the log is just slower. */
-export class Hold {
+export class WriteBarrier {
   /** Resolves when all that is in the log is applied here; with false when the hold ends before. */
   readonly applied: Promise<boolean>;
   private settle: (isApplied: boolean) => void = () => undefined;
-  private readonly waiting: (() => void)[] = [];
+  private readonly deferred: (() => void)[] = [];
   private bytes = 0;
   private readonly bytesMax: number;
   private readonly onEnd: () => void;
@@ -19,23 +19,23 @@ export class Hold {
   }
 
   /** No command was appended by this leader since the hold began. */
-  get isOn(): boolean {
+  get isActive(): boolean {
     return !this.hasEnded;
   }
 
   get length(): number {
-    return this.waiting.length;
+    return this.deferred.length;
   }
 
   /** Calls `run` at the end. False: too much is waiting. */
   defer(run: () => void, bytes: number): boolean {
     if (this.bytes > 0 && this.bytes + bytes > this.bytesMax) return false;
     this.bytes += bytes;
-    this.waiting.push(run);
+    this.deferred.push(run);
     return true;
   }
 
-  allApplied(): void {
+  markApplied(): void {
     this.settle(true);
   }
 
@@ -44,6 +44,6 @@ export class Hold {
     this.hasEnded = true;
     this.settle(false);
     this.onEnd();
-    for (const run of this.waiting.splice(0)) run();
+    for (const run of this.deferred.splice(0)) run();
   }
 }

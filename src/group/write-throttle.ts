@@ -9,13 +9,13 @@
 import type { Engine } from '../../storage/index.js';
 import { MiB } from '../bytes.js';
 import type { Clock } from '../observe/clock.js';
-import { Hold } from './write-barrier.js';
+import { WriteBarrier } from './write-barrier.js';
 
 /** The engine's backlog from which each kind of writer is slowed; at 1 the engine itself stalls. */
 const thresholds = { bulk: 0.5, proposal: 0.7, apply: 0.9 } as const;
 export type WriterKind = keyof typeof thresholds;
 
-const firstBytesPerMs = (64 * MiB) / 1000;
+const initialBytesPerMs = (64 * MiB) / 1000;
 const backlogPerHalving = 0.05;
 /** The longest wait for one write. A step of a migration must be answered within 2 s. */
 const delayMsMax = 1000;
@@ -37,7 +37,7 @@ export class WriteThrottle {
     this.clock = clock;
   }
 
-  isSlowing(kind: WriterKind): boolean {
+  isThrottling(kind: WriterKind): boolean {
     const nowMs = this.clock.monotonicMs();
     if (nowMs - this.sampledMs >= sampleEveryMs) {
       this.sampledMs = nowMs;
@@ -48,17 +48,17 @@ export class WriteThrottle {
 
   /** Returns how long a writer must wait for so many bytes: 0 while compaction keeps up. */
   delayMs(kind: WriterKind, bytes: number): number {
-    if (!this.isSlowing(kind)) return 0;
+    if (!this.isThrottling(kind)) return 0;
     const halvings = (this.backlog - thresholds[kind]) / backlogPerHalving;
-    return Math.min(delayMsMax, (bytes / firstBytesPerMs) * 2 ** halvings);
+    return Math.min(delayMsMax, (bytes / initialBytesPerMs) * 2 ** halvings);
   }
 
   /** Waits for `delayMs`, or until the backlog is gone. If `onStep` throws, this rejects. */
   async wait(kind: WriterKind, bytes: number, onStep?: () => void): Promise<void> {
-    let leftMs = this.delayMs(kind, bytes);
-    for (; leftMs >= delayMsMin && this.isSlowing(kind); leftMs -= waitStepMs) {
+    let remainingMs = this.delayMs(kind, bytes);
+    for (; remainingMs >= delayMsMin && this.isThrottling(kind); remainingMs -= waitStepMs) {
       await new Promise<void>((resolve) => {
-        this.clock.after(Math.min(leftMs, waitStepMs), resolve);
+        this.clock.after(Math.min(remainingMs, waitStepMs), resolve);
       });
       onStep?.();
     }
@@ -68,7 +68,7 @@ export class WriteThrottle {
 /** The throttle of one leader: after a proposal, the next ones wait in their order until its delay is over (R49). */
 export class ProposalThrottle {
   /** Takes the proposals that must wait. The driver ends it early when leadership changes. */
-  hold: Hold | undefined;
+  barrier: WriteBarrier | undefined;
   private owedMs = 0;
   private readonly node: { readonly throttle: WriteThrottle; readonly clock: Pick<Clock, 'after'> };
   private readonly waitingBytesMax: number;
@@ -82,14 +82,14 @@ export class ProposalThrottle {
   charge(bytes: number): void {
     this.owedMs += this.node.throttle.delayMs('proposal', bytes);
     if (this.owedMs < delayMsMin) return;
-    const hold = new Hold(this.waitingBytesMax, () => {
+    const barrier = new WriteBarrier(this.waitingBytesMax, () => {
       cancel();
-      this.hold = undefined;
+      this.barrier = undefined;
     });
     const cancel = this.node.clock.after(this.owedMs, () => {
-      hold.end();
+      barrier.end();
     });
-    this.hold = hold;
+    this.barrier = barrier;
     this.owedMs = 0;
   }
 }

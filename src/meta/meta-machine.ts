@@ -114,11 +114,11 @@ export class MetaMachine implements StateMachine<MetaResult> {
     return Promise.resolve({ results, clears: [] });
   }
 
-  written(): void {
+  onWritten(): void {
     this.publish();
   }
 
-  asksForHash(command: Uint8Array): boolean {
+  isHashRequest(command: Uint8Array): boolean {
     return decodeMetaCommand(command).command.kind === 'hash';
   }
 

@@ -9,7 +9,7 @@ export function listCatchUpWarnings(host: Host): readonly string[] {
     const name = id === metadataGroup ? 'the metadata group' : `shard ${id}`;
     return catchUps.status().map((status) => `${name} ${describeCatchUp(status)}`);
   });
-  if (host.throttle.isSlowing('proposal'))
+  if (host.throttle.isThrottling('proposal'))
     warnings.push('compaction lags, so writes are slowed: write less, or add nodes');
   return warnings;
 }

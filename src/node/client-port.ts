@@ -1,6 +1,6 @@
 /** A node's client port with its two endpoints, health, and the HTTP port. */
 import { Caller } from '../auth/access.js';
-import { identityOf } from '../router/cluster-guard.js';
+import { formatClusterIdentity } from '../router/cluster-guard.js';
 import { ClientListener, methodName, type OpenPort } from '../api/endpoints/client-listener.js';
 import { GrpcEndpoint } from '../api/endpoints/grpc-endpoint.js';
 import {
@@ -79,7 +79,7 @@ export class ClientPort {
       ...resolveListenAddress(config, config.clientAddress),
       terms: {
         ...{ limits, clock, deadlines, accessControl },
-        cluster: () => identityOf(components.view.topology),
+        cluster: () => formatClusterIdentity(components.view.topology),
       },
       unaryMethods: new Map([
         ...(config.unaryDoor === 'http2' ? unaryMethods : []),

@@ -15,7 +15,7 @@ import type { Config } from '../config/config.js';
 import { KvError } from '../errors.js';
 import type { NodeComponents } from './node-parts.js';
 import type { Slot } from '../slots/slot.js';
-import { startOf } from '../shard/scan-cursor.js';
+import { findScanStart } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
 import { commandMethod } from '../resp/execution/command-service.js';
 import { Messages } from '../resp/pubsub/broker.js';
@@ -85,7 +85,7 @@ export class ClientServices {
     const { components, leaderCalls } = this.options;
     const { shards } = components.view.topology;
     const figures = await Promise.all(
-      shards.map(({ id }) => leaderCalls.shardFigures({ shardId: id }, false)),
+      shards.map(({ id }) => leaderCalls.getShardStats({ shardId: id }, false)),
     );
     return figures.reduce((sum, { keys }) => sum + keys, 0);
   }
@@ -101,23 +101,23 @@ export class ClientServices {
     return new Dispatch({
       clock,
       forwarder: infrastructure.forwarder,
-      routeOf: (slot) => this.findRoute(slot),
-      slotOf: (key) => view.findKeySlot(key),
-      startOf: (page) => {
-        const { slot: home, from } = startOf(page);
-        return { home, slot: () => view.findScanSlot(home, from) };
+      findRoute: (slot) => this.findRoute(slot),
+      findSlot: (key) => view.findKeySlot(key),
+      findScanStart: (page) => {
+        const { slot: home, from } = findScanStart(page);
+        return { hashSlot: home, slot: () => view.findScanSlot(home, from) };
       },
-      addressOf: findClientAddress,
+      findAddress: findClientAddress,
       clusterId: config.clusterId,
       mapVersion: () => view.version,
-      ownerOf: (slot) => this.findOwnerHint(slot),
+      findOwner: (slot) => this.findOwnerHint(slot),
       onOwner: (slot, owner) => {
         view.learnOwner(slot, owner);
       },
       onMapVersion: (version) => {
         feed.onMapVersion(version);
       },
-      diskFull: (shard) => !shards.hasDiskCapacity(groupId(shard)),
+      isDiskFull: (shard) => !shards.hasDiskCapacity(groupId(shard)),
     });
   }
 

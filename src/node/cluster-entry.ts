@@ -45,7 +45,7 @@ export class ClusterAdmission {
       replication: replicas,
       ...(restoring === '' ? {} : { restoring }),
     };
-    await metadataCalls.changeText(JSON.stringify(command), forwarded);
+    await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
     return view.topology;
   }
 
@@ -70,7 +70,7 @@ export class ClusterAdmission {
       labels: Object.fromEntries(labels.map((label) => label.split('=', 2))),
       weight,
     };
-    const { issued } = await metadataCalls.changeText(JSON.stringify(command), forwarded);
+    const { issued } = await metadataCalls.submitJsonCommand(JSON.stringify(command), forwarded);
     const { node = 0 } = JSON.parse(issued) as IssuedIds;
     return { nodeId: node, topology: view.topology };
   }

@@ -7,7 +7,7 @@ import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../.
 import { ConnectionBudget } from '../auth/connection-budget.js';
 import { DenialLog } from '../auth/denial-log.js';
 import { KiB, MiB } from '../bytes.js';
-import type { NodeCalls } from '../router/forwarder.js';
+import type { RpcForwarder } from '../router/forwarder.js';
 import { fetchTopology, joinCluster, type JoinResult } from './joining.js';
 import { stepBytesMax } from '../config/limits.js';
 import { NodeLink } from '../router/node-link.js';
@@ -48,7 +48,7 @@ export interface NodeInfrastructure {
   readonly raftLog: RaftLog;
   readonly transport: PeerTransport;
   readonly host: Host;
-  readonly forwarder: NodeCalls;
+  readonly forwarder: RpcForwarder;
   readonly link: NodeLink;
   readonly meters: Meters;
   /** What a node that has joined knows of the cluster from the beginning. */

@@ -36,7 +36,7 @@ export function joinCluster(request: JoinRequest, options: JoinOptions): Promise
 /** The topology, from whichever node answers first; rejects after a minute. */
 export function fetchTopology(options: JoinOptions): Promise<Topology> {
   return retryAcrossAddresses(options, async (address) =>
-    parseTopology((await options.link.topology(address)).document),
+    parseTopology((await options.link.getTopology(address)).document),
   );
 }
 

@@ -11,7 +11,7 @@ import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../..
 import type { Engine, RaftLogDependencies } from '../../storage/index.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
-import { Forwarder, type NodeCalls } from '../router/forwarder.js';
+import { Forwarder, type RpcForwarder } from '../router/forwarder.js';
 import { readPermissionsFile, writePermissionsFile } from '../cluster/rights-keeper.js';
 import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
 import type { Config } from '../config/config.js';
@@ -59,7 +59,7 @@ export interface Platform {
   /** Left for the data directory. */
   freeBytes(directory: string): Promise<number>;
   /** To the client ports of other nodes. */
-  openForwarder(clock: Clock, dial: Dial): NodeCalls;
+  openForwarder(clock: Clock, dial: Dial): RpcForwarder;
   watchTopology(options: TopologyWatchOptions): () => void;
   createTransport(options: TcpTransportOptions): PeerTransport;
   /** Unsigned 32-bit. */

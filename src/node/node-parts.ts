@@ -7,7 +7,7 @@ import { identifyPeer } from '../auth/identity.js';
 import { DenialLog } from '../auth/denial-log.js';
 import type { Permissions } from '../auth/permissions.js';
 import { MiB } from '../bytes.js';
-import { identityOf as clusterIdentityOf } from '../router/cluster-guard.js';
+import { formatClusterIdentity as clusterIdentityOf } from '../router/cluster-guard.js';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { EngineClosed } from '../../storage/index.js';
 import { ClusterView } from '../cluster/cluster-view.js';
@@ -73,7 +73,7 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   const permissions = createPermissionCache(options, infrastructure, view);
   // Before the reserve itself is reached, at which clients would be refused.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
-  host.generationOf = (group) => getGroupGeneration(view.topology, group);
+  host.getKnownGeneration = (group) => getGroupGeneration(view.topology, group);
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const isNewer = topology.version > view.version;
@@ -202,7 +202,7 @@ function createPermissionCache(
       view.topology.metadata
         .filter(({ node }) => node !== own)
         .flatMap(({ node }) => view.findClientAddress(node) ?? []),
-    fetchPermissions: (address) => link.rights(address),
+    fetchPermissions: (address) => link.getPermissions(address),
   });
 }
 

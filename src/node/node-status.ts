@@ -15,7 +15,7 @@ import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
 import { metadataGroup, findShard } from '../meta/topology.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
-import { reportedMs } from '../shard/log-time.js';
+import { reportedSkewMs } from '../shard/log-time.js';
 import type { NodeComponents } from './node-parts.js';
 import { packageVersion } from '../config/package-version.js';
 
@@ -79,13 +79,13 @@ export class NodeStatus {
     const { clockOffsetMs: offsetMs } = this;
     const seconds = (ms: number): number => Math.round(Math.abs(ms) / 1000);
     const warnings = this.shardTimes
-      .filter(({ aheadMs }) => aheadMs > reportedMs)
+      .filter(({ aheadMs }) => aheadMs > reportedSkewMs)
       .map(
         ({ shard, aheadMs }) =>
           `the log time of shard ${shard} is ${seconds(aheadMs)} s ahead of the clocks, and runs 5 % slower until ` +
           'they meet: check that the clocks are right',
       );
-    if (Math.abs(offsetMs) <= reportedMs) return warnings;
+    if (Math.abs(offsetMs) <= reportedSkewMs) return warnings;
     const direction = offsetMs > 0 ? 'ahead of' : 'behind';
     return [
       `its clock is ${seconds(offsetMs)} s ${direction} the other nodes: run NTP`,
@@ -112,10 +112,10 @@ export class NodeStatus {
     const address = node === undefined ? undefined : findClientAddress(node);
     if (node === undefined || address === undefined) return undefined;
     try {
-      const { groups } = await infrastructure.link.status(address);
+      const { groups } = await infrastructure.link.getStatus(address);
       const found = groups.find(({ groupId: group }) => group === id);
       if (found?.role === 'leader') return toMembershipReport(found);
-      if (found !== undefined && found.leaderNode > 0) remote.learn(found.leaderNode);
+      if (found !== undefined && found.leaderNode > 0) remote.learnLeader(found.leaderNode);
       else remote.avoid(node);
     } catch {
       // It does not answer: somebody else is asked in the next round.

@@ -8,7 +8,7 @@ import { adminMethods } from '../api/admin-service.js';
 import { BackupService } from '../api/backup-service.js';
 import { ClusterAdmission } from './cluster-entry.js';
 import { LeaderCalls } from '../router/leader-calls.js';
-import { stepsThrough } from '../router/migration-steps.js';
+import { createStepSender } from '../router/migration-steps.js';
 import type { AdminMethods } from '../api/endpoints/grpc-server.js';
 import { defaultLimits } from '../config/limits.js';
 import { MetadataCalls } from '../router/metadata-calls.js';
@@ -69,7 +69,7 @@ export class QuorateNode {
     const { link } = infrastructure;
     this.metadataCalls = new MetadataCalls({
       metadata,
-      addressesOf: listClientAddresses,
+      listAddresses: listClientAddresses,
       view,
       link,
       clock,
@@ -79,7 +79,7 @@ export class QuorateNode {
       view,
       link,
       clock,
-      addressOf: findClientAddress,
+      findAddress: findClientAddress,
     });
     this.migrations = this.createMigrationDrivers();
     this.pins = this.createPinDrivers();
@@ -124,7 +124,7 @@ export class QuorateNode {
 
   /** Runs a command of the metadata group in this node's name. Rejects with KvError. */
   async changeCluster(command: object): Promise<void> {
-    await this.metadataCalls.changeText(JSON.stringify(command), false);
+    await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
   }
 
   /** Hands leadership over, lets calls end, and closes everything in order. */
@@ -144,7 +144,7 @@ export class QuorateNode {
     this.backups.close();
     this.controller.close();
     // During the handover this node still answers: requests are forwarded to the next leader.
-    await host.handOver(leadershipTransferTimeoutMs);
+    await host.transferAllLeaderships(leadershipTransferTimeoutMs);
     await this.port.close();
     shards.close();
     await host.close();
@@ -222,14 +222,15 @@ export class QuorateNode {
       own: announced,
       topology: () => view.topology,
       proposeMetaCommand: async (command) => {
-        await this.metadataCalls.changeText(JSON.stringify(command), false);
+        await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       },
     });
   }
 
   private createRecoveryReporter(): RecoveryReporter {
     const { clock, log, view, infrastructure } = this.components;
-    const run = (text: string): Promise<unknown> => this.metadataCalls.changeText(text, false);
+    const run = (text: string): Promise<unknown> =>
+      this.metadataCalls.submitJsonCommand(text, false);
     return new RecoveryReporter({ host: infrastructure.host, view, clock, log, run });
   }
 
@@ -242,9 +243,9 @@ export class QuorateNode {
       onFatal,
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
-      stepAtTarget: stepsThrough(this.leaderCalls),
+      stepAtTarget: createStepSender(this.leaderCalls),
       proposeMetaCommand: async (command) => {
-        await this.metadataCalls.changeText(JSON.stringify(command), false);
+        await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       },
     });
   }
@@ -259,7 +260,7 @@ export class QuorateNode {
       topology: () => view.topology,
       shards: () => shards.all().map(({ shard }) => shard),
       proposeMetaCommand: async (command) => {
-        await this.metadataCalls.changeText(JSON.stringify(command), false);
+        await this.metadataCalls.submitJsonCommand(JSON.stringify(command), false);
       },
     });
   }
@@ -279,7 +280,7 @@ export class QuorateNode {
       initCluster: (request, forwarded) => admission.init(request, forwarded),
       join: (request, forwarded) => admission.join(request, forwarded),
       changeCluster: ({ command, ifVersion }, forwarded) =>
-        metadataCalls.changeText(command, forwarded, ifVersion),
+        metadataCalls.submitJsonCommand(command, forwarded, ifVersion),
     });
     return { ...methods, ...this.backups.methods };
   }

@@ -10,8 +10,8 @@ import type {
   StepMigrationRequest,
   StepMigrationReply,
 } from '../../proto/messages.js';
-import { shardFigures } from '../router/shard-stats.js';
-import { stepHere } from '../router/migration-steps.js';
+import { buildShardStats } from '../router/shard-stats.js';
+import { applyStepsAtTarget } from '../router/migration-steps.js';
 
 export class ReplicaAdmin {
   private readonly components: NodeComponents;
@@ -39,7 +39,7 @@ export class ReplicaAdmin {
       hashAt: (index) => group.hashAt(index),
       takeHash: () => this.takeHash(group.id),
       stepMigration: (request) => this.stepMigration(request),
-      shardFigures: (withSlots) => this.shardFigures(group.id, withSlots),
+      getShardStats: (withSlots) => this.shardFigures(group.id, withSlots),
     }));
   }
 
@@ -48,7 +48,7 @@ export class ReplicaAdmin {
     return new Promise((resolve, reject) => {
       const local = this.components.shards.get(id);
       if (local === undefined) throw new Error(`this node no longer has a replica of group ${id}`);
-      local.shard.takeHash((error, index) => {
+      local.shard.proposeHash((error, index) => {
         if (error === undefined) resolve(index);
         else reject(error);
       });
@@ -58,7 +58,7 @@ export class ReplicaAdmin {
   private shardFigures(id: GroupId, withSlots: boolean): ShardFiguresReply {
     const local = this.components.shards.get(id);
     if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
-    return shardFigures(local.shard.slotFigures(), this.listMigrationStats(id), withSlots);
+    return buildShardStats(local.shard.slotStats(), this.listMigrationStats(id), withSlots);
   }
 
   private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
@@ -68,7 +68,7 @@ export class ReplicaAdmin {
     await infrastructure.host.throttle.wait('bulk', bytes);
     const local = shards.get(groupId(request.shardId));
     if (local === undefined) throw invalid('only shards take part in migrations');
-    return stepHere(local.shard, request, !shards.hasDiskCapacity(local.id), {
+    return applyStepsAtTarget(local.shard, request, !shards.hasDiskCapacity(local.id), {
       nowMs,
       gapMsMax: config.migrationTimeGapMs,
     });

@@ -39,7 +39,7 @@ import { errorDetail, errorOfDetail } from '../wire/status.js';
 const sequenceMax = Number.MAX_SAFE_INTEGER;
 const clientIdBytes = 16;
 
-export function overLimit(what: string, size: number, limit: number): KvError {
+export function overLimitError(what: string, size: number, limit: number): KvError {
   return new KvError(`${what} is ${size}, the limit is ${limit}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
@@ -52,13 +52,13 @@ export function overLimit(what: string, size: number, limit: number): KvError {
 export function checkKey(key: Uint8Array, limits: ApiLimits): void {
   if (key.length === 0) throw invalid('key is empty: a key has at least 1 byte');
   if (key.length > limits.keyBytesMax) {
-    throw overLimit('key length in bytes', key.length, limits.keyBytesMax);
+    throw overLimitError('key length in bytes', key.length, limits.keyBytesMax);
   }
 }
 
 function checkValue(value: Uint8Array, limits: ApiLimits): void {
   if (value.length > limits.valueBytesMax) {
-    throw overLimit('value length in bytes', value.length, limits.valueBytesMax);
+    throw overLimitError('value length in bytes', value.length, limits.valueBytesMax);
   }
 }
 
@@ -69,7 +69,7 @@ function checkCount(name: string, value: number): void {
   }
 }
 
-export function sessionOf(message: SessionMessage | null | undefined): Session | undefined {
+export function parseSession(message: SessionMessage | null | undefined): Session | undefined {
   if (message === null || message === undefined) return undefined;
   const { clientId, sequence, firstUnacknowledged = 0, notAfterMs = 0 } = message;
   if (clientId.length !== clientIdBytes) {
@@ -91,7 +91,7 @@ export function sessionOf(message: SessionMessage | null | undefined): Session |
   return { clientId, sequence, firstUnacknowledged, notAfterMs };
 }
 
-function conditionOf(
+function parseCondition(
   ifAbsent: boolean | undefined,
   ifRevision: number | null | undefined,
 ): Condition {
@@ -105,7 +105,7 @@ function conditionOf(
   return { kind: 'revision', revision };
 }
 
-function putOf(request: PutRequest, limits: ApiLimits): WriteOperation {
+function parsePut(request: PutRequest, limits: ApiLimits): WriteOperation {
   checkKey(request.key, limits);
   checkValue(request.value, limits);
   const ttlMs = request.ttlMs ?? 0;
@@ -115,22 +115,22 @@ function putOf(request: PutRequest, limits: ApiLimits): WriteOperation {
     key: request.key,
     value: request.value,
     ttlMs,
-    condition: conditionOf(request.ifAbsent, request.ifRevision),
+    condition: parseCondition(request.ifAbsent, request.ifRevision),
     returnPrevious: request.returnPrevious ?? false,
   };
 }
 
-function deleteOf(request: DeleteRequest, limits: ApiLimits): WriteOperation {
+function parseDelete(request: DeleteRequest, limits: ApiLimits): WriteOperation {
   checkKey(request.key, limits);
   return {
     kind: 'delete',
     key: request.key,
-    condition: conditionOf(false, request.ifRevision),
+    condition: parseCondition(false, request.ifRevision),
     returnPrevious: request.returnPrevious ?? false,
   };
 }
 
-function incrementOf(request: IncrementRequest, limits: ApiLimits): WriteOperation {
+function parseIncrement(request: IncrementRequest, limits: ApiLimits): WriteOperation {
   checkKey(request.key, limits);
   if (!Number.isSafeInteger(request.delta)) {
     throw new KvError(`delta must lie within +-(2^53 - 1), got ${request.delta}`, {
@@ -144,36 +144,36 @@ function incrementOf(request: IncrementRequest, limits: ApiLimits): WriteOperati
 }
 
 /** Checks an operation against the limits. Throws KvError. */
-export function operationOf(body: OperationBody, limits: ApiLimits): Operation {
+export function parseOperation(body: OperationBody, limits: ApiLimits): Operation {
   const { kind, request } = body;
   switch (kind) {
     case 'get':
       checkKey(request.key, limits);
       return { kind: 'get', key: request.key };
     case 'put':
-      return putOf(request, limits);
+      return parsePut(request, limits);
     case 'delete':
-      return deleteOf(request, limits);
+      return parseDelete(request, limits);
     case 'increment':
-      return incrementOf(request, limits);
+      return parseIncrement(request, limits);
   }
 }
 
 /** The operation of a message, with its kind. Throws KvError KV_INVALID for an empty message. */
-export function bodyIn(message: OperationMessage): OperationBody {
+export function requireOperationBody(message: OperationMessage): OperationBody {
   const body = bodyOf(message);
   if (body !== undefined) return body;
   throw invalid(`an operation is empty: set one of ${operationKinds.join(', ')}`);
 }
 
 /** A write as it is proposed: the operation with its session. Throws KvError. */
-export function writeOf(body: WriteBody, limits: ApiLimits): Write {
+export function parseWrite(body: WriteBody, limits: ApiLimits): Write {
   // A write's operation is a write: `operationOf` keeps the kind.
-  const operation = operationOf(body, limits) as WriteOperation;
-  return { operation, session: sessionOf(body.request.session) };
+  const operation = parseOperation(body, limits) as WriteOperation;
+  return { operation, session: parseSession(body.request.session) };
 }
 
-function compareOf(message: CompareMessage, limits: ApiLimits): Compare {
+function parseCompare(message: CompareMessage, limits: ApiLimits): Compare {
   const { key, exists, revision, value } = message;
   checkKey(key, limits);
   if (exists !== null && exists !== undefined) return { kind: 'exists', key, exists };
@@ -185,24 +185,28 @@ function compareOf(message: CompareMessage, limits: ApiLimits): Compare {
   throw invalid('a compare is empty: set one of exists, revision, value');
 }
 
-export function transactionOf(request: TxnRequest, limits: ApiLimits): Transaction {
-  const compare = (request.compare ?? []).map((each) => compareOf(each, limits));
-  const whenTrue = (request.then ?? []).map((each) => operationOf(bodyIn(each), limits));
-  const whenFalse = (request.else ?? []).map((each) => operationOf(bodyIn(each), limits));
+export function parseTransaction(request: TxnRequest, limits: ApiLimits): Transaction {
+  const compare = (request.compare ?? []).map((each) => parseCompare(each, limits));
+  const whenTrue = (request.then ?? []).map((each) =>
+    parseOperation(requireOperationBody(each), limits),
+  );
+  const whenFalse = (request.else ?? []).map((each) =>
+    parseOperation(requireOperationBody(each), limits),
+  );
   const length = compare.length + whenTrue.length + whenFalse.length;
   if (length === 0) throw invalid('the transaction is empty: give compare, then or else');
   if (length > limits.batchLengthMax)
-    throw overLimit('number of operations', length, limits.batchLengthMax);
+    throw overLimitError('number of operations', length, limits.batchLengthMax);
   return { kind: 'transaction', compare, then: whenTrue, else: whenFalse };
 }
 
 /** Every key a transaction touches, compares included. */
-export function transactionKeys(transaction: Transaction): Uint8Array[] {
+export function listTransactionKeys(transaction: Transaction): Uint8Array[] {
   return [...transaction.compare, ...transaction.then, ...transaction.else].map((each) => each.key);
 }
 
 /** A result inside the reply to a batch or transaction; each field is also the reply to a single call. */
-export function resultMessage(
+export function toResultMessage(
   result: OperationOutcome,
   header: ReplyHeader | undefined,
 ): OperationResultMessage {
@@ -227,7 +231,10 @@ export function resultMessage(
 }
 
 /** The message of an operation that is passed on to another node. */
-export function operationMessage(operation: Operation, session?: SessionMessage): OperationMessage {
+export function toOperationMessage(
+  operation: Operation,
+  session?: SessionMessage,
+): OperationMessage {
   switch (operation.kind) {
     case 'get':
       return { get: { key: operation.key } };
@@ -252,18 +259,18 @@ function conditionFields(condition: Condition): { ifAbsent?: true; ifRevision?: 
   return condition.kind === 'revision' ? { ifRevision: condition.revision } : {};
 }
 
-export function compareMessage(compare: Compare): { key: Uint8Array } {
+export function toCompareMessage(compare: Compare): { key: Uint8Array } {
   const { kind, ...fields } = compare;
   return fields;
 }
 
 /** The result that another node replied with. */
-export function outcomeOf(message: OperationResultMessage | undefined): OperationOutcome {
+export function parseOutcome(message: OperationResultMessage | undefined): OperationOutcome {
   if (message?.error) return { kind: 'failed', error: errorOfDetail(message.error) };
   const result = message && resultOf(message);
   switch (result?.kind) {
     case undefined:
-      return { kind: 'failed', error: noResult() };
+      return { kind: 'failed', error: missingResultError() };
     case 'get':
       return { kind: 'get', kv: result.reply.kv ?? undefined };
     case 'put': {
@@ -279,7 +286,7 @@ export function outcomeOf(message: OperationResultMessage | undefined): Operatio
   }
 }
 
-export function noResult(): KvError {
+export function missingResultError(): KvError {
   return new KvError('the reply of the leader has no result for this operation', {
     code: 'KV_INTERNAL',
     outcome: 'unknown',

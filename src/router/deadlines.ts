@@ -8,21 +8,21 @@ import type { Cancel, Clock } from '../observe/clock.js';
 const resolutionMs = 10;
 
 /** A wait with an end. `expire` is called at most once, and not after the wait was left. */
-export interface Expiring {
+export interface DeadlineWaiter {
   /** Monotonic ms of the node's clock. */
   readonly deadlineMs: number;
   /** Its position among the waits; only for `Deadlines`. */
-  watchedAt?: number;
+  waiterIndex?: number;
   expire(): void;
 }
 
 export class Deadlines {
   /** Not a Set: the tables that one outgrows keep ended calls alive until a full garbage collection. */
-  private readonly waiting: Expiring[] = [];
+  private readonly waiters: DeadlineWaiter[] = [];
   private stop: Cancel | undefined;
   private closed = false;
   /** None of those that wait is due earlier. */
-  private soonestMs = Number.POSITIVE_INFINITY;
+  private earliestMs = Number.POSITIVE_INFINITY;
   private readonly clock: Clock;
 
   constructor(clock: Clock) {
@@ -30,56 +30,56 @@ export class Deadlines {
   }
 
   /** Begins to watch. The owner calls `leave` when its wait is over. */
-  enter(wait: Expiring): void {
-    if (!this.has(wait)) wait.watchedAt = this.waiting.push(wait) - 1;
-    this.soonestMs = Math.min(this.soonestMs, wait.deadlineMs);
+  add(waiter: DeadlineWaiter): void {
+    if (!this.has(waiter)) waiter.waiterIndex = this.waiters.push(waiter) - 1;
+    this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
     if (this.closed) return;
     this.stop ??= this.clock.every(resolutionMs, () => {
       this.expireDue();
     });
   }
 
-  leave(wait: Expiring): void {
-    if (!this.has(wait)) return;
-    const last = this.waiting.pop();
-    if (last === undefined || last === wait) return;
-    last.watchedAt = wait.watchedAt ?? 0;
-    this.waiting[last.watchedAt] = last;
+  remove(waiter: DeadlineWaiter): void {
+    if (!this.has(waiter)) return;
+    const last = this.waiters.pop();
+    if (last === undefined || last === waiter) return;
+    last.waiterIndex = waiter.waiterIndex ?? 0;
+    this.waiters[last.waiterIndex] = last;
   }
 
-  private has(wait: Expiring): boolean {
-    return this.waiting.at(wait.watchedAt ?? 0) === wait;
+  private has(waiter: DeadlineWaiter): boolean {
+    return this.waiters.at(waiter.waiterIndex ?? 0) === waiter;
   }
 
   get size(): number {
-    return this.waiting.length;
+    return this.waiters.length;
   }
 
   close(): void {
     this.closed = true;
     this.stop?.();
-    this.waiting.length = 0;
+    this.waiters.length = 0;
   }
 
   private expireDue(): void {
-    if (this.waiting.length === 0) {
+    if (this.waiters.length === 0) {
       this.stop?.();
       this.stop = undefined;
       return;
     }
     const now = this.clock.monotonicMs();
-    if (now < this.soonestMs) return;
-    this.soonestMs = Number.POSITIVE_INFINITY;
-    const due: Expiring[] = [];
-    for (const wait of this.waiting) {
-      if (wait.deadlineMs <= now) due.push(wait);
-      else this.soonestMs = Math.min(this.soonestMs, wait.deadlineMs);
+    if (now < this.earliestMs) return;
+    this.earliestMs = Number.POSITIVE_INFINITY;
+    const due: DeadlineWaiter[] = [];
+    for (const waiter of this.waiters) {
+      if (waiter.deadlineMs <= now) due.push(waiter);
+      else this.earliestMs = Math.min(this.earliestMs, waiter.deadlineMs);
     }
-    for (const wait of due.sort((a, b) => a.deadlineMs - b.deadlineMs)) {
+    for (const waiter of due.sort((a, b) => a.deadlineMs - b.deadlineMs)) {
       // The end of one wait may have ended another.
-      if (!this.has(wait)) continue;
-      this.leave(wait);
-      wait.expire();
+      if (!this.has(waiter)) continue;
+      this.remove(waiter);
+      waiter.expire();
     }
   }
 }

@@ -8,19 +8,24 @@ import { KvError, type ErrorCode, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import type { Write } from '../shard/apply/command.js';
 import type { ScanStart } from '../shard/scan-cursor.js';
-import { waitEnded } from '../shard/executor/blocked-jobs.js';
-import type { ReadResult, ScanPage, ScanPageRequest, Work, Written } from '../shard/shard.js';
+import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
+import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
 import { noKey, slotNamed, slotOf, type Slot } from '../slots/slot.js';
-import { transactionKeys } from './convert.js';
-import type { NodeCalls } from './forwarder.js';
+import { listTransactionKeys } from './convert.js';
+import type { RpcForwarder } from './forwarder.js';
 import type { Level } from './read-level.js';
 import { toKvError } from '../wire/status.js';
 import type { CallContext } from './unary.js';
-import { outcomeOfResult, type WriteResults, type WriteOutcome } from './outcomes.js';
-import type { Onward } from './forwarded-request.js';
-import { onwardWrites, onwardRead, onwardScan, type OnwardTerms } from './forwarded-request.js';
-import { refusalError, acrossPin } from './rejections.js';
+import { toWriteOutcome, type WriteResults, type WriteOutcome } from './outcomes.js';
+import type { ForwardedRequest } from './forwarded-request.js';
+import {
+  buildForwardedWrites,
+  buildForwardedRead,
+  buildForwardedScan,
+  type ForwardingContext,
+} from './forwarded-request.js';
+import { toRejectionError, crossPinError } from './rejections.js';
 
 /** Pause between two attempts at a shard without a leader. */
 const retryMs = 15;
@@ -39,7 +44,7 @@ export interface ShardAccess {
   write(
     writes: readonly Write[],
     call: CallContext,
-    done: (error: KvError | undefined, result: Written | undefined) => void,
+    done: (error: KvError | undefined, result: AppliedWrites | undefined) => void,
   ): void;
   read(
     keys: readonly Uint8Array[],
@@ -53,9 +58,9 @@ export interface ShardAccess {
     call: CallContext,
     done: (error: KvError | undefined, result: ScanPage | undefined) => void,
   ): void;
-  /** Work that the leader plans, and work that changes nothing. Reject with KvError. */
-  perform<T>(work: Work<T>, call: CallContext): Promise<T>;
-  look<T>(work: Work<T>): Promise<T>;
+  /** Job that the leader plans, and work that changes nothing. Reject with KvError. */
+  execute<T>(job: Job<T>, call: CallContext): Promise<T>;
+  executeReadOnly<T>(job: Job<T>): Promise<T>;
 }
 
 /** A shard without a replica on this node: somebody else has to be asked. */
@@ -63,7 +68,7 @@ export interface RemoteShard {
   /** The node that led it when last heard of, or one that has a replica. */
   readonly bestNode: number | undefined;
   /** `node` said that `leader` leads. */
-  learn(leader: number): void;
+  learnLeader(leader: number): void;
   /** `node` could not be reached: another one is asked next. */
   avoid(node: number): void;
 }
@@ -77,25 +82,25 @@ export type Route =
 
 export interface DispatchOptions {
   readonly clock: Clock;
-  readonly forwarder: Pick<NodeCalls, 'forward'>;
+  readonly forwarder: Pick<RpcForwarder, 'forward'>;
   /** Equal objects for slots of one shard. */
-  readonly routeOf: (slot: Slot) => Route;
+  readonly findRoute: (slot: Slot) => Route;
   /** The slot of a key, by the pins that this node knows. */
-  readonly slotOf: (key: Uint8Array) => Slot;
+  readonly findSlot: (key: Uint8Array) => Slot;
   /** Where a scan begins. Throws KvError KV_INVALID. */
-  readonly startOf: (page: ScanStart) => Destination;
+  readonly findScanStart: (page: ScanStart) => Destination;
   /** Client address of a node; undefined when it is not known. */
-  readonly addressOf: (node: number) => string | undefined;
+  readonly findAddress: (node: number) => string | undefined;
   readonly clusterId: string;
   readonly mapVersion: () => number;
   /** Who has the slot, and the node to ask; undefined as long as there is no cluster. */
-  readonly ownerOf: (slot: Slot) => OwnerHint | undefined;
+  readonly findOwner: (slot: Slot) => OwnerHint | undefined;
   /** Another node named the owner of a slot. */
   readonly onOwner: (slot: Slot, owner: Omit<OwnerHint, 'node'>) => void;
   /** A client or node named a version of the map: if it is newer, this node is behind. */
   readonly onMapVersion: (version: number) => void;
   /** Too few replicas of the shard have room on their disks. */
-  readonly diskFull: (shard: number) => boolean;
+  readonly isDiskFull: (shard: number) => boolean;
 }
 
 export interface OwnerHint {
@@ -110,20 +115,20 @@ type HintFields = Pick<ErrorDetail, 'shardId' | 'slotEpoch' | 'mapVersion' | 'pi
 /** Where a request belongs. */
 export interface Destination {
   /** By the hash of its key, or of one of them. */
-  readonly home: Slot;
+  readonly hashSlot: Slot;
   /** That slot, or the pin that the key belongs to, as far as this node knows. */
   readonly slot: () => Slot;
 }
 
 /** Errors that say: not here. They carry a hint to where. */
-const misdirected: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const redirectCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
   'KV_WRONG_SHARD',
   'KV_UNAVAILABLE',
 ]);
 
 /** What every request says beside its operations. */
-export interface Asked {
+export interface RequestContext {
   readonly call: CallContext;
   /** The client wants a redirect instead of forwarding. */
   readonly redirect: boolean;
@@ -132,21 +137,21 @@ export interface Asked {
   /** The client keeps a session token: the answer has to say how far the slots have come. */
   readonly wantPositions: boolean;
   /** Attempts end after this time; undefined: when the shard has had no leader for long. */
-  readonly patienceMs?: number;
+  readonly retryTimeoutMs?: number;
 }
 
 /** A request whose way is known. */
-export interface Routed extends Asked {
+export interface RoutedRequest extends RequestContext {
   readonly destination: Destination;
   /** Its keys lie in other slots too: not one route for all of them, once slots move. */
-  readonly severalSlots?: boolean;
+  readonly spansSlots?: boolean;
 }
 
-export interface WriteRequest extends Routed {
+export interface WriteRequest extends RoutedRequest {
   readonly writes: readonly Write[];
 }
 
-export interface ReadRequest extends Routed {
+export interface ReadRequest extends RoutedRequest {
   readonly keys: readonly Uint8Array[];
   readonly level: Level;
   /** Only the leader is to answer, with its log time. */
@@ -154,19 +159,19 @@ export interface ReadRequest extends Routed {
   readonly withoutValue?: boolean;
 }
 
-export interface ScanRequestHere extends Asked {
+export interface ScanPageDispatch extends RequestContext {
   readonly page: ScanPageRequest;
 }
 
-/** Work on the values of one slot, for a command of another protocol. */
-export interface WorkRequest<T> extends Routed {
-  readonly work: Work<T>;
+/** Job on the values of one slot, for a command of another protocol. */
+export interface JobRequest<T> extends RoutedRequest {
+  readonly job: Job<T>;
   /** It changes nothing. */
   readonly isRead: boolean;
   /** It needs room on the disks. */
-  readonly grows: boolean;
+  readonly growsData: boolean;
   /** The same for the node that leads. */
-  readonly onward: (terms: OnwardTerms) => Onward<T>;
+  readonly buildForwarded: (buildForwardingContext: ForwardingContext) => ForwardedRequest<T>;
 }
 
 export type Done<T> = (error: KvError | undefined, result: T | undefined) => void;
@@ -174,12 +179,12 @@ export type Done<T> = (error: KvError | undefined, result: T | undefined) => voi
 type KnownRoute = Exclude<Route, { kind: 'none' }>;
 
 /** Makes one attempt. */
-type Act<Q, T> = (route: KnownRoute, answer: Done<T>, request: Q) => void;
+type AttemptFunction<Q, T> = (route: KnownRoute, respond: Done<T>, request: Q) => void;
 
-interface Attempts<Q, T> {
+interface RetryState<Q, T> {
   readonly request: Q;
   readonly done: Done<T>;
-  readonly act: Act<Q, T>;
+  readonly attemptOnce: AttemptFunction<Q, T>;
   /** Monotonic ms after which no attempt begins. */
   readonly untilMs: number;
 }
@@ -196,8 +201,8 @@ export class Dispatch {
   }
 
   /** Whatever tells the owners of slots apart: equal for slots that can go in one command. */
-  ownerOf(slot: Slot): unknown {
-    const route = this.options.routeOf(slot);
+  getOwnerIdentity(slot: Slot): unknown {
+    const route = this.options.findRoute(slot);
     return route.kind === 'none' ? undefined : route.shard;
   }
 
@@ -207,44 +212,47 @@ export class Dispatch {
   }
 
   /** The slot of a key, by the pins that this node knows. */
-  slotOf(key: Uint8Array): Slot {
-    return this.options.slotOf(key);
+  findSlot(key: Uint8Array): Slot {
+    return this.options.findSlot(key);
   }
 
-  destinationOf(key: Uint8Array): Destination {
-    return { home: slotOf(key), slot: () => this.options.slotOf(key) };
+  findDestination(key: Uint8Array): Destination {
+    return { hashSlot: slotOf(key), slot: () => this.options.findSlot(key) };
   }
 
   /** Where a scan continues. */
-  slotBehind(page: ScanStart): Slot {
-    return this.options.startOf(page).slot();
+  findScanSlot(page: ScanStart): Slot {
+    return this.options.findScanStart(page).slot();
   }
 
   /** What another node's error says of the owner of the slot: of the pin that it names, if it names one. */
-  learn(home: Slot, { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields): void {
+  learnOwner(
+    hashSlot: Slot,
+    { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields,
+  ): void {
     this.onMapVersion(mapVersion);
-    const slot = slotNamed(pinSlot, home);
+    const slot = slotNamed(pinSlot, hashSlot);
     if (shardId > 0) this.options.onOwner(slot, { shard: shardId, epoch: slotEpoch });
   }
 
   /** Where to go next by what an error says: perhaps to a pin, or past one, that no map here names yet. */
-  hinted(home: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
+  findHintedSlot(hashSlot: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
     if (shardId === 0) return undefined;
-    const slot = slotNamed(pinSlot, home);
-    return this.options.ownerOf(slot) === undefined ? undefined : slot;
+    const slot = slotNamed(pinSlot, hashSlot);
+    return this.options.findOwner(slot) === undefined ? undefined : slot;
   }
 
   /** The error with the way to the slot's owner, unless the node that it is from has told it. */
-  explain(error: KvError, { home, slot: placed }: Destination): KvError {
+  addOwnerHint(error: KvError, { hashSlot, slot: findSlot }: Destination): KvError {
     const { fields, code } = error;
-    if (!misdirected.has(code) || (fields.mapVersion ?? 0) > 0) return error;
+    if (!redirectCodes.has(code) || (fields.mapVersion ?? 0) > 0) return error;
     // Which slot is not there is for the shard to say, of the others this node judges.
-    const otherwise = code === 'KV_WRONG_SHARD' ? home : placed();
-    const slot = slotNamed(fields.pinSlot, otherwise);
-    const owner = this.options.ownerOf(slot);
+    const fallbackSlot = code === 'KV_WRONG_SHARD' ? hashSlot : findSlot();
+    const slot = slotNamed(fields.pinSlot, fallbackSlot);
+    const owner = this.options.findOwner(slot);
     if (owner === undefined) return error;
     const { shard: shardId, epoch: slotEpoch, node } = owner;
-    const address = node === undefined ? undefined : this.options.addressOf(node);
+    const address = node === undefined ? undefined : this.options.findAddress(node);
     const leader =
       code === 'KV_WRONG_SHARD' && node !== undefined && address !== undefined
         ? { leaderNode: node, leaderAddress: address }
@@ -262,134 +270,154 @@ export class Dispatch {
   }
 
   write(request: WriteRequest, done: Done<WriteResults>): void {
-    this.persevere(request, done, this.attemptWrite);
+    this.executeWithRetry(request, done, this.attemptWrite);
   }
 
-  private readonly attemptWrite: Act<WriteRequest, WriteResults> = (route, answer, request) => {
-    if (route.kind === 'remote' || !route.shard.isLeader) this.passOnWrite(route, answer, request);
+  private readonly attemptWrite: AttemptFunction<WriteRequest, WriteResults> = (
+    route,
+    respond,
+    request,
+  ) => {
+    if (route.kind === 'remote' || !route.shard.isLeader)
+      this.forwardWrite(route, respond, request);
     else if (
-      this.options.diskFull(route.shard.id) &&
+      this.options.isDiskFull(route.shard.id) &&
       request.writes.some(({ operation }) => growsData(operation))
     )
-      answer(diskFull(), undefined);
+      respond(diskFullError(), undefined);
     else {
       route.shard.write(request.writes, request.call, (error, written) => {
-        const result = written && this.outcomesOf(written, request);
+        const result = written && this.toWriteResults(written, request);
         const first = result?.results[0];
         // No write was for this shard, or none is now: treated like an error.
         if (first?.kind === 'failed' && result?.results.every(isMisrouted) === true)
-          answer(this.explain(first.error, request.destination), undefined);
-        else answer(error, result);
+          respond(this.addOwnerHint(first.error, request.destination), undefined);
+        else respond(error, result);
       });
     }
   };
 
-  private passOnWrite(route: KnownRoute, answer: Done<WriteResults>, request: WriteRequest): void {
+  private forwardWrite(
+    route: KnownRoute,
+    respond: Done<WriteResults>,
+    request: WriteRequest,
+  ): void {
     const { writes } = request;
-    const onward = (): Onward<WriteResults> => onwardWrites(writes, this.terms(request));
-    this.passOnBy(route, request, onward, (error, result) => {
+    const buildForwarded = (): ForwardedRequest<WriteResults> =>
+      buildForwardedWrites(writes, this.buildForwardingContext(request));
+    this.forwardByRoute(route, request, buildForwarded, (error, result) => {
       for (const [n, each] of result?.results.entries() ?? [])
-        if (each.kind === 'failed') this.learn(homeOf(writes[n]), each.error.fields);
-      answer(error, result);
+        if (each.kind === 'failed') this.learnOwner(findHashSlot(writes[n]), each.error.fields);
+      respond(error, result);
     });
   }
 
   /** What apply refused becomes an error. */
-  private outcomesOf(written: Written, { writes, call }: WriteRequest): WriteResults {
-    const { results, logTimeMs, positionsOf } = written;
+  private toWriteResults(written: AppliedWrites, { writes, call }: WriteRequest): WriteResults {
+    const { results, logTimeMs, getPositions: positionsOf } = written;
     const outcomes = results.map((result, n): WriteOutcome => {
-      if (result.kind !== 'refused') return outcomeOfResult(result, call.room);
+      if (result.kind !== 'refused') return toWriteOutcome(result, call.replyBudget);
       const { refusal, pin, remembered } = result;
       const operation = writes[n]?.operation;
       const error =
         refusal === 'tooManySlots' && pin !== undefined && operation?.kind === 'transaction'
-          ? acrossPin(
+          ? crossPinError(
               pin,
-              transactionKeys(operation).find((key) => this.slotOf(key) === pin),
+              listTransactionKeys(operation).find((key) => this.findSlot(key) === pin),
             )
-          : refusalError(refusal, pin, remembered);
+          : toRejectionError(refusal, pin, remembered);
       return { kind: 'failed', error };
     });
-    return { results: outcomes, logTimeMs, positionsOf };
+    return { results: outcomes, logTimeMs, getPositions: positionsOf };
   }
 
   /** Any replica reads for itself, also a follower's, unless log time is asked for. */
   read(request: ReadRequest, done: Done<ReadResult>): void {
-    this.persevere(request, done, this.attemptRead);
+    this.executeWithRetry(request, done, this.attemptRead);
   }
 
-  private readonly attemptRead: Act<ReadRequest, ReadResult> = (route, answer, request) => {
+  private readonly attemptRead: AttemptFunction<ReadRequest, ReadResult> = (
+    route,
+    respond,
+    request,
+  ) => {
     const { keys, level, call, wantLogTime = false } = request;
     if (route.kind === 'remote' || (wantLogTime && !route.shard.isLeader))
-      this.passOnRead(route, answer, request);
-    else if (!wantLogTime) route.shard.read(keys, level, call, answer);
+      this.forwardRead(route, respond, request);
+    else if (!wantLogTime) route.shard.read(keys, level, call, respond);
     else {
       route.shard.read(keys, level, call, (error, result) => {
         // A new leader has not logged its time yet, and a deposed one may no longer use its own.
-        if (result?.logTimeMs === 0) answer(notLeader(undefined, undefined), undefined);
-        else answer(error, result);
+        if (result?.logTimeMs === 0) respond(notLeaderError(undefined, undefined), undefined);
+        else respond(error, result);
       });
     }
   };
 
-  private passOnRead(route: KnownRoute, answer: Done<ReadResult>, request: ReadRequest): void {
+  private forwardRead(route: KnownRoute, respond: Done<ReadResult>, request: ReadRequest): void {
     const { keys, level, wantLogTime = false, withoutValue = false } = request;
-    const onward = (): Onward<ReadResult> =>
-      onwardRead({ keys, level, wantLogTime, withoutValue }, this.terms(request));
-    this.passOnBy(route, request, onward, (error, result) => {
-      for (const [n, { fields }] of result?.refused ?? [])
-        this.learn(slotOf(keys[n] ?? noKey), fields);
-      answer(error, result);
+    const buildForwarded = (): ForwardedRequest<ReadResult> =>
+      buildForwardedRead(
+        { keys, level, wantLogTime, withoutValue },
+        this.buildForwardingContext(request),
+      );
+    this.forwardByRoute(route, request, buildForwarded, (error, result) => {
+      for (const [n, { fields }] of result?.keyErrors ?? [])
+        this.learnOwner(slotOf(keys[n] ?? noKey), fields);
+      respond(error, result);
     });
   }
 
-  scan(request: ScanRequestHere, done: Done<ScanPage>): void {
+  scan(request: ScanPageDispatch, done: Done<ScanPage>): void {
     let destination: Destination;
     try {
-      destination = this.options.startOf(request.page);
+      destination = this.options.findScanStart(request.page);
     } catch (error) {
       done(toKvError(error), undefined);
       return;
     }
-    const onward = (): Onward<ScanPage> => onwardScan(request.page, this.terms(request));
-    const explained: Done<ScanPage> = (error, result) => {
-      done(error && this.explain(error, destination), result);
+    const buildForwarded = (): ForwardedRequest<ScanPage> =>
+      buildForwardedScan(request.page, this.buildForwardingContext(request));
+    const doneWithHint: Done<ScanPage> = (error, result) => {
+      done(error && this.addOwnerHint(error, destination), result);
     };
-    this.persevere({ ...request, destination }, explained, (route, answer) => {
+    this.executeWithRetry({ ...request, destination }, doneWithHint, (route, respond) => {
       if (route.kind === 'remote')
-        this.passOnBy(route, { ...request, destination }, onward, answer);
-      else route.shard.scan(request.page, request.call, answer);
+        this.forwardByRoute(route, { ...request, destination }, buildForwarded, respond);
+      else route.shard.scan(request.page, request.call, respond);
     });
   }
 
   /** Reads go to any replica, other work to the leader. What the work itself throws is an internal error. */
-  perform<T>(request: WorkRequest<T>, done: Done<T>): void {
-    const { work, isRead, grows, call } = request;
-    const onward = (): Onward<T> => request.onward(this.terms(request));
-    this.persevere(request, done, (route, answer) => {
-      if (work.patience?.signal?.aborted === true) answer(waitEnded(), undefined);
+  execute<T>(request: JobRequest<T>, done: Done<T>): void {
+    const { job: work, isRead, growsData, call } = request;
+    const buildForwarded = (): ForwardedRequest<T> =>
+      request.buildForwarded(this.buildForwardingContext(request));
+    this.executeWithRetry(request, done, (route, respond) => {
+      if (work.blocking?.signal?.aborted === true) respond(waitCancelledError(), undefined);
       else if (route.kind === 'remote' || (!isRead && !route.shard.isLeader))
-        this.passOnBy(route, request, onward, answer);
-      else if (grows && this.options.diskFull(route.shard.id)) answer(diskFull(), undefined);
+        this.forwardByRoute(route, request, buildForwarded, respond);
+      else if (growsData && this.options.isDiskFull(route.shard.id))
+        respond(diskFullError(), undefined);
       else {
         const { shard } = route;
-        (isRead ? shard.look(work) : shard.perform(work, call)).then(
+        (isRead ? shard.executeReadOnly(work) : shard.execute(work, call)).then(
           (result) => {
-            answer(undefined, result);
+            respond(undefined, result);
           },
           (thrown: unknown) => {
             const error = toKvError(thrown);
             // A follower has found that the read uses the time, which only the leader knows.
             if (isRead && error.code === 'KV_NOT_LEADER' && !shard.isLeader)
-              this.passOnBy(route, request, onward, answer);
-            else answer(error, undefined);
+              this.forwardByRoute(route, request, buildForwarded, respond);
+            else respond(error, undefined);
           },
         );
       }
     });
   }
 
-  private terms({ mapVersion, wantPositions }: Asked): OnwardTerms {
+  private buildForwardingContext({ mapVersion, wantPositions }: RequestContext): ForwardingContext {
     const { clusterId } = this;
     const onMapVersion = (version: number | undefined): void => {
       this.onMapVersion(version);
@@ -398,83 +426,90 @@ export class Dispatch {
   }
 
   /** Attempts, each by the route of its moment, until there is an answer or no point in another. */
-  private persevere<Q extends Routed, T>(request: Q, done: Done<T>, act: Act<Q, T>): void {
+  private executeWithRetry<Q extends RoutedRequest, T>(
+    request: Q,
+    done: Done<T>,
+    attemptOnce: AttemptFunction<Q, T>,
+  ): void {
     this.onMapVersion(request.mapVersion);
-    const { patienceMs = leaderlessMsMax, call, destination } = request;
-    const untilMs = Math.min(call.deadlineMs, this.options.clock.monotonicMs() + patienceMs);
-    this.attempt({ request, done, act, untilMs }, destination.slot());
+    const { retryTimeoutMs = leaderlessMsMax, call, destination } = request;
+    const untilMs = Math.min(call.deadlineMs, this.options.clock.monotonicMs() + retryTimeoutMs);
+    this.attempt({ request, done, attemptOnce, untilMs }, destination.slot());
   }
 
   /** Makes one closure only: what a call holds while it waits is copied by each garbage collection. */
-  private attempt<Q extends Routed, T>(attempts: Attempts<Q, T>, slot: Slot): void {
-    const answer: Done<T> = (error, result) => {
+  private attempt<Q extends RoutedRequest, T>(attempts: RetryState<Q, T>, slot: Slot): void {
+    const respond: Done<T> = (error, result) => {
       if (error === undefined) attempts.done(undefined, result);
-      else this.afterFailure(attempts, error);
+      else this.retryOrFail(attempts, error);
     };
-    const route = this.options.routeOf(slot);
-    if (route.kind === 'none') answer(route.error, undefined);
-    else attempts.act(route, answer, attempts.request);
+    const route = this.options.findRoute(slot);
+    if (route.kind === 'none') respond(route.error, undefined);
+    else attempts.attemptOnce(route, respond, attempts.request);
   }
 
-  private afterFailure<Q extends Routed, T>(attempts: Attempts<Q, T>, error: KvError): void {
+  private retryOrFail<Q extends RoutedRequest, T>(
+    attempts: RetryState<Q, T>,
+    error: KvError,
+  ): void {
     const { request, done, untilMs } = attempts;
     const { clock } = this.options;
-    if (!isWorthRepeating(error, request) || clock.monotonicMs() + retryMs >= untilMs) {
-      done(isForCaller(error, request) ? error : leaderless(error), undefined);
+    if (!shouldRetry(error, request) || clock.monotonicMs() + retryMs >= untilMs) {
+      done(isVisibleToCaller(error, request) ? error : noLeaderError(error), undefined);
       return;
     }
-    const hinted = this.hinted(request.destination.home, error.fields);
+    const findHintedSlot = this.findHintedSlot(request.destination.hashSlot, error.fields);
     clock.after(retryMs, () => {
-      if (!request.call.ended) this.attempt(attempts, hinted ?? request.destination.slot());
+      if (!request.call.ended) this.attempt(attempts, findHintedSlot ?? request.destination.slot());
     });
   }
 
-  private passOnBy<T>(
+  private forwardByRoute<T>(
     route: KnownRoute,
-    request: Routed,
-    onward: () => Onward<T>,
+    request: RoutedRequest,
+    buildForwarded: () => ForwardedRequest<T>,
     done: Done<T>,
   ): void {
     if (route.kind === 'local') {
-      this.passOn(route.shard.leaderNode, request, onward, done);
+      this.forwardToNode(route.shard.leaderNode, request, buildForwarded, done);
       return;
     }
     const { shard } = route;
     const node = shard.bestNode;
-    this.passOn(node, request, onward, (error, result) => {
+    this.forwardToNode(node, request, buildForwarded, (error, result) => {
       const { leaderNode = 0 } = error?.fields ?? {};
-      if (error?.code === 'KV_NOT_LEADER' && leaderNode > 0) shard.learn(leaderNode);
+      if (error?.code === 'KV_NOT_LEADER' && leaderNode > 0) shard.learnLeader(leaderNode);
       else if (error !== undefined && node !== undefined) shard.avoid(node);
       done(error, result);
     });
   }
 
-  private passOn<T>(
+  private forwardToNode<T>(
     node: number | undefined,
-    asked: Routed,
-    onward: () => Onward<T>,
+    routed: RoutedRequest,
+    buildForwarded: () => ForwardedRequest<T>,
     done: Done<T>,
   ): void {
-    const { redirect, destination } = asked;
-    const { deadlineMs, forwarded, ended } = asked.call;
-    const address = node === undefined ? undefined : this.options.addressOf(node);
+    const { redirect, destination } = routed;
+    const { deadlineMs, forwarded, ended } = routed.call;
+    const address = node === undefined ? undefined : this.options.findAddress(node);
     if (address === undefined || redirect || forwarded) {
-      done(notLeader(node, address), undefined);
+      done(notLeaderError(node, address), undefined);
       return;
     }
     // A read has no effect that its caller would have to be told of.
-    const call = changesData(asked)
-      ? asked.call
+    const call = changesData(routed)
+      ? routed.call
       : { deadlineMs, forwarded, ended, mayHaveApplied: false };
-    const { path, request, result, blocking } = onward();
+    const { path, encodeRequest: request, decodeReply: result, blocking } = buildForwarded();
     const sent = { address, path, request: request(), call, blocking };
     this.options.forwarder.forward(sent, (error, reply) => {
-      if (error !== undefined) this.learn(destination.home, error.fields);
+      if (error !== undefined) this.learnOwner(destination.hashSlot, error.fields);
       let read: T | undefined;
       try {
         read = reply && result(reply);
       } catch (cause) {
-        done(unreadableReply(cause), undefined);
+        done(unreadableReplyError(cause), undefined);
         return;
       }
       done(error, read);
@@ -482,14 +517,15 @@ export class Dispatch {
   }
 }
 
-function changesData(asked: object): boolean {
-  return 'writes' in asked || ('isRead' in asked && asked.isRead === false);
+function changesData(routed: object): boolean {
+  return 'writes' in routed || ('isRead' in routed && routed.isRead === false);
 }
 
 /** The hash slot of a write, or of one of the keys of a transaction. */
-function homeOf(write: Write | undefined): Slot {
+function findHashSlot(write: Write | undefined): Slot {
   const operation = write?.operation;
-  const key = operation?.kind === 'transaction' ? transactionKeys(operation)[0] : operation?.key;
+  const key =
+    operation?.kind === 'transaction' ? listTransactionKeys(operation)[0] : operation?.key;
   return slotOf(key ?? noKey);
 }
 
@@ -503,20 +539,20 @@ export function growsData(operation: Write['operation']): boolean {
 }
 
 /** A stranger may answer at the leader's address by now; the write may have gone to the leader. */
-function unreadableReply(cause: unknown): KvError {
+function unreadableReplyError(cause: unknown): KvError {
   const why = messageOf(cause);
   const text = `the reply from the leader's address cannot be read: ${why}`;
   return new KvError(text, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }
 
 /** Decides whether a failed attempt is worth another one. */
-function isWorthRepeating(
+function shouldRetry(
   error: KvError,
-  { call, redirect, severalSlots = false }: Routed,
+  { call, redirect, spansSlots = false }: RoutedRequest,
 ): boolean {
-  if (!isPassing(error) || call.ended) return false;
+  if (!isTransientError(error) || call.ended) return false;
   // A slot on its way must not hold up what shares a batch with it: that client tries it again alone.
-  if (severalSlots && isMisrouting(error)) return false;
+  if (spansSlots && isRoutingError(error)) return false;
   // A forwarded request is answered at once: its first node does the waiting (rule D41). A client
   // that asked for redirects goes to the leader or the owner itself.
   return !call.forwarded && (!redirect || error.code === 'KV_UNAVAILABLE');
@@ -526,21 +562,21 @@ function isWorthRepeating(
  * It may be otherwise in a moment, here or elsewhere, and nothing was applied. A wrong shard: this node's
  * map is behind, or the owner's is; both catch up.
  */
-export function isPassing({ code, outcome }: Pick<KvError, 'code' | 'outcome'>): boolean {
-  return outcome === 'notApplied' && (misdirected.has(code) || code === 'KV_MOVING');
+export function isTransientError({ code, outcome }: Pick<KvError, 'code' | 'outcome'>): boolean {
+  return outcome === 'notApplied' && (redirectCodes.has(code) || code === 'KV_MOVING');
 }
 
 /** Tells whether an error means that the shard does not serve the slot, or not now. */
-export function isMisrouting({ code }: { readonly code: string }): boolean {
+export function isRoutingError({ code }: { readonly code: string }): boolean {
   return code === 'KV_WRONG_SHARD' || code === 'KV_MOVING';
 }
 
 /** Refused because of where the slot is: the same write may go elsewhere, or a little later. */
 function isMisrouted(outcome: WriteOutcome): boolean {
-  return outcome.kind === 'failed' && isMisrouting(outcome.error);
+  return outcome.kind === 'failed' && isRoutingError(outcome.error);
 }
 
-export function diskFull(): KvError {
+export function diskFullError(): KvError {
   return new KvError(
     'the disks of most replicas of the shard are nearly full: writes are refused, reads and deletes still work; ' +
       'free space in the data directories of their nodes, or lower --disk-reserve-mib',
@@ -549,12 +585,12 @@ export function diskFull(): KvError {
 }
 
 /** Who leads is for those who asked for redirects, and for the node that a request came through. */
-function isForCaller({ code }: KvError, { redirect, call }: Asked): boolean {
+function isVisibleToCaller({ code }: KvError, { redirect, call }: RequestContext): boolean {
   return code !== 'KV_NOT_LEADER' || redirect || call.forwarded;
 }
 
 /** `fields`: of the error that it stands for. */
-function leaderless({ fields }: Pick<KvError, 'fields'>): KvError {
+function noLeaderError({ fields }: Pick<KvError, 'fields'>): KvError {
   return new KvError(
     'the shard has no leader: an election is running, or a majority of its nodes is unreachable',
     { ...fields, code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 100 },
@@ -562,9 +598,9 @@ function leaderless({ fields }: Pick<KvError, 'fields'>): KvError {
 }
 
 /** Explains that this node does not lead. No address: an election is running, or a majority is missing. */
-function notLeader(node: number | undefined, address: string | undefined): KvError {
+function notLeaderError(node: number | undefined, address: string | undefined): KvError {
   if (node === undefined || address === undefined)
-    return leaderless({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });
+    return noLeaderError({ fields: { code: 'KV_UNAVAILABLE', outcome: 'notApplied' } });
   return new KvError(`this node does not lead the shard: ask node ${node} at ${address}`, {
     code: 'KV_NOT_LEADER',
     outcome: 'notApplied',

@@ -15,22 +15,27 @@ import type { ReadResult, ScanPage, ScanPageRequest } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 import { noKey, slotOf } from '../slots/slot.js';
 import { rpc } from '../wire/rpc.js';
-import type { Blocking } from './forwarder.js';
+import type { BlockingControl } from './forwarder.js';
 import type { OperationOutcome, WriteOutcome, WriteResults } from './outcomes.js';
 import type { Level } from './read-level.js';
-import { positionsOf, tokenOf, within, type Positions } from './session-token.js';
-import { outcomeOf, compareMessage, operationMessage, noResult } from './convert.js';
+import { decodeToken, encodeToken, filterPositions, type Positions } from './session-token.js';
+import {
+  parseOutcome,
+  toCompareMessage,
+  toOperationMessage,
+  missingResultError,
+} from './convert.js';
 
-export interface Onward<T> {
+export interface ForwardedRequest<T> {
   readonly path: string;
-  readonly request: () => Uint8Array;
+  readonly encodeRequest: () => Uint8Array;
   /** Throws for bytes that are no such reply. */
-  readonly result: (reply: Uint8Array) => T;
-  readonly blocking?: Blocking | undefined;
+  readonly decodeReply: (reply: Uint8Array) => T;
+  readonly blocking?: BlockingControl | undefined;
 }
 
 /** What goes with every request that is passed on. */
-export interface OnwardTerms {
+export interface ForwardingContext {
   readonly clusterId: string;
   /** The version of the map that the client goes by; 0: none. */
   readonly mapVersion: number;
@@ -40,98 +45,114 @@ export interface OnwardTerms {
   readonly onMapVersion: (version: number | undefined) => void;
 }
 
-export function onwardWrites(writes: readonly Write[], terms: OnwardTerms): Onward<WriteResults> {
-  const header = headerOf(terms);
+export function buildForwardedWrites(
+  writes: readonly Write[],
+  context: ForwardingContext,
+): ForwardedRequest<WriteResults> {
+  const header = buildHeader(context);
   const [first] = writes;
   if (writes.length === 1 && first?.operation.kind === 'transaction')
-    return onwardTransaction(first.operation, first.session, terms);
+    return buildForwardedTransaction(first.operation, first.session, context);
   return {
     path: rpc.batch.path,
-    request: () => rpc.batch.request.encode({ header, operations: writes.map(writeMessage) }),
-    result: (bytes) => {
-      const { header: answered, results = [] } = rpc.batch.reply.decode(bytes);
+    encodeRequest: () =>
+      rpc.batch.request.encode({ header, operations: writes.map(toWriteMessage) }),
+    decodeReply: (bytes) => {
+      const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       return {
-        ...seenIn(answered, terms),
-        results: writes.map((write, n) => resultTo(write, outcomeOf(results[n]))),
+        ...readReplyProgress(replyHeader, context),
+        results: writes.map((write, n) => checkResultKind(write, parseOutcome(results[n]))),
       };
     },
   };
 }
 
-function onwardTransaction(
+function buildForwardedTransaction(
   { compare, then, else: otherwise }: Transaction,
   session: SessionMessage | undefined,
-  terms: OnwardTerms,
-): Onward<WriteResults> {
+  context: ForwardingContext,
+): ForwardedRequest<WriteResults> {
   const request = {
-    header: headerOf(terms),
+    header: buildHeader(context),
     session,
-    compare: compare.map(compareMessage),
-    then: then.map((each) => operationMessage(each)),
-    else: otherwise.map((each) => operationMessage(each)),
+    compare: compare.map(toCompareMessage),
+    then: then.map((each) => toOperationMessage(each)),
+    else: otherwise.map((each) => toOperationMessage(each)),
   };
   return {
     path: rpc.txn.path,
-    request: () => rpc.txn.request.encode(request),
-    result: (bytes) => {
+    encodeRequest: () => rpc.txn.request.encode(request),
+    decodeReply: (bytes) => {
       const { header, succeeded, revision, results = [] } = rpc.txn.reply.decode(bytes);
       const outcome: WriteOutcome = {
         kind: 'transaction',
         succeeded,
         revision,
-        results: results.map(outcomeOf),
+        results: results.map(parseOutcome),
       };
-      return { ...seenIn(header, terms), results: [outcome] };
+      return { ...readReplyProgress(header, context), results: [outcome] };
     },
   };
 }
 
-export interface OnwardRead {
+export interface ForwardedRead {
   readonly keys: readonly Uint8Array[];
   readonly level: Level;
   readonly wantLogTime: boolean;
   readonly withoutValue: boolean;
 }
 
-export function onwardRead(read: OnwardRead, terms: OnwardTerms): Onward<ReadResult> {
+export function buildForwardedRead(
+  read: ForwardedRead,
+  context: ForwardingContext,
+): ForwardedRequest<ReadResult> {
   const { keys, level, wantLogTime, withoutValue } = read;
-  const header = { ...headerOf(terms), ...tokenIn(level, terms), wantLogTime };
-  const gets = keys.map((key) => ({ key, ...levelFields(level), withoutValue }));
+  const header = { ...buildHeader(context), ...buildTokenField(level, context), wantLogTime };
+  const gets = keys.map((key) => ({ key, ...buildLevelFields(level), withoutValue }));
   const [only] = gets;
   if (only !== undefined && gets.length === 1)
     return {
       path: rpc.get.path,
-      request: () => rpc.get.request.encode({ ...only, header }),
-      result: (bytes) => {
-        const { header: answered, kv } = rpc.get.reply.decode(bytes);
-        return readResult(keys, [kv ?? undefined], new Map(), seenIn(answered, terms));
+      encodeRequest: () => rpc.get.request.encode({ ...only, header }),
+      decodeReply: (bytes) => {
+        const { header: replyHeader, kv } = rpc.get.reply.decode(bytes);
+        return buildReadResult(
+          keys,
+          [kv ?? undefined],
+          new Map(),
+          readReplyProgress(replyHeader, context),
+        );
       },
     };
   return {
     path: rpc.batch.path,
-    request: () => rpc.batch.request.encode({ header, operations: gets.map((get) => ({ get })) }),
-    result: (bytes) => {
-      const { header: answered, results = [] } = rpc.batch.reply.decode(bytes);
+    encodeRequest: () =>
+      rpc.batch.request.encode({ header, operations: gets.map((get) => ({ get })) }),
+    decodeReply: (bytes) => {
+      const { header: replyHeader, results = [] } = rpc.batch.reply.decode(bytes);
       const refused = new Map<number, KvError>();
       const values = keys.map((_, n): KeyValue | undefined => {
-        const outcome = outcomeOf(results[n]);
+        const outcome = parseOutcome(results[n]);
         if (outcome.kind === 'get') return outcome.kv;
-        refused.set(n, outcome.kind === 'failed' ? outcome.error : noResult());
+        refused.set(n, outcome.kind === 'failed' ? outcome.error : missingResultError());
         return undefined;
       });
-      return readResult(keys, values, refused, seenIn(answered, terms));
+      return buildReadResult(keys, values, refused, readReplyProgress(replyHeader, context));
     },
   };
 }
 
-export function onwardScan(page: ScanPageRequest, terms: OnwardTerms): Onward<ScanPage> {
+export function buildForwardedScan(
+  page: ScanPageRequest,
+  context: ForwardingContext,
+): ForwardedRequest<ScanPage> {
   const { slot, cursor, afterKey, prefix, keysOnly, collections, ...rest } = page;
   const { level, lengthMax, bytesMax } = rest;
   return {
     path: rpc.scanPage.path,
-    request: () =>
+    encodeRequest: () =>
       rpc.scanPage.request.encode({
-        header: { ...headerOf(terms), ...tokenIn(level, terms) },
+        header: { ...buildHeader(context), ...buildTokenField(level, context) },
         prefix,
         keysOnly,
         ...(collections === true ? { collections } : {}),
@@ -140,30 +161,36 @@ export function onwardScan(page: ScanPageRequest, terms: OnwardTerms): Onward<Sc
         ...(slot === undefined ? {} : { slot }),
         ...(cursor === undefined ? {} : { cursor }),
         ...(afterKey === undefined ? {} : { afterKey }),
-        ...levelFields(level),
+        ...buildLevelFields(level),
       }),
-    result: (bytes) => {
+    decodeReply: (bytes) => {
       const reply = rpc.scanPage.reply.decode(bytes);
       const { header, kvs = [], cursor: end, done = false, leftOut = 0 } = reply;
-      terms.onMapVersion(header?.mapVersion);
-      const positions = [...positionsOf(header, terms.clusterId).values()];
+      context.onMapVersion(header?.mapVersion);
+      const positions = [...decodeToken(header, context.clusterId).values()];
       const logTimeMs = header?.logTimeMs ?? 0;
       return { kvs, cursor: end ?? new Uint8Array(), done, leftOut, positions, logTimeMs };
     },
   };
 }
 
-function headerOf({ mapVersion, wantPositions }: OnwardTerms): RequestHeader {
+function buildHeader({ mapVersion, wantPositions }: ForwardingContext): RequestHeader {
   return { mapVersion, returnToken: wantPositions };
 }
 
-function tokenIn(level: Level, { clusterId }: OnwardTerms): Pick<RequestHeader, 'token'> {
+function buildTokenField(
+  level: Level,
+  { clusterId }: ForwardingContext,
+): Pick<RequestHeader, 'token'> {
   return level.kind === 'atLeast' && level.positions.size > 0
-    ? { token: tokenOf(level.positions.values(), clusterId) }
+    ? { token: encodeToken(level.positions.values(), clusterId) }
     : {};
 }
 
-function levelFields(level: Level): { readonly level: number; readonly maxStalenessMs?: number } {
+function buildLevelFields(level: Level): {
+  readonly level: number;
+  readonly maxStalenessMs?: number;
+} {
   switch (level.kind) {
     case 'linearizable':
       return { level: ReadLevel.LINEARIZABLE };
@@ -177,39 +204,39 @@ function levelFields(level: Level): { readonly level: number; readonly maxStalen
 }
 
 /** Another kind of result than that of the write comes only from a node that is broken. */
-function resultTo({ operation }: Write, outcome: OperationOutcome): OperationOutcome {
-  const isRight = outcome.kind === 'failed' || outcome.kind === operation.kind;
-  return isRight ? outcome : { kind: 'failed', error: noResult() };
+function checkResultKind({ operation }: Write, outcome: OperationOutcome): OperationOutcome {
+  const isExpected = outcome.kind === 'failed' || outcome.kind === operation.kind;
+  return isExpected ? outcome : { kind: 'failed', error: missingResultError() };
 }
 
-function writeMessage({ operation, session }: Write): OperationMessage {
-  if (operation.kind !== 'transaction') return operationMessage(operation, session);
+function toWriteMessage({ operation, session }: Write): OperationMessage {
+  if (operation.kind !== 'transaction') return toOperationMessage(operation, session);
   throw new TypeError('a transaction is passed on alone');
 }
 
-interface Seen {
+interface ReplyProgress {
   readonly logTimeMs: number;
-  readonly positionsOf: (key: Uint8Array) => readonly SlotPosition[];
+  readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
-function seenIn(
+function readReplyProgress(
   header: ReplyHeader | null | undefined,
-  { clusterId, onMapVersion }: OnwardTerms,
-): Seen {
+  { clusterId, onMapVersion }: ForwardingContext,
+): ReplyProgress {
   onMapVersion(header?.mapVersion);
-  const positions: Positions = positionsOf(header, clusterId);
+  const positions: Positions = decodeToken(header, clusterId);
   return {
     logTimeMs: header?.logTimeMs ?? 0,
-    positionsOf: (key) => [...within(positions, slotOf(key)).values()],
+    getPositions: (key) => [...filterPositions(positions, slotOf(key)).values()],
   };
 }
 
-function readResult(
+function buildReadResult(
   keys: readonly Uint8Array[],
   values: readonly (KeyValue | undefined)[],
   refused: ReadonlyMap<number, KvError>,
-  { logTimeMs, positionsOf: seen }: Seen,
+  { logTimeMs, getPositions: seen }: ReplyProgress,
 ): ReadResult {
-  const positionsAt = (place: number): readonly SlotPosition[] => seen(keys[place] ?? noKey);
-  return { values, refused, logTimeMs, positionsAt };
+  const positionsAt = (index: number): readonly SlotPosition[] => seen(keys[index] ?? noKey);
+  return { values, keyErrors: refused, logTimeMs, positionsAt };
 }

@@ -24,28 +24,28 @@ export interface ForwardRequest {
   readonly call: CallContext;
   /** This node asks for itself: the asked node may forward the request once. */
   readonly asOrigin?: boolean;
-  readonly blocking?: Blocking | undefined;
+  readonly blocking?: BlockingControl | undefined;
 }
 
 /** Marks a request that the leader may keep for seconds, such as BLPOP. */
-export interface Blocking {
+export interface BlockingControl {
   /** Aborted when the client stops waiting. The call still ends with the leader's answer. */
   readonly signal: AbortSignal;
   /** Encodes the request, for the same path, that asks the leader to answer now. */
-  readonly endRequest: () => Uint8Array;
+  readonly encodeUnblockRequest: () => Uint8Array;
 }
 
 /** Connections that carry only blocking requests, and the number of those. */
-interface Lane {
+interface BlockingPool {
   readonly connections: NodeConnections;
   calls: number;
 }
 
 /** A node serves 1,024 calls on a connection, and `node:http2` queues the rest behind them. */
-const laneCallsMax = 1000;
+const poolCallsMax = 1000;
 
 /** Calls from this node to the client ports of others. */
-export interface NodeCalls {
+export interface RpcForwarder {
   /** Calls `done` exactly once, with the reply's bytes or the other's error, or a KvError of ours. */
   forward(request: ForwardRequest, done: UnaryDone): void;
   /** Calls of others that were passed on, since the start. */
@@ -55,9 +55,9 @@ export interface NodeCalls {
   close(): void;
 }
 
-export class Forwarder implements NodeCalls {
+export class Forwarder implements RpcForwarder {
   private readonly connections: NodeConnections;
-  private readonly lanes: Lane[] = [];
+  private readonly blockingPools: BlockingPool[] = [];
   private readonly newConnections: () => NodeConnections;
   private readonly clock: Clock;
   private closed = false;
@@ -77,32 +77,36 @@ export class Forwarder implements NodeCalls {
 
   private sendBlocking(
     request: ForwardRequest,
-    { signal, endRequest }: Blocking,
+    { signal, encodeUnblockRequest }: BlockingControl,
     done: UnaryDone,
   ): void {
-    const lane = this.findLane();
+    const pool = this.findFreePool();
     const end = (): void => {
       const { deadlineMs } = request.call;
       const call = { deadlineMs, forwarded: false, ended: false, mayHaveApplied: false };
       // If this fails, as it does at a leader of release 0.2.0, the wait runs out and its own call reports the outcome.
-      this.send(this.connections, { ...request, request: endRequest(), call }, () => undefined);
+      this.send(
+        this.connections,
+        { ...request, request: encodeUnblockRequest(), call },
+        () => undefined,
+      );
     };
-    lane.calls++;
+    pool.calls++;
     signal.addEventListener('abort', end);
-    this.send(lane.connections, request, (error, reply) => {
-      lane.calls--;
+    this.send(pool.connections, request, (error, reply) => {
+      pool.calls--;
       signal.removeEventListener('abort', end);
       done(error, reply);
     });
   }
 
   /** The limit on Redis clients bounds the number of lanes: each client has one blocking command at most. */
-  private findLane(): Lane {
-    const free = this.lanes.find(({ calls }) => calls < laneCallsMax);
+  private findFreePool(): BlockingPool {
+    const free = this.blockingPools.find(({ calls }) => calls < poolCallsMax);
     if (free !== undefined) return free;
-    const lane = { connections: this.newConnections(), calls: 0 };
-    this.lanes.push(lane);
-    return lane;
+    const pool = { connections: this.newConnections(), calls: 0 };
+    this.blockingPools.push(pool);
+    return pool;
   }
 
   private send(
@@ -126,13 +130,13 @@ export class Forwarder implements NodeCalls {
           reply = message;
         },
         onEnd: (end) => {
-          const error = errorOf(end, address, reply);
+          const error = toForwardingError(end, address, reply);
           if (error?.outcome === 'notApplied') call.mayHaveApplied = false;
           done(error, error === undefined ? reply : undefined);
         },
       });
     } catch (cause) {
-      done(unreachable(address, cause), undefined);
+      done(unreachableError(address, cause), undefined);
       return;
     }
     if (!asOrigin) this.forwarded++;
@@ -146,29 +150,32 @@ export class Forwarder implements NodeCalls {
   close(): void {
     this.closed = true;
     this.connections.close();
-    for (const { connections } of this.lanes) connections.close();
+    for (const { connections } of this.blockingPools) connections.close();
   }
 }
 
 /** Undefined: it is a success. */
-function errorOf(end: CallEnd, address: string, reply: unknown): KvError | undefined {
+function toForwardingError(end: CallEnd, address: string, reply: unknown): KvError | undefined {
   if (end.kind === 'broken')
     return end.untouched
-      ? unreachable(address, end.tlsProblem ?? end.cause)
-      : broken(address, end.cause);
+      ? unreachableError(address, end.tlsProblem ?? end.cause)
+      : connectionLostError(address, end.cause);
   if (end.status['grpc-status'] !== '0') {
     const error = errorOfStatus(end.status, address);
     // The client is right here: it is the leader that has gone from there, or does not know this node.
-    if (error.code === 'KV_UNAUTHENTICATED') return unreachable(address, unknownNode);
-    return error.code === 'KV_WRONG_CLUSTER' ? unreachable(address, error) : error;
+    if (error.code === 'KV_UNAUTHENTICATED')
+      return unreachableError(address, certificateRejectedText);
+    return error.code === 'KV_WRONG_CLUSTER' ? unreachableError(address, error) : error;
   }
-  return reply === undefined ? broken(address, new Error('the reply has no message')) : undefined;
+  return reply === undefined
+    ? connectionLostError(address, new Error('the reply has no message'))
+    : undefined;
 }
 
-const unknownNode =
+const certificateRejectedText =
   'it does not accept the certificate of the node that asks it: see whether that has expired (quorate cluster status)';
 
-function broken(address: string, cause: Error): KvError {
+function connectionLostError(address: string, cause: Error): KvError {
   const text = `connection to the leader at ${address} broke while a request was under way`;
   return new KvError(`${text}: ${cause.message}`, {
     code: 'KV_UNKNOWN_OUTCOME',
@@ -177,9 +184,9 @@ function broken(address: string, cause: Error): KvError {
   });
 }
 
-function unreachable(address: string, cause: unknown): KvError {
-  const why = messageOf(cause);
-  return new KvError(`cannot reach the leader at ${address}: ${why}`, {
+function unreachableError(address: string, cause: unknown): KvError {
+  const detail = messageOf(cause);
+  return new KvError(`cannot reach the leader at ${address}: ${detail}`, {
     code: 'KV_UNAVAILABLE',
     outcome: 'notApplied',
     cause,

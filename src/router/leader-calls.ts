@@ -21,7 +21,7 @@ import type { HashAt, ReplicaHash } from '../group/group.js';
 import { metadataGroup, findShard } from '../meta/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
-import { atLeader, retryMs } from './run-at-leader.js';
+import { runAtLeader, retryMs } from './run-at-leader.js';
 
 /** A group with a replica on this node, as the admin calls see it. */
 export interface AdminGroup {
@@ -38,7 +38,7 @@ export interface AdminGroup {
   /** The index of the logged command; rejects with KvError. Asked of a leader. */
   takeHash(): Promise<number>;
   /** Asked of a leader; throws KvError KV_INVALID for a group that has no slots. */
-  shardFigures(withSlots: boolean): ShardFiguresReply;
+  getShardStats(withSlots: boolean): ShardFiguresReply;
   /** Rejects with KvError; KV_INVALID for bytes that are no step of a target. Asked of a leader. */
   stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply>;
 }
@@ -49,11 +49,11 @@ export interface LeaderCallsOptions {
   readonly link: NodeLink;
   readonly clock: Clock;
   /** Address of a node's client port; undefined if it is not known. */
-  readonly addressOf: (node: number) => string | undefined;
+  readonly findAddress: (node: number) => string | undefined;
 }
 
 /** A new leader that was named has to be heard of within this time, ms. */
-const transferMs = 1500;
+const transferTimeoutMs = 1500;
 
 export class LeaderCalls {
   private readonly options: LeaderCallsOptions;
@@ -64,24 +64,24 @@ export class LeaderCalls {
 
   /** Resolves when another replica leads. */
   transferLeader(request: TransferLeaderRequest, forwarded: boolean): Promise<TransferLeaderReply> {
-    return this.atLeader(request.groupId, forwarded, {
-      here: (group) => this.transfer(group, request.toReplica ?? 0),
-      there: (address) => this.options.link.transferLeader(address, request),
+    return this.runAtGroupLeader(request.groupId, forwarded, {
+      executeLocally: (group) => this.transfer(group, request.toReplica ?? 0),
+      forwardTo: (address) => this.options.link.transferLeader(address, request),
     });
   }
 
   /** Resolves with the index at which every replica of the group takes the hash of its state. */
   takeHash(request: TakeHashRequest, forwarded: boolean): Promise<TakeHashReply> {
-    return this.atLeader(request.groupId, forwarded, {
-      here: async (group) => ({ index: await group.takeHash() }),
-      there: (address) => this.options.link.takeHash(address, request),
+    return this.runAtGroupLeader(request.groupId, forwarded, {
+      executeLocally: async (group) => ({ index: await group.takeHash() }),
+      forwardTo: (address) => this.options.link.takeHash(address, request),
     });
   }
 
-  shardFigures(request: ShardFiguresRequest, forwarded: boolean): Promise<ShardFiguresReply> {
-    return this.atLeader(request.shardId, forwarded, {
-      here: (group) => Promise.resolve(group.shardFigures(request.withSlots === true)),
-      there: (address) => this.options.link.shardFigures(address, request),
+  getShardStats(request: ShardFiguresRequest, forwarded: boolean): Promise<ShardFiguresReply> {
+    return this.runAtGroupLeader(request.shardId, forwarded, {
+      executeLocally: (group) => Promise.resolve(group.getShardStats(request.withSlots === true)),
+      forwardTo: (address) => this.options.link.getShardStats(address, request),
     });
   }
 
@@ -89,14 +89,14 @@ export class LeaderCalls {
   stepMigration(
     request: StepMigrationRequest,
     forwarded: boolean,
-    withinMs?: number,
+    timeoutMs?: number,
   ): Promise<StepMigrationReply> {
     const call = {
-      here: (group: AdminGroup) => group.stepMigration(request),
-      there: (address: string, leftMs: number) =>
-        this.options.link.stepMigration(address, request, leftMs),
+      executeLocally: (group: AdminGroup) => group.stepMigration(request),
+      forwardTo: (address: string, remainingMs: number) =>
+        this.options.link.stepMigration(address, request, remainingMs),
     };
-    return this.atLeader(request.shardId, forwarded, call, withinMs);
+    return this.runAtGroupLeader(request.shardId, forwarded, call, timeoutMs);
   }
 
   /** Answers for the replica on this node only. */
@@ -107,9 +107,9 @@ export class LeaderCalls {
       throw invalid(
         `no group ${id} on this node: it has ${groups.map((each) => each.id).join(', ')}`,
       );
-    if (atIndex === 0) return replyOf(await group.hash());
+    if (atIndex === 0) return toHashReply(await group.hash());
     const found = group.hashAt(atIndex);
-    if (found.kind === 'hash') return replyOf(found.hash);
+    if (found.kind === 'hash') return toHashReply(found.hash);
     if (found.kind === 'pending') {
       const { appliedIndex, hashedBytes } = found;
       return { appliedIndex, hashedBytes, hash: '', keys: 0, pending: true };
@@ -126,22 +126,22 @@ export class LeaderCalls {
     if (toReplica === replicaId) return { leaderNode: group.leaderNode() ?? 0 };
     if (voters.length + learners.length === 1)
       throw invalid(
-        `${name(group.id)} has only one replica, so its leader cannot change: add a replica first`,
+        `${describeGroup(group.id)} has only one replica, so its leader cannot change: add a replica first`,
       );
     if (!group.transferLeadership(toReplica)) {
       const whom = toReplica === 0 ? 'no other voter' : `replica ${toReplica} is not a voter that`;
-      throw new KvError(`${name(group.id)}: ${whom} can take over now: try again later`, {
+      throw new KvError(`${describeGroup(group.id)}: ${whom} can take over now: try again later`, {
         code: 'KV_UNAVAILABLE',
         outcome: 'notApplied',
         retryAfterMs: 1000,
       });
     }
-    const deadline = clock.monotonicMs() + transferMs;
+    const deadline = clock.monotonicMs() + transferTimeoutMs;
     let leaderNode = group.leaderNode();
     while (group.isLeader() || leaderNode === undefined) {
       if (clock.monotonicMs() > deadline)
         throw new KvError(
-          `${name(group.id)}: the new leader did not take over in time: it may lag; try again`,
+          `${describeGroup(group.id)}: the new leader did not take over in time: it may lag; try again`,
           { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 1000 },
         );
       await this.pause();
@@ -150,31 +150,31 @@ export class LeaderCalls {
     return { leaderNode };
   }
 
-  private atLeader<T>(
+  private runAtGroupLeader<T>(
     id: number,
     forwarded: boolean,
     {
-      here,
-      there,
+      executeLocally,
+      forwardTo,
     }: {
-      here(group: AdminGroup): Promise<T>;
+      executeLocally(group: AdminGroup): Promise<T>;
       /** `leftMs`: of what the caller waits for. */
-      there(address: string, leftMs: number): Promise<T>;
+      forwardTo(address: string, remainingMs: number): Promise<T>;
     },
-    withinMs?: number,
+    timeoutMs?: number,
   ): Promise<T> {
-    const local = (): AdminGroup | undefined =>
+    const findLocalGroup = (): AdminGroup | undefined =>
       this.options.groups().find((each) => each.id === id);
-    return atLeader(this.options.clock, {
+    return runAtLeader(this.options.clock, {
       forwarded,
-      ...(withinMs === undefined ? {} : { withinMs }),
-      here: () => {
-        const group = local();
-        return group?.isLeader() === true ? here(group) : undefined;
+      ...(timeoutMs === undefined ? {} : { timeoutMs }),
+      executeLocally: () => {
+        const group = findLocalGroup();
+        return group?.isLeader() === true ? executeLocally(group) : undefined;
       },
-      there,
-      addresses: () => this.addresses(id, local()),
-      notLeader: () => this.notLeader(id, local()),
+      forwardTo,
+      addresses: () => this.addresses(id, findLocalGroup()),
+      notLeaderError: () => this.notLeaderError(id, findLocalGroup()),
     });
   }
 
@@ -185,29 +185,29 @@ export class LeaderCalls {
   }
 
   /** Client addresses of the nodes with a replica, the leader's first as far as known. */
-  private addresses(id: number, local: AdminGroup | undefined): readonly string[] {
-    const { view, addressOf } = this.options;
+  private addresses(id: number, findLocalGroup: AdminGroup | undefined): readonly string[] {
+    const { view, findAddress } = this.options;
     const { topology } = view;
     const shard = findShard(topology, id);
     if (shard === undefined && id !== metadataGroup)
       throw invalid(`cluster '${topology.clusterId}' has no shard ${id}: see quorate shard list`);
     const { replicas } = shard ?? { replicas: topology.metadata };
     const nodes = replicas.map(({ node }): number => node);
-    const leader = local?.leaderNode();
+    const leader = findLocalGroup?.leaderNode();
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
-    return sorted.map(addressOf).filter((address) => address !== undefined);
+    return sorted.map(findAddress).filter((address) => address !== undefined);
   }
 
-  private notLeader(id: number, local: AdminGroup | undefined): KvError {
-    const leaderNode = local?.leaderNode() ?? 0;
-    const leaderAddress = this.options.addressOf(leaderNode) ?? '';
+  private notLeaderError(id: number, findLocalGroup: AdminGroup | undefined): KvError {
+    const leaderNode = findLocalGroup?.leaderNode() ?? 0;
+    const leaderAddress = this.options.findAddress(leaderNode) ?? '';
     return leaderNode === 0
-      ? new KvError(`${name(id)} has no reachable leader: try again`, {
+      ? new KvError(`${describeGroup(id)} has no reachable leader: try again`, {
           code: 'KV_UNAVAILABLE',
           outcome: 'notApplied',
           retryAfterMs: 200,
         })
-      : new KvError(`this node does not lead ${name(id)}: ask its leader`, {
+      : new KvError(`this node does not lead ${describeGroup(id)}: ask its leader`, {
           code: 'KV_NOT_LEADER',
           outcome: 'notApplied',
           leaderNode,
@@ -216,10 +216,10 @@ export class LeaderCalls {
   }
 }
 
-function name(id: number): string {
+function describeGroup(id: number): string {
   return id === metadataGroup ? 'the metadata group' : `shard ${id}`;
 }
 
-function replyOf({ appliedIndex, hash, keys }: ReplicaHash): ReplicaHashReply {
+function toHashReply({ appliedIndex, hash, keys }: ReplicaHash): ReplicaHashReply {
   return { appliedIndex, hash, keys, pending: false };
 }

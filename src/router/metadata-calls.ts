@@ -10,16 +10,16 @@ import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../meta/meta-machine.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
-import { atLeader } from './run-at-leader.js';
+import { runAtLeader } from './run-at-leader.js';
 
 /** How long, and how often, a node looks whether it knows a change already. Callers wait for 2 s. */
-const patienceMs = 1500;
-const lookEveryMs = 20;
+const propagationTimeoutMs = 1500;
+const pollIntervalMs = 20;
 
 export interface MetadataCallsOptions {
   readonly metadata: Pick<MetadataService, 'isLeader' | 'leaderNode' | 'run'>;
   /** Client addresses at which a node may be, also before there is a topology; none when it is not known. */
-  readonly addressesOf: (node: number) => readonly string[];
+  readonly listAddresses: (node: number) => readonly string[];
   readonly view: ClusterView;
   readonly link: Pick<NodeLink, 'changeCluster'>;
   readonly clock: Clock;
@@ -37,62 +37,66 @@ export class MetadataCalls {
    * 0: at none. Resolves when this node, too, knows the change: who asks it next expects that. Rejects with
    * KvError; a refusal is KV_INVALID.
    */
-  async changeText(text: string, forwarded: boolean, ifVersion = 0): Promise<ChangeClusterReply> {
+  async submitJsonCommand(
+    text: string,
+    forwarded: boolean,
+    ifVersion = 0,
+  ): Promise<ChangeClusterReply> {
     let command: MetaCommand;
     try {
       const fields: unknown = JSON.parse(text);
       const nowMs = Math.floor(this.options.clock.wallMs());
       command = parseMetaCommand(fields, nowMs);
     } catch (error) {
-      throw invalid(`the command is malformed: ${problemsOf(error)}`);
+      throw invalid(`the command is malformed: ${formatValidationError(error)}`);
     }
-    const reply = await this.change(command, { command: text, ifVersion }, forwarded);
-    await this.known(reply.version);
+    const reply = await this.submitCommand(command, { command: text, ifVersion }, forwarded);
+    await this.waitForVersion(reply.version);
     return reply;
   }
 
   /** Resolves without it after a while: this node may be cut off from the metadata group. */
-  private async known(version: number): Promise<void> {
+  private async waitForVersion(version: number): Promise<void> {
     const { clock, view } = this.options;
-    const deadline = clock.monotonicMs() + patienceMs;
+    const deadline = clock.monotonicMs() + propagationTimeoutMs;
     while (view.version < version && clock.monotonicMs() < deadline) {
       await new Promise<void>((resolve) => {
-        clock.after(lookEveryMs, resolve);
+        clock.after(pollIntervalMs, resolve);
       });
     }
   }
 
-  private change(
+  private submitCommand(
     command: MetaCommand,
     request: ChangeClusterRequest,
     forwarded: boolean,
   ): Promise<ChangeClusterReply> {
     const { metadata, link, clock } = this.options;
-    const here = async (): Promise<ChangeClusterReply> => {
+    const executeLocally = async (): Promise<ChangeClusterReply> => {
       const { version, changed, issued } = await metadata.run(command, request.ifVersion);
       return { version, changed, issued: JSON.stringify(issued) };
     };
-    return atLeader(clock, {
+    return runAtLeader(clock, {
       forwarded,
-      here: () => (metadata.isLeader ? here() : undefined),
-      there: (address) => link.changeCluster(address, request),
+      executeLocally: () => (metadata.isLeader ? executeLocally() : undefined),
+      forwardTo: (address) => link.changeCluster(address, request),
       addresses: () => this.addresses(),
-      notLeader,
+      notLeaderError: noLeaderError,
     });
   }
 
   /** Client addresses of the nodes with the metadata group, its leader first as far as known. */
   private addresses(): readonly string[] {
-    const { metadata, view, addressesOf } = this.options;
+    const { metadata, view, listAddresses } = this.options;
     const leader = metadata.leaderNode;
     const nodes = view.topology.metadata.map(({ node }) => node);
     const sorted = leader === undefined ? nodes : [leader, ...nodes.filter((n) => n !== leader)];
-    const [best, others] = [sorted.map((n) => addressesOf(n)[0]), sorted.flatMap(addressesOf)];
+    const [best, others] = [sorted.map((n) => listAddresses(n)[0]), sorted.flatMap(listAddresses)];
     return [...new Set([...best, ...others])].filter((each) => each !== undefined);
   }
 }
 
-function notLeader(): KvError {
+function noLeaderError(): KvError {
   return new KvError('the metadata group has no reachable leader: try again', {
     code: 'KV_UNAVAILABLE',
     outcome: 'notApplied',
@@ -101,7 +105,7 @@ function notLeader(): KvError {
 }
 
 /** In one line: each wrong field, and what is wrong with it. The time is not for the caller to give. */
-function problemsOf(error: unknown): string {
+function formatValidationError(error: unknown): string {
   if (!(error instanceof ZodError)) return messageOf(error);
   return error.issues
     .filter(({ path }) => path[0] !== 'nowMs')

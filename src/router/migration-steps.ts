@@ -9,12 +9,12 @@ import {
   encodeStep,
   sourceSteps,
   type MigrationStep,
-  type MovedRecord,
+  type MigrationRecord,
 } from '../shard/migration/migration-step.js';
 import type { Shard } from '../shard/shard.js';
 import { decodeSlotState, encodeSlotState, type SlotState } from '../shard/migration/slot-state.js';
-import { changeOf } from '../shard/apply/record-change.js';
-import { diskFull } from './dispatch.js';
+import { readChangeNumber } from '../shard/apply/record-change.js';
+import { diskFullError } from './dispatch.js';
 import type { LeaderCalls } from './leader-calls.js';
 
 /** The log time of the target when the request arrived, and by how much that of the source may differ; 0: by any. */
@@ -24,37 +24,37 @@ interface TargetTime {
 }
 
 /** From here to whichever node leads the target. */
-export function stepsThrough(leaderCalls: LeaderCalls): StepAtTarget {
-  return async (shardId, steps, slots, patienceMs, source) => {
-    const request = { shardId, steps: steps.map(bytesOf), slots: [...slots], ...source };
-    const { states } = await leaderCalls.stepMigration(request, false, patienceMs);
+export function createStepSender(leaderCalls: LeaderCalls): StepAtTarget {
+  return async (shardId, steps, slots, timeoutMs, source) => {
+    const request = { shardId, steps: steps.map(serializeStep), slots: [...slots], ...source };
+    const { states } = await leaderCalls.stepMigration(request, false, timeoutMs);
     const reports = new Map<Slot, SlotState>();
     for (const [n, slot] of slots.entries()) {
       const state = states[n];
-      if (state !== undefined) reports.set(slot, stateOf(state));
+      if (state !== undefined) reports.set(slot, parseSlotState(state));
     }
     return reports;
   };
 }
 
 /** At the leader of the target. Rejects with KvError; KV_INVALID for what no source sends. */
-export async function stepHere(
-  shard: Pick<Shard, 'step' | 'slotState' | 'hasExpiring'>,
+export async function applyStepsAtTarget(
+  shard: Pick<Shard, 'proposeMigrationStep' | 'slotState' | 'hasExpiring'>,
   request: StepMigrationRequest,
   isDiskFull: boolean,
   time: TargetTime,
 ): Promise<StepMigrationReply> {
   const { steps, slots } = request;
-  const decoded = steps.map(stepOf);
-  const wrong = slots.find((slot) => slot > pinSlotMax);
-  if (wrong !== undefined) throw invalid(`slot ${wrong}: slots are 0 to ${pinSlotMax}`);
-  if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFull();
+  const decoded = steps.map(parseStep);
+  const invalidSlot = slots.find((slot) => slot > pinSlotMax);
+  if (invalidSlot !== undefined) throw invalid(`slot ${invalidSlot}: slots are 0 to ${pinSlotMax}`);
+  if (isDiskFull && decoded.some(({ kind }) => kind === 'chunk')) throw diskFullError();
   // Only steps before the handover can be refused: after it, the target alone can serve the slots.
   if (decoded.some(({ kind }) => kind === 'importBegin' || kind === 'seal'))
     checkLogTimes(shard, request, time);
   // One after the other in the log, and all on their way at once. The states may be later ones than those
   // right behind the steps: the source takes each for what it says, not for what it asked.
-  await Promise.all(decoded.map((step) => shard.step(step)));
+  await Promise.all(decoded.map((step) => shard.proposeMigrationStep(step)));
   return { states: slots.map((slot) => encodeSlotState(shard.slotState(slot as Slot))) };
 }
 
@@ -73,14 +73,14 @@ function checkLogTimes(
     );
 }
 
-function bytesOf(step: MigrationStep): Uint8Array {
+function serializeStep(step: MigrationStep): Uint8Array {
   const writer = new ByteWriter();
   encodeStep(writer, step);
   return writer.take();
 }
 
 /** A target of a newer version must not stop the source. */
-function stateOf(bytes: Uint8Array): SlotState {
+function parseSlotState(bytes: Uint8Array): SlotState {
   try {
     return decodeSlotState(bytes);
   } catch (error) {
@@ -91,7 +91,7 @@ function stateOf(bytes: Uint8Array): SlotState {
   }
 }
 
-function stepOf(bytes: Uint8Array): MigrationStep {
+function parseStep(bytes: Uint8Array): MigrationStep {
   let step: MigrationStep;
   try {
     const reader = new ByteReader(bytes);
@@ -108,14 +108,15 @@ function stepOf(bytes: Uint8Array): MigrationStep {
   if (sourceSteps.has(step.kind))
     throw invalid(`only the source itself may request the step ${step.kind}`);
   const slots = step.kind === 'chunk' ? step.parts : step.slots;
-  const wrong = slots.find(({ slot }) => slot > pinSlotMax);
-  if (wrong !== undefined) throw invalid(`slot ${wrong.slot}: slots are 0 to ${pinSlotMax}`);
+  const invalidSlot = slots.find(({ slot }) => slot > pinSlotMax);
+  if (invalidSlot !== undefined)
+    throw invalid(`slot ${invalidSlot.slot}: slots are 0 to ${pinSlotMax}`);
   return step;
 }
 
-function checkRecords(records: readonly MovedRecord[]): void {
+function checkRecords(records: readonly MigrationRecord[]): void {
   for (const { kind, change, stored } of records) {
-    if (stored === undefined || changeOf(kind, stored) === change) continue;
-    throw new RangeError(`a record is of change ${changeOf(kind, stored)}, not ${change}`);
+    if (stored === undefined || readChangeNumber(kind, stored) === change) continue;
+    throw new RangeError(`a record is of change ${readChangeNumber(kind, stored)}, not ${change}`);
   }
 }

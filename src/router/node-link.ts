@@ -19,18 +19,18 @@ import type {
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import type { NodeCalls } from './forwarder.js';
+import type { RpcForwarder } from './forwarder.js';
 import { toKvError } from '../wire/status.js';
 import { rpc } from '../wire/rpc.js';
 
-const timeoutMs = 2000;
+const defaultTimeoutMs = 2000;
 
 /** Every method rejects with KvError; nothing is tried twice. */
 export class NodeLink {
-  private readonly forwarder: NodeCalls;
+  private readonly forwarder: RpcForwarder;
   private readonly clock: Clock;
 
-  constructor(forwarder: NodeCalls, clock: Clock) {
+  constructor(forwarder: RpcForwarder, clock: Clock) {
     this.forwarder = forwarder;
     this.clock = clock;
   }
@@ -44,16 +44,16 @@ export class NodeLink {
   }
 
   /** Without a document when the version there is `knownVersion`. */
-  topology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
+  getTopology(address: string, knownVersion = 0, knownDigest = 0): Promise<TopologyReply> {
     return this.call(address, rpc.getTopology, { knownVersion, knownDigest });
   }
 
-  async rights(address: string): Promise<Permissions> {
+  async getPermissions(address: string): Promise<Permissions> {
     const { document } = await this.call(address, rpc.getRights, {});
     return JSON.parse(document) as Permissions;
   }
 
-  status(address: string): Promise<StatusReply> {
+  getStatus(address: string): Promise<StatusReply> {
     return this.call(address, rpc.status, {});
   }
 
@@ -65,11 +65,11 @@ export class NodeLink {
     return this.call(address, rpc.takeHash, request);
   }
 
-  shardFigures(address: string, request: ShardFiguresRequest): Promise<ShardFiguresReply> {
+  getShardStats(address: string, request: ShardFiguresRequest): Promise<ShardFiguresReply> {
     return this.call(address, rpc.shardFigures, request);
   }
 
-  /** `withinMs`: until the reply is here. */
+  /** `timeoutMs`: until the reply is here. */
   stepMigration(
     address: string,
     request: StepMigrationRequest,
@@ -82,7 +82,7 @@ export class NodeLink {
     address: string,
     { path, request, reply }: Call<Q, R>,
     message: Q,
-    { asOrigin = false, withinMs = timeoutMs } = {},
+    { asOrigin = false, withinMs = defaultTimeoutMs } = {},
   ): Promise<R> {
     return new Promise((resolve, reject) => {
       const call = {
@@ -97,8 +97,8 @@ export class NodeLink {
         const text = `node at ${address}: no answer within ${Math.round(withinMs)} ms`;
         reject(new KvError(text, { code: 'KV_DEADLINE', outcome: 'unknown' }));
       });
-      const onward = { address, path, request: bytes, call, asOrigin };
-      this.forwarder.forward(onward, (error, answer) => {
+      const forwardRequest = { address, path, request: bytes, call, asOrigin };
+      this.forwarder.forward(forwardRequest, (error, answer) => {
         cancel();
         if (error !== undefined) reject(error);
         else

@@ -1,15 +1,20 @@
 /** What writes brought, whichever node carried them out. */
 import { KvError } from '../errors.js';
-import type { LeftOut, OperationResult, ValueOwner, WriteResult } from '../shard/apply/command.js';
-import type { ValueRoom } from '../shard/shard.js';
+import type {
+  OmittedResult,
+  OperationResult,
+  ValueOrigin,
+  WriteResult,
+} from '../shard/apply/command.js';
+import type { ReplyBudget } from '../shard/shard.js';
 import type { SlotPosition } from '../shard/slot-position.js';
 
-export interface Failed {
+export interface FailedOutcome {
   readonly kind: 'failed';
   readonly error: KvError;
 }
 
-export type OperationOutcome = Exclude<OperationResult, LeftOut> | Failed;
+export type OperationOutcome = Exclude<OperationResult, OmittedResult> | FailedOutcome;
 
 export type WriteOutcome =
   | OperationOutcome
@@ -26,35 +31,37 @@ export interface WriteResults {
   readonly results: readonly WriteOutcome[];
   readonly logTimeMs: number;
   /** How far the slot of a key has come. Asked in the callback: later it may tell of more. */
-  readonly positionsOf: (key: Uint8Array) => readonly SlotPosition[];
+  readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
 /** What apply has carried out, with errors where values have no room in the reply. */
-export function outcomeOfResult(
+export function toWriteOutcome(
   result: Exclude<WriteResult, { readonly kind: 'refused' }>,
-  room: ValueRoom | undefined,
+  budget: ReplyBudget | undefined,
 ): WriteOutcome {
   if (result.kind !== 'transaction' && result.kind !== 'leftOut') return result;
-  const { bytes: size, bytesMax: limit } = room ?? { bytes: 0, bytesMax: 0 };
-  const told = (each: OperationResult): OperationOutcome =>
-    each.kind === 'leftOut' ? { kind: 'failed', error: leftOut(each.of, { size, limit }) } : each;
-  if (result.kind !== 'transaction') return told(result);
-  return { ...result, results: result.results.map(told) };
+  const { bytes: size, bytesMax: limit } = budget ?? { bytes: 0, bytesMax: 0 };
+  const toOperationOutcome = (each: OperationResult): OperationOutcome =>
+    each.kind === 'leftOut'
+      ? { kind: 'failed', error: valueOmittedError(each.of, { size, limit }) }
+      : each;
+  if (result.kind !== 'transaction') return toOperationOutcome(result);
+  return { ...result, results: result.results.map(toOperationOutcome) };
 }
 
-const owners: Readonly<Record<ValueOwner, string>> = {
+const originTexts: Readonly<Record<ValueOrigin, string>> = {
   read: 'value',
   applied: 'this write was carried out; its previous value',
   notApplied: 'the condition of this write did not hold; the value that is there',
 };
 
 /** `size`: of all values that were asked for, as far as they were counted. */
-export function leftOut(
-  of: ValueOwner,
+export function valueOmittedError(
+  of: ValueOrigin,
   { size, limit }: { readonly size: number; readonly limit: number },
 ): KvError {
   return new KvError(
-    `${owners[of]} left out: the values make ${size} bytes, the limit is ${limit}`,
+    `${originTexts[of]} left out: the values make ${size} bytes, the limit is ${limit}`,
     {
       code: 'KV_TOO_LARGE',
       outcome: of === 'applied' ? 'unknown' : 'notApplied',

@@ -17,7 +17,10 @@ interface LevelFields {
 }
 
 /** `positions`: of the request's session token. Throws KvError KV_INVALID for a level that does not exist. */
-export function levelOf({ level, maxStalenessMs = 0 }: LevelFields, positions: Positions): Level {
+export function parseReadLevel(
+  { level, maxStalenessMs = 0 }: LevelFields,
+  positions: Positions,
+): Level {
   switch (level ?? ReadLevel.LINEARIZABLE) {
     case ReadLevel.LINEARIZABLE:
       return linearizable;

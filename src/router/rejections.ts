@@ -1,12 +1,12 @@
-import type { Refusal, Remembered } from '../shard/apply/command.js';
+import type { RejectionReason, ResultSummary } from '../shard/apply/command.js';
 import { KvError } from '../errors.js';
 import { resultBytesMax } from '../shard/apply/sessions.js';
 import type { Slot } from '../slots/slot.js';
 import { movingRetryMs, wrongTypeText } from '../shard/shard-errors.js';
 
 /** What `apply` refused, as the error that the client sees. */
-const refusals: Readonly<
-  Record<Refusal, { code: KvError['code']; outcome: KvError['outcome']; message: string }>
+const rejectionErrors: Readonly<
+  Record<RejectionReason, { code: KvError['code']; outcome: KvError['outcome']; message: string }>
 > = {
   wrongShard: {
     code: 'KV_WRONG_SHARD',
@@ -65,10 +65,14 @@ const refusals: Readonly<
 };
 
 /** What apply refused, as the error the client sees. */
-export function refusalError(refusal: Refusal, pin?: Slot, remembered?: Remembered): KvError {
-  if (remembered !== undefined) return forgottenError(remembered);
-  const { code, outcome, message } = refusals[refusal];
-  const retry = refusal === 'moving' ? { retryAfterMs: movingRetryMs } : {};
+export function toRejectionError(
+  reason: RejectionReason,
+  pin?: Slot,
+  remembered?: ResultSummary,
+): KvError {
+  if (remembered !== undefined) return lostResultError(remembered);
+  const { code, outcome, message } = rejectionErrors[reason];
+  const retry = reason === 'moving' ? { retryAfterMs: movingRetryMs } : {};
   return new KvError(message, {
     code,
     outcome,
@@ -78,8 +82,8 @@ export function refusalError(refusal: Refusal, pin?: Slot, remembered?: Remember
 }
 
 /** Clients take a `limit` in this error to mean "applied", so only a write that succeeded has one (D62). */
-function forgottenError({ succeeded, hasWritten, revision }: Remembered): KvError {
-  const { code, outcome, message } = refusals.resultForgotten;
+function lostResultError({ succeeded, hasWritten, revision }: ResultSummary): KvError {
+  const { code, outcome, message } = rejectionErrors.resultForgotten;
   if (succeeded)
     return new KvError(message, { code, outcome, succeeded, revision, limit: resultBytesMax });
   const effect = hasWritten
@@ -93,7 +97,7 @@ function forgottenError({ succeeded, hasWritten, revision }: Remembered): KvErro
 }
 
 /** `key`: one that this node knows to belong to the pin; undefined: it has not heard of it yet. */
-export function acrossPin(pin: Slot, key: Uint8Array | undefined): KvError {
+export function crossPinError(pin: Slot, key: Uint8Array | undefined): KvError {
   const which =
     key === undefined ? 'one of them' : `'${Buffer.from(key.subarray(0, 64)).toString('utf8')}'`;
   return new KvError(

@@ -3,14 +3,14 @@ import type { GetRequest, TxnRequest } from '../../proto/messages.js';
 import type { UserPermissions, Permission } from '../auth/access.js';
 import { KvError } from '../errors.js';
 import type { OperationBody } from '../wire/operations.js';
-import { bodyIn } from './convert.js';
+import { requireOperationBody } from './convert.js';
 
 /** `keys`: those for its keys, which the service checks. `user`: every known user may make the call. */
-export type CallRight = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
+export type RpcPermission = 'keys' | 'user' | Exclude<Permission, 'read' | 'write'>;
 
 const packagePath = '/quorate.v1.';
 
-const rights: Readonly<Record<string, Readonly<Record<string, CallRight>>>> = {
+const permissionsByService: Readonly<Record<string, Readonly<Record<string, RpcPermission>>>> = {
   KV: {
     Get: 'keys',
     Put: 'keys',
@@ -42,17 +42,20 @@ const rights: Readonly<Record<string, Readonly<Record<string, CallRight>>>> = {
   Backup: { Open: 'backup', Release: 'backup', Read: 'backup', Close: 'backup' },
 };
 
-export const callRights: ReadonlyMap<string, CallRight> = new Map(
-  Object.entries(rights).flatMap(([service, methods]) =>
-    Object.entries(methods).map(([name, right]) => [`${packagePath}${service}/${name}`, right]),
+export const rpcPermissions: ReadonlyMap<string, RpcPermission> = new Map(
+  Object.entries(permissionsByService).flatMap(([service, methods]) =>
+    Object.entries(methods).map(([name, permission]) => [
+      `${packagePath}${service}/${name}`,
+      permission,
+    ]),
   ),
 );
 
 /** Throws KvError if the user may not make the call. Health and reflection are open. */
-export function checkCall(access: UserPermissions, path: string): void {
-  const right = callRights.get(path);
-  if (right === 'keys' || right === 'user') return;
-  if (right !== undefined) access.require(right);
+export function authorizeRpc(access: UserPermissions, path: string): void {
+  const permission = rpcPermissions.get(path);
+  if (permission === 'keys' || permission === 'user') return;
+  if (permission !== undefined) access.require(permission);
   else if (path.startsWith(packagePath))
     throw new KvError(`this node has no call ${path.slice(packagePath.length)}`, {
       ...{ code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
@@ -60,22 +63,22 @@ export function checkCall(access: UserPermissions, path: string): void {
 }
 
 /** Tells whether a call needs no known user: load balancers ask for the health of a node. */
-export function isOpen(path: string): boolean {
+export function isPublicRpc(path: string): boolean {
   return path.startsWith('/grpc.');
 }
 
 /** Throws KvError. What a reply tells of a key needs the right to read it. */
-export function checkOperation(access: UserPermissions, { kind, request }: OperationBody): void {
+export function authorizeOperation(access: UserPermissions, { kind, request }: OperationBody): void {
   const { key } = request;
   if (kind !== 'get') access.requireKey('write', key);
-  if (kind === 'get' || kind === 'increment' || tells(request)) access.requireKey('read', key);
+  if (kind === 'get' || kind === 'increment' || revealsValue(request)) access.requireKey('read', key);
 }
 
 /**
  * Checks the call Get, and returns whether its reply may describe the key. A client needs the log time before its first
  * write, so a user who may only write the key can ask for that time, and learns nothing else (D63). Throws KvError.
  */
-export function checkGet(
+export function authorizeGet(
   access: UserPermissions,
   { key, header, withoutValue }: GetRequest,
 ): boolean {
@@ -84,19 +87,19 @@ export function checkGet(
   return false;
 }
 
-interface Telling {
+interface RevealingFields {
   readonly returnPrevious?: boolean;
   readonly ifAbsent?: boolean;
   readonly ifRevision?: number | null | undefined;
 }
 
-function tells({ returnPrevious, ifAbsent, ifRevision }: Telling): boolean {
+function revealsValue({ returnPrevious, ifAbsent, ifRevision }: RevealingFields): boolean {
   return returnPrevious === true || ifAbsent === true || typeof ifRevision === 'number';
 }
 
 /** Throws KvError. */
-export function checkTransaction(access: UserPermissions, request: TxnRequest): void {
+export function authorizeTransaction(access: UserPermissions, request: TxnRequest): void {
   for (const { key } of request.compare ?? []) access.requireKey('read', key);
   for (const operation of [...(request.then ?? []), ...(request.else ?? [])])
-    checkOperation(access, bodyIn(operation));
+    authorizeOperation(access, requireOperationBody(operation));
 }

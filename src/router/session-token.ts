@@ -10,71 +10,71 @@ const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
 
 export type Positions = ReadonlyMap<Slot, SlotPosition>;
 
-const nothingSeen: Positions = new Map();
+const noPositions: Positions = new Map();
 
 /**
  * What the token of a request names, of `only` (a hash slot) and of pins if that is given: which pin a key
  * belongs to is for the replica to know that answers. Throws KvError: KV_INVALID for bytes
  * that are no token, KV_TOKEN_MISMATCH for a token of another cluster.
  */
-export function positionsOf(
+export function decodeToken(
   header: RequestHeader | null | undefined,
   clusterId: string,
-  only?: Slot,
+  hashSlot?: Slot,
 ): Positions {
   const token = header?.token;
-  if (token === undefined || token.length === 0) return nothingSeen;
-  const { clusterId: named, positions } = decoded(token);
-  if (named !== clusterId) throw otherCluster(named, clusterId);
+  if (token === undefined || token.length === 0) return noPositions;
+  const { clusterId: tokenCluster, positions } = decodeTokenMessage(token);
+  if (tokenCluster !== clusterId) throw foreignTokenError(tokenCluster, clusterId);
   const found = new Map<Slot, SlotPosition>();
   for (const { slot, epoch, revision, logTimeMs } of positions) {
     if (slot > pinSlotMax || ![epoch, revision, logTimeMs].every(Number.isSafeInteger))
-      throw malformed(`slot ${slot}`);
-    if (only === undefined || slot === only || slot >= slotCount)
+      throw malformedTokenError(`slot ${slot}`);
+    if (hashSlot === undefined || slot === hashSlot || slot >= slotCount)
       mergePosition(found, { slot: anySlot(slot), epoch, revision, logTimeMs });
   }
   return found;
 }
 
 /** The part of one hash slot, and of pins. */
-export function within(positions: Positions, slot: Slot): Positions {
-  if (positions.size === 0) return nothingSeen;
+export function filterPositions(positions: Positions, slot: Slot): Positions {
+  if (positions.size === 0) return noPositions;
   return new Map([...positions].filter(([each]) => each === slot || isPin(each)));
 }
 
 /** The token of a reply, if the request asked for one. */
-export function tokenFor(
-  asked: RequestHeader | null | undefined,
+export function buildReplyToken(
+  requestHeader: RequestHeader | null | undefined,
   clusterId: string,
-  seen: () => Iterable<SlotPosition>,
+  listPositions: () => Iterable<SlotPosition>,
 ): Pick<ReplyHeader, 'token'> {
-  if (asked?.returnToken !== true) return {};
+  if (requestHeader?.returnToken !== true) return {};
   const positions = new Map<Slot, SlotPosition>();
-  for (const position of seen()) mergePosition(positions, position);
-  return { token: tokenOf(positions.values(), clusterId) };
+  for (const position of listPositions()) mergePosition(positions, position);
+  return { token: encodeToken(positions.values(), clusterId) };
 }
 
-export function tokenOf(positions: Iterable<SlotPosition>, clusterId: string): Uint8Array {
+export function encodeToken(positions: Iterable<SlotPosition>, clusterId: string): Uint8Array {
   return codec.encode({ clusterId, positions: [...positions] });
 }
 
-function decoded(token: Uint8Array): SessionTokenMessage {
+function decodeTokenMessage(token: Uint8Array): SessionTokenMessage {
   try {
     return codec.decode(token);
   } catch (error) {
-    throw malformed(messageOf(error));
+    throw malformedTokenError(messageOf(error));
   }
 }
 
-function malformed(what: string): KvError {
+function malformedTokenError(what: string): KvError {
   return invalid(
     `header.token is not a session token (${what}): send the token of an earlier reply, or none`,
   );
 }
 
-function otherCluster(named: string, clusterId: string): KvError {
+function foreignTokenError(tokenCluster: string, clusterId: string): KvError {
   return new KvError(
-    `the session token is of cluster '${named}', this is cluster '${clusterId}': ` +
+    `the session token is of cluster '${tokenCluster}', this is cluster '${clusterId}': ` +
       'use that cluster, or start with a new token',
     { code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' },
   );

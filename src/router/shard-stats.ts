@@ -3,30 +3,30 @@ import type { ExportFigures, ShardFiguresReply, SlotFigures } from '../../proto/
 import type { MigrationStats } from '../cluster/migration/order.js';
 import type { Shard } from '../shard/shard.js';
 
-export function shardFigures(
-  slots: ReturnType<Shard['slotFigures']>,
+export function buildShardStats(
+  slots: ReturnType<Shard['slotStats']>,
   exports: Iterable<readonly [id: number, MigrationStats]>,
   withSlots: boolean,
 ): ShardFiguresReply {
-  const figures = Array.from(slots, ({ slot, state, operationsPerSecond }): SlotFigures => {
+  const stats = Array.from(slots, ({ slot, state, operationsPerSecond }): SlotFigures => {
     const { keys, bytes } = state;
     return { slot, keys, bytes, operationsPerSecond };
   });
-  const sum = (what: Exclude<keyof SlotFigures, 'slot'>): number =>
-    figures.reduce((total, each) => total + each[what], 0);
+  const sum = (field: Exclude<keyof SlotFigures, 'slot'>): number =>
+    stats.reduce((total, each) => total + each[field], 0);
   return {
     keys: sum('keys'),
     bytes: sum('bytes'),
     operationsPerSecond: sum('operationsPerSecond'),
-    slots: withSlots ? figures.toSorted((a, b) => a.slot - b.slot) : [],
-    exports: Array.from(exports, exportFigures),
+    slots: withSlots ? stats.toSorted((a, b) => a.slot - b.slot) : [],
+    exports: Array.from(exports, buildExportStats),
   };
 }
 
-function exportFigures([migrationId, figures]: readonly [number, MigrationStats]): ExportFigures {
-  const { bytes: bytesSent, records: recordsSent, freezes, stallReason, ...rest } = figures;
+function buildExportStats([migrationId, stats]: readonly [number, MigrationStats]): ExportFigures {
+  const { bytes: bytesSent, records: recordsSent, freezes, stallReason, ...rest } = stats;
   const sorted = freezes.toSorted((a, b) => a - b);
-  const at = (share: number): number =>
+  const percentile = (share: number): number =>
     sorted[Math.min(sorted.length - 1, Math.floor(share * sorted.length))] ?? 0;
   return {
     migrationId,
@@ -35,8 +35,8 @@ function exportFigures([migrationId, figures]: readonly [number, MigrationStats]
     bytesSent,
     recordsSent,
     freezes: sorted.length,
-    freezeMsMedian: ((sorted[(sorted.length - 1) >> 1] ?? 0) + at(0.5)) / 2,
-    freezeMsP99: at(0.99),
+    freezeMsMedian: ((sorted[(sorted.length - 1) >> 1] ?? 0) + percentile(0.5)) / 2,
+    freezeMsP99: percentile(0.99),
     freezeMsMax: sorted.at(-1) ?? 0,
   };
 }

@@ -5,12 +5,12 @@
 import type { UserPermissions, AccessControl } from '../auth/access.js';
 import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
-import type { ValueRoom } from '../shard/shard.js';
+import type { ReplyBudget } from '../shard/shard.js';
 import type { Deadlines } from './deadlines.js';
 import type { ApiLimits } from '../config/limits.js';
 
 /** What calls have in common. */
-export interface CallTerms {
+export interface RpcEnvironment {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
@@ -36,7 +36,7 @@ export interface CallContext {
    */
   mayHaveApplied: boolean;
   /** For all values that it brings; undefined: there is one. */
-  room?: ValueRoom;
+  replyBudget?: ReplyBudget;
 }
 
 export type UnaryDone = (error: KvError | undefined, reply: Uint8Array | undefined) => void;

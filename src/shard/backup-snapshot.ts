@@ -8,37 +8,42 @@ import { KeyKind, kindRange, type EngineSnapshot } from '../../storage/index.js'
 import { ByteWriter, MiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Group } from '../group/group.js';
-import type { Hold } from '../group/write-barrier.js';
+import type { WriteBarrier } from '../group/write-barrier.js';
 import type { Clock } from '../observe/clock.js';
 import type { Slot } from '../slots/slot.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { encodeRecord } from './migration/migration-step.js';
 import { absentSlotState, type SlotState } from './migration/slot-state.js';
-import { behind, cursorAt, rangesFrom, recordOf } from './slot-export.js';
+import {
+  getKeyAfterCursor,
+  encodeRecordCursor,
+  clipRanges,
+  toMigrationRecord,
+} from './slot-export.js';
 
 /** Writes wait for so long at most: then the backup is called off, and begins anew. */
-const holdMsMax = 1000;
+const barrierMsMax = 1000;
 
 /** Values only, and what belongs to them: a client's session does not outlive the cluster. */
-const savedKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
+const backupKinds = [KeyKind.value, KeyKind.element, KeyKind.garbage] as const;
 /** A part has so many bytes, about: it is read in one turn of the event loop. */
 const partBytes = MiB;
-const pairsAtOnce = 1000;
+const entriesPerPage = 1000;
 
 /** Some records of a slot, as `record` in migration-step.ts; `next` names the last one. */
-export interface SavedPart {
+export interface BackupPart {
   readonly records: Uint8Array;
   readonly next: Uint8Array;
   readonly end: boolean;
 }
 
-export interface MomentSource {
+export interface BackupSource {
   readonly group: Group<unknown>;
   readonly machine: ShardMachine;
   readonly clock: Pick<Clock, 'after' | 'monotonicMs'>;
 }
 
-export class Moment {
+export class BackupSnapshot {
   readonly logTimeMs: number;
   /** Slots that were ever written here, or moved. */
   readonly states: ReadonlyMap<Slot, SlotState>;
@@ -47,17 +52,21 @@ export class Moment {
   private readonly view: EngineSnapshot;
   private readonly prefix: Uint8Array;
   private readonly group: Group<unknown>;
-  private readonly hold: Hold;
-  private readonly clock: MomentSource['clock'];
+  private readonly barrier: WriteBarrier;
+  private readonly clock: BackupSource['clock'];
   private readonly sinceMs: number;
   /** So long writes waited, if they waited until `release`. */
-  heldMs = holdMsMax;
+  heldMs = barrierMsMax;
   private readonly term: Term;
 
   /** The engine has the whole log of a leader that is held. */
-  private constructor({ group, machine, clock }: MomentSource, hold: Hold, sinceMs: number) {
+  private constructor(
+    { group, machine, clock }: BackupSource,
+    barrier: WriteBarrier,
+    sinceMs: number,
+  ) {
     this.group = group;
-    this.hold = hold;
+    this.barrier = barrier;
     this.clock = clock;
     this.sinceMs = sinceMs;
     this.term = group.term;
@@ -69,20 +78,20 @@ export class Moment {
   }
 
   /** Holds the writes of the shard until `release`, or for a second. Rejects with KvError. */
-  static async open(source: MomentSource): Promise<Moment> {
+  static async open(source: BackupSource): Promise<BackupSnapshot> {
     const { group, clock } = source;
     const sinceMs = clock.monotonicMs();
     const { term } = group;
-    const hold = group.hold();
-    if (hold === undefined) throw notNow(group.id);
-    clock.after(holdMsMax, () => {
-      hold.end();
+    const barrier = group.openWriteBarrier();
+    if (barrier === undefined) throw barrierUnavailableError(group.id);
+    clock.after(barrierMsMax, () => {
+      barrier.end();
     });
-    const isWhole = (await hold.applied) && (await confirms(group));
-    if (isWhole && hold.isOn && group.isLeader && group.term === term)
-      return new Moment(source, hold, sinceMs);
-    hold.end();
-    throw notNow(group.id);
+    const isUpToDate = (await barrier.applied) && (await confirmLeadership(group));
+    if (isUpToDate && barrier.isActive && group.isLeader && group.term === term)
+      return new BackupSnapshot(source, barrier, sinceMs);
+    barrier.end();
+    throw barrierUnavailableError(group.id);
   }
 
   /**
@@ -90,35 +99,36 @@ export class Moment {
    * was called, the hold had ended or another replica led.
    */
   async release(): Promise<boolean> {
-    const { group, hold, term } = this;
-    if (!hold.isOn) return false;
-    hold.end();
+    const { group, barrier, term } = this;
+    if (!barrier.isActive) return false;
+    barrier.end();
     this.heldMs = this.clock.monotonicMs() - this.sinceMs;
     // A deposed leader is told of a read index by the new one: that confirms nothing.
-    return (await confirms(group)) && group.isLeader && group.term === term;
+    return (await confirmLeadership(group)) && group.isLeader && group.term === term;
   }
 
   /** The records of a slot behind `after` (empty: from the first one on), as many as make a part. */
-  read(slot: Slot, after: Uint8Array): SavedPart {
+  read(slot: Slot, after: Uint8Array): BackupPart {
     const { view, prefix } = this;
     const { instance, keys } = this.states.get(slot) ?? absentSlotState;
-    const place = { slot, instance };
-    const all = savedKinds.map((kind) => kindRange(prefix, place, kind));
-    const ranges = after.length === 0 ? all : rangesFrom(behind(prefix, place, after), all);
+    const slotInstance = { slot, instance };
+    const all = backupKinds.map((kind) => kindRange(prefix, slotInstance, kind));
+    const ranges =
+      after.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, after), all);
     const writer = new ByteWriter();
     let next = after;
     // A page reads on behind the slot if more pairs are asked for than the slot has. Most have values only.
     let length = keys;
     for (const { start, end } of ranges) {
-      for (let from = start; ; from = behind(prefix, place, next)) {
-        const lengthMax = Math.min(pairsAtOnce, Math.max(1, length));
-        const records = view.page({ start: from, end, lengthMax }).map(recordOf);
+      for (let from = start; ; from = getKeyAfterCursor(prefix, slotInstance, next)) {
+        const lengthMax = Math.min(entriesPerPage, Math.max(1, length));
+        const records = view.page({ start: from, end, lengthMax }).map(toMigrationRecord);
         const last = records.at(-1);
         if (last === undefined) break;
         for (const record of records) encodeRecord(writer, record);
-        next = cursorAt(last);
+        next = encodeRecordCursor(last);
         if (writer.size >= partBytes) return { records: writer.take(), next, end: false };
-        length = last.kind === KeyKind.value ? length - records.length : pairsAtOnce;
+        length = last.kind === KeyKind.value ? length - records.length : entriesPerPage;
       }
       length = 1;
     }
@@ -126,13 +136,13 @@ export class Moment {
   }
 
   close(): void {
-    this.hold.end();
+    this.barrier.end();
     this.view.close();
   }
 }
 
 /** Asks a quorum, from now on. */
-function confirms(group: Group<unknown>): Promise<boolean> {
+function confirmLeadership(group: Group<unknown>): Promise<boolean> {
   return new Promise((resolve) => {
     group.readIndex({ lease: false }, ({ kind }) => {
       resolve(kind === 'ready');
@@ -140,7 +150,7 @@ function confirms(group: Group<unknown>): Promise<boolean> {
   });
 }
 
-function notNow(shard: number): KvError {
+function barrierUnavailableError(shard: number): KvError {
   return new KvError(
     `shard ${shard} cannot be held now: its leader changes, or another backup begins: try again`,
     { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },

@@ -8,14 +8,14 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
-import { encodeExpire, type Due } from './apply/command-codec.js';
+import { encodeExpire, type DueRecord } from './apply/command-codec.js';
 import type { CommandResult } from './apply/command.js';
-import { firstDue } from './apply/expiry-index.js';
-import { GarbageElements } from './garbage-collector.js';
+import { readFirstDue } from './apply/expiry-index.js';
+import { GarbageCollector } from './garbage-collector.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { isServing } from './migration/slot-state.js';
 
-const everyMs = 100;
+const intervalMs = 100;
 /** No timer is set for longer: it would fire at once beyond 2^31 ms. */
 const waitMsMax = 3_600_000;
 /** Records in one entry. The number doubles with each full entry, so that the removal keeps up with many writers. */
@@ -33,13 +33,13 @@ export interface ExpirySweepOptions {
   /** The leader's log time. */
   readonly nowMs: () => number;
   /** Leads a shard that has not been told its slots; called with each sweep until it has. */
-  readonly found: () => void;
+  readonly proposeBootstrap: () => void;
   readonly onFatal: (error: Error) => void;
 }
 
 /** The records of one entry, and the room that is left in it. */
-class Batch {
-  readonly due: Due[] = [];
+class ExpiryBatch {
+  readonly due: DueRecord[] = [];
   lengthLeft: number;
   bytesLeft = batchBytesMax;
 
@@ -51,7 +51,7 @@ class Batch {
     return this.lengthLeft <= 0 || this.bytesLeft <= 0;
   }
 
-  add(due: Due): void {
+  add(due: DueRecord): void {
     this.due.push(due);
     this.lengthLeft--;
     this.bytesLeft -= due.key.length;
@@ -85,22 +85,22 @@ export class ExpirySweep {
   /** When the oldest record that the last sweep found became due; Infinity once the sweep has caught up. */
   private oldestDueMs = Number.POSITIVE_INFINITY;
   /** Why the last entry was refused, so that a reason is logged once. */
-  private refusal = '';
-  private readonly garbage: GarbageElements;
+  private lastRejection = '';
+  private readonly garbageCollector: GarbageCollector;
   private closed = false;
 
   constructor(options: ExpirySweepOptions) {
     this.options = options;
-    this.garbage = new GarbageElements(options.machine);
-    options.machine.due.onNoted = (dueMs) => {
-      if (this.leading) this.runWithin(Math.max(everyMs, dueMs - options.nowMs()));
+    this.garbageCollector = new GarbageCollector(options.machine);
+    options.machine.dueTimes.onEarlierTime = (dueMs) => {
+      if (this.leading) this.scheduleWithin(Math.max(intervalMs, dueMs - options.nowMs()));
     };
   }
 
   /** From when log time has begun. */
-  lead(leading: boolean): void {
+  setLeading(leading: boolean): void {
     this.leading = leading;
-    this.runWithin(0);
+    this.scheduleWithin(0);
   }
 
   /** How long the oldest known expired record has waited for its removal. Only meaningful on the leader. */
@@ -113,7 +113,7 @@ export class ExpirySweep {
     this.cancel();
   }
 
-  private runWithin(delayMs: number): void {
+  private scheduleWithin(delayMs: number): void {
     if (!this.leading || this.closed) return;
     const { clock } = this.options;
     const waitMs = Math.min(delayMs, waitMsMax);
@@ -122,32 +122,32 @@ export class ExpirySweep {
     this.cancel();
     this.nextMs = atMs;
     this.cancel = clock.after(waitMs, () => {
-      this.run();
+      this.sweep();
     });
   }
 
-  private run(): void {
+  private sweep(): void {
     this.nextMs = Number.POSITIVE_INFINITY;
     // One under way sets the next timer when it is done.
     if (!this.leading || this.busy) return;
-    const { group, machine, found, nowMs, onFatal } = this.options;
+    const { group, machine, proposeBootstrap: found, nowMs, onFatal } = this.options;
     if (group.isLeader && !machine.isInitialized) found();
     const logTimeMs = nowMs();
-    const slots = [...machine.due.dueBy(logTimeMs)];
+    const slots = [...machine.dueTimes.listSlotsDueBy(logTimeMs)];
     if (!group.isLeader || slots.length === 0) {
       this.oldestDueMs = Number.POSITIVE_INFINITY;
-      this.setNext();
+      this.scheduleNext();
       return;
     }
     this.busy = true;
-    this.expire(slots, logTimeMs).then(
+    this.expireBatch(slots, logTimeMs).then(
       (hasBacklog) => {
         this.busy = false;
         this.batchLength = hasBacklog
           ? Math.min(2 * this.batchLength, batchLengthMax)
           : batchLengthMin;
-        if (hasBacklog) this.runWithin(0);
-        else this.setNext();
+        if (hasBacklog) this.scheduleWithin(0);
+        else this.scheduleNext();
       },
       (error: unknown) => {
         onFatal(error instanceof Error ? error : new Error(String(error)));
@@ -155,24 +155,24 @@ export class ExpirySweep {
     );
   }
 
-  private setNext(): void {
+  private scheduleNext(): void {
     const { group, machine, nowMs } = this.options;
-    const { earliestMs } = machine.due;
+    const { earliestMs } = machine.dueTimes;
     // An office that is about to be noticed as lost, and a shard without its slots, is looked at again.
-    if (!group.isLeader || !machine.isInitialized) this.runWithin(everyMs);
+    if (!group.isLeader || !machine.isInitialized) this.scheduleWithin(intervalMs);
     else if (earliestMs < Number.POSITIVE_INFINITY)
-      this.runWithin(Math.max(everyMs, earliestMs - nowMs()));
+      this.scheduleWithin(Math.max(intervalMs, earliestMs - nowMs()));
   }
 
   /** Removes one batch, and resolves with whether the next one should follow at once. */
-  private async expire(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
+  private async expireBatch(slots: readonly Slot[], logTimeMs: number): Promise<boolean> {
     const { group, clock } = this.options;
-    const batch = new Batch(this.batchLength);
+    const batch = new ExpiryBatch(this.batchLength);
     const pause = fairTimeSlice(clock);
     for (const slot of slots) {
       // Each read of the engine may take a turn, in which the leadership may end or the node may stop.
       if (batch.isFull || this.isStopped()) break;
-      await this.collect(slot, batch, { logTimeMs, pause });
+      await this.collectDue(slot, batch, { logTimeMs, pause });
       await pause();
     }
     if (this.isStopped()) return false;
@@ -182,7 +182,7 @@ export class ExpirySweep {
       group.propose(encodeExpire(batch.due, logTimeMs), resolve);
     });
     // Whatever the outcome, what is still due is found again by the next sweep.
-    this.reportRefusal(outcome);
+    this.logRejection(outcome);
     if (outcome.kind !== 'applied') return false;
     if (!batch.isFull) this.oldestDueMs = Number.POSITIVE_INFINITY;
     return batch.isFull;
@@ -193,42 +193,49 @@ export class ExpirySweep {
   }
 
   /** Adds what is due in one slot to the batch, as far as it has room. */
-  private async collect(
+  private async collectDue(
     slot: Slot,
-    batch: Batch,
+    batch: ExpiryBatch,
     { logTimeMs, pause }: { readonly logTimeMs: number; readonly pause: Pause },
   ): Promise<void> {
     const { machine } = this.options;
-    const fromMs = machine.due.take(slot);
+    const fromMs = machine.dueTimes.remove(slot);
     const state = machine.slotState(slot);
     // The next owner looks at it anew.
     if (!isServing(state)) return;
-    const place = { slot, instance: state.instance };
-    const found = await firstDue(machine.engine, machine.prefix, place, batch.lengthLeft, fromMs);
+    const slotInstance = { slot, instance: state.instance };
+    const found = await readFirstDue(
+      machine.engine,
+      machine.prefix,
+      slotInstance,
+      batch.lengthLeft,
+      fromMs,
+    );
     const [first] = found;
     // What is proposed now comes off the index when it is applied; until then look again.
-    if (first !== undefined) machine.due.note(slot, first.dueMs);
+    if (first !== undefined) machine.dueTimes.lowerTo(slot, first.dueMs);
     // A slot without a due record counts as one, so that thousands of them do not delay the entry.
     if (first === undefined || first.dueMs > logTimeMs) batch.lengthLeft--;
     for (const each of found) {
       if (each.dueMs > logTimeMs || batch.isFull || this.isStopped()) return;
       if (each.kind !== 'garbage') batch.add(each);
       else {
-        const room = { count: batch.lengthLeft, bytes: batch.bytesLeft };
-        for (const remain of await this.garbage.remainsOf(each, place, room)) batch.add(remain);
+        const limits = { count: batch.lengthLeft, bytes: batch.bytesLeft };
+        for (const record of await this.garbageCollector.listRemovable(each, slotInstance, limits))
+          batch.add(record);
         await pause();
       }
     }
   }
 
-  private reportRefusal(outcome: ProposeOutcome<CommandResult>): void {
+  private logRejection(outcome: ProposeOutcome<CommandResult>): void {
     const reason = outcome.kind === 'notApplied' ? outcome.reason : '';
-    if (reason !== this.refusal && reason !== '' && reason !== 'notLeader')
+    if (reason !== this.lastRejection && reason !== '' && reason !== 'notLeader')
       this.options.log(
         'warn',
         { reason },
         'the removal of expired keys was refused, and is retried',
       );
-    this.refusal = reason;
+    this.lastRejection = reason;
   }
 }

@@ -7,22 +7,22 @@ import {
   type Engine,
   type SlotInstance,
 } from '../../storage/index.js';
-import type { Due } from './apply/command-codec.js';
-import { nameOf } from './values/packed.js';
+import type { DueRecord } from './apply/command-codec.js';
+import { toMapKey } from './values/packed.js';
 
-const rememberedMax = 1000;
+const cursorsMax = 1000;
 
-interface Room {
+interface BatchLimits {
   readonly count: number;
   readonly bytes: number;
 }
 
-export class GarbageElements {
+export class GarbageCollector {
   private readonly source: { readonly engine: Engine; readonly prefix: Uint8Array };
   /** The last element of each that was named: a look from the first one on would pass all that were removed. */
   private readonly last = new Map<string, Uint8Array>();
 
-  constructor(source: GarbageElements['source']) {
+  constructor(source: GarbageCollector['source']) {
     this.source = source;
   }
 
@@ -30,50 +30,58 @@ export class GarbageElements {
    * Names the elements of a collection that fit into `room`, and behind the last one the collection itself. No other can come:
    * nothing adds to a collection that is gone.
    */
-  async remainsOf(garbage: Due, place: SlotInstance, room: Room): Promise<readonly Due[]> {
-    const name = nameOf(garbage.key);
-    const behind = this.last.get(name);
+  async listRemovable(
+    garbage: DueRecord,
+    slotInstance: SlotInstance,
+    limits: BatchLimits,
+  ): Promise<readonly DueRecord[]> {
+    const name = toMapKey(garbage.key);
+    const after = this.last.get(name);
     this.last.delete(name);
-    const { elements, isWhole } = await this.look(garbage, place, { behind, ...room });
+    const { elements, isComplete } = await this.readElementKeys(garbage, slotInstance, {
+      after,
+      ...limits,
+    });
     const last = elements.at(-1);
-    if (!isWhole && last !== undefined) {
-      if (this.last.size < rememberedMax) this.last.set(name, last.key);
+    if (!isComplete && last !== undefined) {
+      if (this.last.size < cursorsMax) this.last.set(name, last.key);
       return elements;
     }
     // Those that were named before may not have been removed: from the first one on it is certain.
-    if (behind !== undefined || !(await this.isNoted(garbage, place))) return elements;
+    if (after !== undefined || !(await this.hasGarbageMarker(garbage, slotInstance)))
+      return elements;
     return [...elements, garbage];
   }
 
   /** If the slot has left meanwhile, elements were not found for that reason: they may come back with it. */
-  private async isNoted({ key }: Due, place: SlotInstance): Promise<boolean> {
+  private async hasGarbageMarker({ key }: DueRecord, slotInstance: SlotInstance): Promise<boolean> {
     const { engine, prefix } = this.source;
-    const [note] = await engine.getMany([slotKey(prefix, place, KeyKind.garbage, key)]);
-    return note !== undefined;
+    const [marker] = await engine.getMany([slotKey(prefix, slotInstance, KeyKind.garbage, key)]);
+    return marker !== undefined;
   }
 
-  private async look(
-    garbage: Due,
-    place: SlotInstance,
-    { behind, count, bytes }: Room & { readonly behind: Uint8Array | undefined },
-  ): Promise<{ readonly elements: readonly Due[]; readonly isWhole: boolean }> {
+  private async readElementKeys(
+    garbage: DueRecord,
+    slotInstance: SlotInstance,
+    { after, count, bytes }: BatchLimits & { readonly after: Uint8Array | undefined },
+  ): Promise<{ readonly elements: readonly DueRecord[]; readonly isComplete: boolean }> {
     const { engine, prefix } = this.source;
-    const { start, end } = kindRange(prefix, place, KeyKind.element, garbage.key);
-    const view = engine.iterate({
-      start: behind === undefined ? start : slotKey(prefix, place, KeyKind.element, behind),
+    const { start, end } = kindRange(prefix, slotInstance, KeyKind.element, garbage.key);
+    const iterator = engine.iterate({
+      start: after === undefined ? start : slotKey(prefix, slotInstance, KeyKind.element, after),
       ...{ end, pageBytesMax: bytes, pageLengthMax: count, keysOnly: true },
     });
     try {
-      const found = await view.next();
-      const isWhole = found.length === 0 || (await view.next()).length === 0;
-      const elements = found.map(({ key }): Due => ({
+      const found = await iterator.next();
+      const isComplete = found.length === 0 || (await iterator.next()).length === 0;
+      const elements = found.map(({ key }): DueRecord => ({
         ...garbage,
         kind: 'element',
         key: decodeSlotKey(key).userKey,
       }));
-      return { elements, isWhole };
+      return { elements, isComplete };
     } finally {
-      await view.close();
+      await iterator.close();
     }
   }
 }

@@ -17,7 +17,7 @@ const toleranceMs = 250;
 /** A step forward expires keys and cannot be undone, so the clocks must be ahead in so many checks in a row. */
 const checksBeforeStep = 3;
 /** Operators are told of larger differences. */
-export const reportedMs = 2000;
+export const reportedSkewMs = 2000;
 /** An election that advances log time by more is logged. Less may be the time for which all nodes were stopped. */
 const downtimeMsMax = 24 * 3_600_000;
 
@@ -48,7 +48,7 @@ export class LogTime {
   }
 
   /** Called at an election. `appliedMs` is 0 in a log without commands. */
-  lead(appliedMs: number, readClocks: () => ClockRange): void {
+  startLeading(appliedMs: number, readClocks: () => ClockRange): void {
     const { earliestMs, latestMs } = readClocks();
     this.observe(appliedMs);
     const idleMs = appliedMs === 0 ? 0 : Math.floor(this.clock.monotonicMs() - this.appliedAtMs);
@@ -56,10 +56,13 @@ export class LogTime {
     const expectedMs = isUnknown ? this.clock.wallMs() : appliedMs + idleMs;
     if (appliedMs > 0 && earliestMs - expectedMs > downtimeMsMax)
       this.reportStep(earliestMs - expectedMs);
-    this.set(Math.min(Math.max(expectedMs, earliestMs), latestMs), appliedMs + slew(idleMs));
+    this.resetEstimate(
+      Math.min(Math.max(expectedMs, earliestMs), latestMs),
+      appliedMs + slew(idleMs),
+    );
     this.stop();
     this.cancelChecks = this.clock.every(checkEveryMs, () => {
-      this.check(readClocks());
+      this.checkClocks(readClocks());
     });
   }
 
@@ -80,15 +83,15 @@ export class LogTime {
     return { wallMs, logMs, scale: this.scale };
   }
 
-  private check({ earliestMs, latestMs }: ClockRange): void {
+  private checkClocks({ earliestMs, latestMs }: ClockRange): void {
     const { wallMs, logMs } = this.read(this.appliedMs);
     const leadMs = earliestMs - wallMs;
     this.leadsMs = leadMs > toleranceMs ? [...this.leadsMs, leadMs] : [];
-    if (wallMs - latestMs > toleranceMs) this.set(latestMs, logMs);
+    if (wallMs - latestMs > toleranceMs) this.resetEstimate(latestMs, logMs);
     else if (this.leadsMs.length >= checksBeforeStep) {
       const correctedMs = wallMs + Math.min(...this.leadsMs);
-      if (correctedMs - logMs > reportedMs) this.reportStep(correctedMs - logMs);
-      this.set(correctedMs, logMs);
+      if (correctedMs - logMs > reportedSkewMs) this.reportStep(correctedMs - logMs);
+      this.resetEstimate(correctedMs, logMs);
     }
   }
 
@@ -112,13 +115,13 @@ export class LogTime {
     return appliedMs;
   }
 
-  private set(wallMs: number, logMsMin: number): void {
+  private resetEstimate(wallMs: number, logMsMin: number): void {
     this.baseMs = Math.floor(wallMs);
     this.sinceMs = this.clock.monotonicMs();
     this.scale = new TimeScale(this.baseMs, logMsMin);
     this.leadsMs = [];
     const aheadMs = logMsMin - this.baseMs;
-    if (aheadMs > reportedMs)
+    if (aheadMs > reportedSkewMs)
       this.log(
         'warn',
         { aheadMs },

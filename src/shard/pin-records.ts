@@ -16,41 +16,44 @@ import {
 } from '../../storage/index.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
 import { behindKey, type PinRule } from '../slots/pins.js';
-import { birthOf, decodeValue } from './apply/value-codec.js';
-import type { CarriedRecord, Carry } from './migration/pin-step.js';
+import { getCollectionId, decodeValue } from './apply/value-codec.js';
+import type { TransferredRecord, PinTransfer } from './migration/pin-step.js';
 import {
-  behind,
-  cursorAt,
-  fitting,
-  pairsOf,
-  rangesFrom,
-  type ChunkRoom,
+  getKeyAfterCursor,
+  encodeRecordCursor,
+  takeWithinLimits,
+  iterateRanges,
+  clipRanges,
+  type ChunkLimits,
   type ExportSource,
 } from './slot-export.js';
 
-export type CarriedPart = Pick<Carry, 'after' | 'next' | 'end' | 'records'>;
+export type PinTransferPart = Pick<PinTransfer, 'after' | 'next' | 'end' | 'records'>;
 
-interface Found extends Pair {
-  readonly record: CarriedRecord;
+interface PinRecord extends Pair {
+  readonly record: TransferredRecord;
   /** The collection of an element. */
   readonly owner?: Uint8Array;
 }
 
 /** Reads the pin's values from a slot, then all session records, from behind a cursor. */
-export async function carriedPart(
+export async function readPinTransferPart(
   source: ExportSource,
   rule: PinRule,
   cursor: Uint8Array,
-  room: ChunkRoom,
-): Promise<CarriedPart> {
-  const { found, end } = await fitting(recordsOf(source, rule, cursor, room), room);
+  limits: ChunkLimits,
+): Promise<PinTransferPart> {
+  const { found, end } = await takeWithinLimits(
+    iteratePinRecords(source, rule, cursor, limits),
+    limits,
+  );
   const last = found.at(-1);
-  const next = last === undefined ? cursor : cursorBehind(last);
+  const next = last === undefined ? cursor : encodeCursorAfter(last);
   return { after: cursor, next, end, records: found.map(({ record }) => record) };
 }
 
-function cursorBehind({ record, owner }: Found): Uint8Array {
-  if (owner === undefined) return cursorAt(record);
+function encodeCursorAfter({ record, owner }: PinRecord): Uint8Array {
+  if (owner === undefined) return encodeRecordCursor(record);
   const writer = new ByteWriter();
   writer.u8(record.kind);
   writer.sized(owner);
@@ -58,25 +61,28 @@ function cursorBehind({ record, owner }: Found): Uint8Array {
   return writer.take();
 }
 
-async function* recordsOf(
+async function* iteratePinRecords(
   source: ExportSource,
   rule: PinRule,
   cursor: Uint8Array,
-  room: ChunkRoom,
-): AsyncGenerator<Found, void, void> {
+  limits: ChunkLimits,
+): AsyncGenerator<PinRecord, void, void> {
   const { prefix, slot, instance } = source;
-  const place = { slot, instance };
-  const all = [valuesOf(prefix, place, rule), kindRange(prefix, place, KeyKind.session)];
-  const { start, element } = placeOf(prefix, place, cursor);
+  const slotInstance = { slot, instance };
+  const all = [
+    getPinnedValueRange(prefix, slotInstance, rule),
+    kindRange(prefix, slotInstance, KeyKind.session),
+  ];
+  const { start, element } = decodeResumeKeys(prefix, slotInstance, cursor);
   let from = element;
-  for await (const pair of pairsOf(source, rangesFrom(start, all), room)) {
+  for await (const pair of iterateRanges(source, clipRanges(start, all), limits)) {
     const { kind, userKey: key } = decodeSlotKey(pair.key);
     if (kind === KeyKind.value) {
-      const birth = birthOf(decodeValue(pair.value));
-      if (birth !== undefined) {
-        const elements = [kindRange(prefix, place, KeyKind.element, birth)];
-        const left = from === undefined ? elements : rangesFrom(from, elements);
-        for await (const each of pairsOf(source, left, room)) {
+      const collectionId = getCollectionId(decodeValue(pair.value));
+      if (collectionId !== undefined) {
+        const elements = [kindRange(prefix, slotInstance, KeyKind.element, collectionId)];
+        const left = from === undefined ? elements : clipRanges(from, elements);
+        for await (const each of iterateRanges(source, left, limits)) {
           const record = { kind: KeyKind.element, key: decodeSlotKey(each.key).userKey };
           yield { ...each, record, owner: key };
         }
@@ -88,21 +94,26 @@ async function* recordsOf(
 }
 
 /** Engine keys at which the next piece begins: of its first value or session record, and of an element before that. */
-function placeOf(
+function decodeResumeKeys(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   cursor: Uint8Array,
 ): { readonly start: Uint8Array; readonly element?: Uint8Array } {
-  if (cursor.length === 0) return { start: kindRange(prefix, place, KeyKind.value).start };
-  if (cursor[0] !== KeyKind.element) return { start: behind(prefix, place, cursor) };
+  if (cursor.length === 0) return { start: kindRange(prefix, slotInstance, KeyKind.value).start };
+  if (cursor[0] !== KeyKind.element)
+    return { start: getKeyAfterCursor(prefix, slotInstance, cursor) };
   const reader = new ByteReader(cursor.subarray(1));
-  const start = slotKey(prefix, place, KeyKind.value, reader.sized());
+  const start = slotKey(prefix, slotInstance, KeyKind.value, reader.sized());
   const last = { kind: KeyKind.element, key: reader.sized() };
-  return { start, element: behind(prefix, place, cursorAt(last)) };
+  return { start, element: getKeyAfterCursor(prefix, slotInstance, encodeRecordCursor(last)) };
 }
 
-function valuesOf(prefix: Uint8Array, place: SlotInstance, { key, isPrefix }: PinRule): KeyRange {
-  if (isPrefix) return kindRange(prefix, place, KeyKind.value, key);
-  const start = slotKey(prefix, place, KeyKind.value, key);
+function getPinnedValueRange(
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  { key, isPrefix }: PinRule,
+): KeyRange {
+  if (isPrefix) return kindRange(prefix, slotInstance, KeyKind.value, key);
+  const start = slotKey(prefix, slotInstance, KeyKind.value, key);
   return { start, end: behindKey(start) };
 }

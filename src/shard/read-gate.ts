@@ -6,12 +6,12 @@ import type { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { isPin } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
-import { keyValue } from './apply/command-applier.js';
+import { toKeyValue } from './apply/command-applier.js';
 import { isExpired } from './apply/stored-values.js';
 import type { CommandResult, KeyValue } from './apply/command.js';
-import { readError, tokenAhead } from './shard-errors.js';
+import { readError, tokenAheadError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
-import { reaches, type SlotPosition } from './slot-position.js';
+import { hasReached, type SlotPosition } from './slot-position.js';
 import { isServing } from './migration/slot-state.js';
 import { decodeValue } from './apply/value-codec.js';
 
@@ -51,23 +51,25 @@ export class ReadGate {
     level: ReadLevel,
     done: (error: KvError | undefined, lease: ReadLease) => void,
   ): void {
-    if (this.answersAlone(level)) {
+    if (this.canAnswerLocally(level)) {
       done(undefined, undefined);
       return;
     }
     // A replica that is too old, or behind a session, catches up by it, also for reads that follow.
     this.group.readIndex({ lease: level.kind === 'lease' }, (outcome) => {
       if (outcome.kind !== 'ready') done(readError(outcome.reason), undefined);
-      else if (this.isBehind(level)) done(tokenAhead(), undefined);
+      else if (this.isBehindToken(level)) done(tokenAheadError(), undefined);
       else done(undefined, outcome);
     });
   }
 
   /** A replica that has not caught up since it was started or restored never does. */
-  private answersAlone(level: ReadLevel): boolean {
+  private canAnswerLocally(level: ReadLevel): boolean {
     if (level.kind !== 'stale' && level.kind !== 'atLeast') return false;
     const ageMs = this.clock.monotonicMs() - this.group.caughtUpAtMs;
-    return ageMs <= level.maxStalenessMs && !this.isBehind(level) && !this.mayBeUnpinned(level);
+    return (
+      ageMs <= level.maxStalenessMs && !this.isBehindToken(level) && !this.mayBeUnpinned(level)
+    );
   }
 
   /**
@@ -76,10 +78,10 @@ export class ReadGate {
    */
   private mayBeUnpinned(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
-    return [...level.positions].some(([home, { epoch, revision }]) => {
+    return [...level.positions].some(([hashSlot, { epoch, revision }]) => {
       const { machine } = this;
-      const pins = machine.pinsOf(home);
-      if (pins.length === 0 || isServing(machine.slotState(home))) return false;
+      const pins = machine.listPins(hashSlot);
+      if (pins.length === 0 || isServing(machine.slotState(hashSlot))) return false;
       const served = pins.map((pin) => machine.slotState(pin)).filter(isServing);
       return served.some(({ pins: [own] }) => {
         return own !== undefined && (epoch > own.epoch || revision > own.change);
@@ -87,55 +89,57 @@ export class ReadGate {
     });
   }
 
-  private isBehind(level: ReadLevel): boolean {
+  private isBehindToken(level: ReadLevel): boolean {
     if (level.kind !== 'atLeast') return false;
-    return [...level.positions.keys()].some((slot) => this.lacks(slot, level));
+    return [...level.positions.keys()].some((slot) => this.isSlotBehindToken(slot, level));
   }
 
   /** A slot that is not owned here is not judged: looking at it says so. */
-  lacks(slot: Slot, level: ReadLevel): boolean {
+  isSlotBehindToken(slot: Slot, level: ReadLevel): boolean {
     const wanted = level.kind === 'atLeast' ? level.positions.get(slot) : undefined;
     if (wanted === undefined) return false;
     const state = this.machine.slotState(slot);
     const { epoch, change: revision } = state;
     const { logTimeMs } = this.machine;
-    return isServing(state) && !reaches({ epoch, revision, logTimeMs }, wanted);
+    return isServing(state) && !hasReached({ epoch, revision, logTimeMs }, wanted);
   }
 
   /**
    * Not below anything that can have been seen of the slot by now. Of a pin also where its hash slot was
    * when it began: who has seen the pin must not be sent back to before it.
    */
-  positionsOf(slot: Slot, logTimeMs: number): readonly SlotPosition[] {
+  getPositions(slot: Slot, logTimeMs: number): readonly SlotPosition[] {
     const { epoch, pins } = this.machine.slotState(slot);
     const position = { slot, epoch, revision: this.machine.newestChange(slot), logTimeMs };
     const [own] = isPin(slot) ? pins : [];
     if (own === undefined) return [position];
-    const born = { epoch: own.epoch, revision: own.change, logTimeMs: 0 };
-    return [position, { slot: slotOf(own.key), ...born }];
+    const pinStart = { epoch: own.epoch, revision: own.change, logTimeMs: 0 };
+    return [position, { slot: slotOf(own.key), ...pinStart }];
   }
 
   /** A snapshot has replaced the state since, or is about to. */
-  replacedSince(loads: number): boolean {
-    return this.machine.loads !== loads || this.group.caughtUpAtMs === Number.NEGATIVE_INFINITY;
+  wasReplacedSince(loadCount: number): boolean {
+    return (
+      this.machine.loadCount !== loadCount || this.group.caughtUpAtMs === Number.NEGATIVE_INFINITY
+    );
   }
 }
 
 /** What a reader sees behind a key. */
-export interface SeenValue {
+export interface VisibleValue {
   readonly kv: KeyValue | undefined;
   /** Since when it is hidden by its expiry; 0: it is not. */
   readonly expiredAtMs: number;
 }
 
-export function seenValue(
+export function decodeVisibleValue(
   key: Uint8Array,
   stored: Uint8Array | undefined,
   logTimeMs: number,
-): SeenValue {
+): VisibleValue {
   if (stored === undefined) return { kv: undefined, expiredAtMs: 0 };
   const value = decodeValue(stored);
   return isExpired(value, logTimeMs)
     ? { kv: undefined, expiredAtMs: value.expiresAtMs }
-    : { kv: keyValue(key, value), expiredAtMs: 0 };
+    : { kv: toKeyValue(key, value), expiredAtMs: 0 };
 }

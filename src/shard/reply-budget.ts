@@ -1,5 +1,5 @@
 /** Room for the values that the reply to one call brings, whether it reads or writes. */
-export interface ValueRoom {
+export interface ReplyBudget {
   /** How many bytes of values the sender of a request takes. */
   readonly bytesMax: number;
   /** How many it gets so far. */
@@ -7,9 +7,9 @@ export interface ValueRoom {
 }
 
 /** Whether there was room for a value; the last one may go beyond it. */
-export function takes(room: ValueRoom | undefined, bytes: number): boolean {
-  if (room === undefined) return true;
-  if (room.bytes >= room.bytesMax) return false;
-  room.bytes += bytes;
+export function tryReserve(budget: ReplyBudget | undefined, bytes: number): boolean {
+  if (budget === undefined) return true;
+  if (budget.bytes >= budget.bytesMax) return false;
+  budget.bytes += bytes;
   return true;
 }

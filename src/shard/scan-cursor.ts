@@ -8,7 +8,7 @@ import { behindKey } from '../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../slots/slot.js';
 
 const version = 1;
-const headBytes = 4;
+const headerBytes = 4;
 
 export interface ScanPosition {
   /** By hash. */
@@ -19,27 +19,27 @@ export interface ScanPosition {
 
 export function encodeCursor({ slot, from }: ScanPosition): Uint8Array {
   // At the smallest key behind another one: programs that know no pins know this form alone.
-  const isBehind = from.at(-1) === 0 && from.length > 1;
-  const key = isBehind ? from.subarray(0, -1) : from;
-  const bytes = Buffer.alloc(headBytes + key.length);
+  const isAfterKey = from.at(-1) === 0 && from.length > 1;
+  const key = isAfterKey ? from.subarray(0, -1) : from;
+  const bytes = Buffer.alloc(headerBytes + key.length);
   bytes[0] = version;
   bytes.writeUInt16BE(slot, 1);
-  bytes[3] = from.length === 0 ? 0 : isBehind ? 1 : 2;
-  bytes.set(key, headBytes);
+  bytes[3] = from.length === 0 ? 0 : isAfterKey ? 1 : 2;
+  bytes.set(key, headerBytes);
   return bytes;
 }
 
 /** Throws KvError KV_INVALID for bytes that no scan gave out. */
 export function decodeCursor(cursor: Uint8Array): ScanPosition {
   const bytes = Buffer.from(cursor.buffer, cursor.byteOffset, cursor.length);
-  const slot = bytes.length >= headBytes ? bytes.readUInt16BE(1) : slotCount;
+  const slot = bytes.length >= headerBytes ? bytes.readUInt16BE(1) : slotCount;
   if (bytes[0] !== version || slot >= slotCount || (bytes[3] ?? 3) > 2) {
     throw new KvError('cursor: not a cursor of this version: start the scan again without one', {
       code: 'KV_INVALID',
       outcome: 'notApplied',
     });
   }
-  const key = bytes.subarray(headBytes);
+  const key = bytes.subarray(headerBytes);
   const from = bytes[3] === 1 ? behindKey(key) : bytes[3] === 2 ? key : new Uint8Array();
   return { slot: slotNumber(slot), from };
 }
@@ -55,7 +55,7 @@ export interface ScanStart {
  * Where a request begins: at its cursor, after its key, or at the first slot. Throws KvError
  * KV_INVALID when that lies outside the slot it asks for: it would be given keys of another one.
  */
-export function startOf({
+export function findScanStart({
   prefix = new Uint8Array(),
   slot,
   cursor,

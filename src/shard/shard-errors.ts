@@ -4,7 +4,7 @@ import type { ProposeOutcome, ReadOutcome } from '../group/group.js';
 import { isPin } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { CommandResult, Session } from './apply/command.js';
-import { goneTo, isMoving, type SlotState } from './migration/slot-state.js';
+import { findNewOwner, isMoving, type SlotState } from './migration/slot-state.js';
 
 /** How far ahead of log time a session's last moment may lie (rule D21). */
 export const sessionMsMax = 60_000;
@@ -13,7 +13,7 @@ const retryAfterMs = 50;
 export const movingRetryMs = 20;
 
 /** Explains why this shard does not serve a slot: it is moving, or belongs to another shard, named if known. */
-export function notServed(state: SlotState, slot: Slot): KvError {
+export function notServedError(state: SlotState, slot: Slot): KvError {
   const pin = isPin(slot) ? { pinSlot: slot } : {};
   if (isMoving(state)) {
     return new KvError('the slot of this key is moving to another shard: try again', {
@@ -23,7 +23,7 @@ export function notServed(state: SlotState, slot: Slot): KvError {
       ...pin,
     });
   }
-  const shardId = goneTo(state);
+  const shardId = findNewOwner(state);
   return new KvError('this shard does not own the slot of this key: ask its owner', {
     code: 'KV_WRONG_SHARD',
     outcome: 'notApplied',
@@ -33,7 +33,7 @@ export function notServed(state: SlotState, slot: Slot): KvError {
 }
 
 /** It was served here all the time, and the key was not all the time where it was looked for. */
-export function hasMoved(): KvError {
+export function keyMovedError(): KvError {
   return new KvError('the key moved to another slot during the read: try again', {
     code: 'KV_MOVING',
     outcome: 'notApplied',
@@ -41,7 +41,7 @@ export function hasMoved(): KvError {
   });
 }
 
-export function notFounded(): KvError {
+export function notBootstrappedError(): KvError {
   return new KvError('the shard is still being created: try again', {
     code: 'KV_UNAVAILABLE',
     outcome: 'notApplied',
@@ -49,7 +49,7 @@ export function notFounded(): KvError {
   });
 }
 
-export function tooFarAhead(session: Session, logTimeMs: number): KvError {
+export function sessionDeadlineError(session: Session, logTimeMs: number): KvError {
   return new KvError(
     `session.not_after_ms lies ${session.notAfterMs - logTimeMs} ms ahead of the server, the limit is ` +
       `${sessionMsMax}: nothing was applied; use the log time of this shard, and check the clocks of the nodes`,
@@ -117,7 +117,7 @@ export function readError(
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs });
 }
 
-export function acrossSlots(): KvError {
+export function crossSlotError(): KvError {
   return new KvError(
     'the keys lie in more than one slot: give them the same {tag}, and pin all of them or none',
     { code: 'KV_INVALID', outcome: 'notApplied' },
@@ -127,12 +127,12 @@ export function acrossSlots(): KvError {
 export const wrongTypeText =
   'the key holds a collection of a Redis client, not a string: use a Redis command, or delete it';
 
-export function wrongType(): KvError {
+export function wrongTypeError(): KvError {
   return new KvError(wrongTypeText, { code: 'KV_WRONG_TYPE', outcome: 'notApplied' });
 }
 
 /** Explains why a value was not read: the values before it fill the reply. */
-export function noRoom(bytes: number, bytesMax: number): KvError {
+export function replyFullError(bytes: number, bytesMax: number): KvError {
   return new KvError(
     `value not read: the values before it have ${bytes} bytes, the limit of the reply is ${bytesMax}; read fewer at once`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax, size: bytes },
@@ -140,7 +140,7 @@ export function noRoom(bytes: number, bytesMax: number): KvError {
 }
 
 /** For a read after a confirmed round: no other replica is further ahead. */
-export function tokenAhead(): KvError {
+export function tokenAheadError(): KvError {
   return new KvError(
     'the session token is newer than the data of this cluster, which was restored or recovered ' +
       'to an earlier state: start with a new token',

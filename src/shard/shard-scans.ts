@@ -7,9 +7,9 @@ import { timeSlice, type Pause } from '../observe/time-slice.js';
 import { behindKey, behindPrefix, type Segment } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import type { KeyValue } from './apply/command.js';
-import { seenValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
-import { encodeCursor, startOf, type ScanPosition } from './scan-cursor.js';
-import { hasMoved, notFounded, notServed, readError } from './shard-errors.js';
+import { decodeVisibleValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
+import { encodeCursor, findScanStart, type ScanPosition } from './scan-cursor.js';
+import { keyMovedError, notBootstrappedError, notServedError, readError } from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import type { ReadSources } from './shard-reads.js';
 import type { SlotPosition } from './slot-position.js';
@@ -86,7 +86,7 @@ export class ShardScans {
   scan(request: ScanPageRequest, done: ScanDone): void {
     let position: ScanPosition;
     try {
-      position = startOf(request);
+      position = findScanStart(request);
     } catch (error) {
       done(error instanceof KvError ? error : undefined, undefined);
       return;
@@ -96,10 +96,10 @@ export class ShardScans {
         done(error, undefined);
         return;
       }
-      this.page(request, position, lease).then(
-        (page) => {
-          if (page instanceof KvError) done(page, undefined);
-          else done(undefined, page);
+      this.readPage(request, position, lease).then(
+        (readPage) => {
+          if (readPage instanceof KvError) done(readPage, undefined);
+          else done(undefined, readPage);
         },
         (failure: unknown) => {
           // The node has stopped during a pause.
@@ -111,54 +111,54 @@ export class ShardScans {
     });
   }
 
-  private async page(
+  private async readPage(
     request: ScanPageRequest,
     start: ScanPosition,
     lease: ReadLease,
   ): Promise<ScanPage | KvError> {
     const kvs: KeyValue[] = [];
     const positions: SlotPosition[] = [];
-    const { loads } = this.machine;
+    const { loadCount: loads } = this.machine;
     const untilMs = this.clock.monotonicMs() + pageMsMax;
     let { slot: home, from } = start;
     let [bytes, leftOut] = [0, 0];
     let end: ScanPosition | undefined;
     const lastSlot = request.slot ?? slotCount - 1;
-    for (let looked = 0; end === undefined; looked++) {
-      const segment = this.machine.segmentOf(home, from);
+    for (let slotsVisited = 0; end === undefined; slotsVisited++) {
+      const segment = this.machine.findSegment(home, from);
       const { slot } = segment;
       const state = this.machine.slotState(slot);
-      if (!isServing(state) || this.gate.lacks(slot, request.level)) {
-        if (!this.machine.isInitialized) return notFounded();
-        if (looked === 0) return notServed(state, slot);
+      if (!isServing(state) || this.gate.isSlotBehindToken(slot, request.level)) {
+        if (!this.machine.isInitialized) return notBootstrappedError();
+        if (slotsVisited === 0) return notServedError(state, slot);
         // From here on another shard has it, or it has only just come and lags behind the session.
         end = { slot: home, from };
         break;
       }
-      const room = {
+      const limits = {
         bytesMax: request.bytesMax - bytes,
         lengthMax: request.lengthMax - kvs.length,
       };
       const { lastPin } = this.machine.slotState(home);
       // The state of the same moment tells that a slot is empty; reading the engine costs some 30 us.
       const found =
-        state.keys === 0 ? emptyPage : await this.scanSegment(request, segment, from, room);
+        state.keys === 0 ? emptyPage : await this.scanSegment(request, segment, from, limits);
       // The slot may have left meanwhile (D23), and keys may have been pinned or unpinned.
       const now = this.machine.slotState(slot);
-      if (!isServing(now) || now.epoch !== state.epoch) return notServed(now, slot);
-      const isSame = isSegment(segment, this.machine.segmentOf(home, from));
-      if (!isSame || this.machine.slotState(home).lastPin !== lastPin) return hasMoved();
+      if (!isServing(now) || now.epoch !== state.epoch) return notServedError(now, slot);
+      const isSame = isSameSegment(segment, this.machine.findSegment(home, from));
+      if (!isSame || this.machine.slotState(home).lastPin !== lastPin) return keyMovedError();
       kvs.push(...found.kvs);
       bytes += found.bytes;
       leftOut += found.leftOut;
       positions.push(
-        ...this.gate.positionsOf(slot, found.expiredAtMs).filter(({ revision }) => revision > 0),
+        ...this.gate.getPositions(slot, found.expiredAtMs).filter(({ revision }) => revision > 0),
       );
       if (!found.done) {
         end = { slot: home, from: found.last === undefined ? from : behindKey(found.last) };
         break;
       }
-      if (goesOn(segment, request.prefix)) {
+      if (continuesAfterSegment(segment, request.prefix)) {
         // Another view would show a write to both sides of the border by half.
         end = { slot: home, from: segment.end ?? from };
         break;
@@ -168,10 +168,10 @@ export class ShardScans {
       from = request.prefix;
       const isFull = bytes >= request.bytesMax || kvs.length >= request.lengthMax;
       const isLate = state.keys > 0 && this.clock.monotonicMs() >= untilMs;
-      if (isFull || isLate || looked >= slotsPerPageMax) end = { slot: home, from };
+      if (isFull || isLate || slotsVisited >= slotsPerPageMax) end = { slot: home, from };
     }
-    if (this.gate.replacedSince(loads)) return readError('restoring');
-    if (lease?.holds() === false) return readError('leaseLost');
+    if (this.gate.wasReplacedSince(loads)) return readError('restoring');
+    if (lease?.isLeaseValid() === false) return readError('leaseLost');
     return {
       kvs,
       cursor: end === undefined ? new Uint8Array() : encodeCursor(withoutPrefix(end, request)),
@@ -184,39 +184,39 @@ export class ShardScans {
 
   private async scanSegment(
     { prefix, keysOnly, collections = false }: ScanPageRequest,
-    { slot, end: behind }: Segment,
+    { slot, end: upperBound }: Segment,
     from: Uint8Array,
     { bytesMax, lengthMax }: { bytesMax: number; lengthMax: number },
   ): Promise<SlotPage> {
     // Writes are applied between the slots of a page, so each slot has the log time of its own view.
     const { logTimeMs } = this.machine;
-    const place = { slot, instance: this.machine.slotState(slot).instance };
-    const all = kindRange(this.machine.prefix, place, KeyKind.value, prefix);
+    const slotInstance = { slot, instance: this.machine.slotState(slot).instance };
+    const all = kindRange(this.machine.prefix, slotInstance, KeyKind.value, prefix);
     const start =
-      from.length === 0 ? all.start : laterOf(all.start, this.machine.valueKey(slot, from));
+      from.length === 0 ? all.start : maxKey(all.start, this.machine.valueKey(slot, from));
     const end =
-      behind === undefined ? all.end : earlierOf(all.end, this.machine.valueKey(slot, behind));
+      upperBound === undefined ? all.end : minKey(all.end, this.machine.valueKey(slot, upperBound));
     const range = { start, end };
     const kvs: KeyValue[] = [];
     let [bytes, leftOut, expiredAtMs] = [0, 0, 0];
     let last: Uint8Array | undefined;
     if (Buffer.compare(start, end) >= 0) return emptyPage;
     // Keys too: an expired key counts like any other, so that a page has its bound.
-    const view = this.machine.engine.iterate({
+    const iterator = this.machine.engine.iterate({
       ...range,
       pageBytesMax: Math.min(stepBytesMax, Math.max(1, bytesMax)),
       pageLengthMax: lengthMax,
     });
     try {
       for (;;) {
-        const page = await view.next();
+        const readPage = await iterator.next();
         await this.pause();
-        if (page.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
-        for (const { key, value: stored } of page) {
+        if (readPage.length === 0) return { kvs, leftOut, bytes, done: true, last, expiredAtMs };
+        for (const { key, value: stored } of readPage) {
           const { userKey } = decodeSlotKey(key);
           last = userKey;
           bytes += key.length + stored.length;
-          const { kv, expiredAtMs: hiddenMs } = seenValue(userKey, stored, logTimeMs);
+          const { kv, expiredAtMs: hiddenMs } = decodeVisibleValue(userKey, stored, logTimeMs);
           expiredAtMs = Math.max(expiredAtMs, hiddenMs);
           if (kv?.type && !collections) leftOut++;
           else if (kv !== undefined) kvs.push(keysOnly ? { ...kv, value: new Uint8Array() } : kv);
@@ -225,7 +225,7 @@ export class ShardScans {
         }
       }
     } finally {
-      await view.close();
+      await iterator.close();
     }
   }
 }
@@ -235,23 +235,23 @@ function withoutPrefix({ slot, from }: ScanPosition, { prefix }: ScanPageRequest
   return { slot, from: Buffer.compare(from, prefix) <= 0 ? new Uint8Array() : from };
 }
 
-function isSegment(a: Segment, b: Segment): boolean {
+function isSameSegment(a: Segment, b: Segment): boolean {
   if (a.slot !== b.slot || a.end === undefined || b.end === undefined)
     return a.slot === b.slot && a.end === b.end;
   return Buffer.compare(a.end, b.end) === 0;
 }
 
 /** Keys with the prefix may follow in the same hash slot. */
-function goesOn({ end }: Segment, prefix: Uint8Array): boolean {
+function continuesAfterSegment({ end }: Segment, prefix: Uint8Array): boolean {
   if (end === undefined) return false;
-  const behind = behindPrefix(prefix);
-  return behind.length === 0 || Buffer.compare(end, behind) < 0;
+  const upperBound = behindPrefix(prefix);
+  return upperBound.length === 0 || Buffer.compare(end, upperBound) < 0;
 }
 
-function earlierOf(a: Uint8Array, b: Uint8Array): Uint8Array {
+function minKey(a: Uint8Array, b: Uint8Array): Uint8Array {
   return Buffer.compare(a, b) <= 0 ? a : b;
 }
 
-function laterOf(a: Uint8Array, b: Uint8Array): Uint8Array {
+function maxKey(a: Uint8Array, b: Uint8Array): Uint8Array {
   return Buffer.compare(a, b) >= 0 ? a : b;
 }

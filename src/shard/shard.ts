@@ -15,9 +15,9 @@ import { timeSlice, type Pause } from '../observe/time-slice.js';
 import type { PinRule } from '../slots/pins.js';
 import type { Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
-import { servedSlotOf } from './apply/write-slot.js';
+import { resolveWriteSlot } from './apply/write-slot.js';
 import {
-  encodeFound,
+  encodeBootstrap,
   encodeHash,
   encodeJournal,
   encodeMigrationStep,
@@ -28,37 +28,47 @@ import type { CommandResult, Write, WriteResult } from './apply/command.js';
 import { ExpirySweep } from './expiry-sweep.js';
 import { LogTime } from './log-time.js';
 import type { ChunkPart, MigrationStep } from './migration/migration-step.js';
-import { carriedPart, type CarriedPart } from './pin-records.js';
+import { readPinTransferPart, type PinTransferPart } from './pin-records.js';
 import type { PinStep } from './migration/pin-step.js';
-import { Moment } from './backup-snapshot.js';
+import { BackupSnapshot } from './backup-snapshot.js';
 import { ReadGate, type ReadLevel } from './read-gate.js';
-import { notFounded, sessionMsMax, tooFarAhead, writeError } from './shard-errors.js';
+import {
+  notBootstrappedError,
+  sessionMsMax,
+  sessionDeadlineError,
+  writeError,
+} from './shard-errors.js';
 import type { ShardMachine } from './apply/shard-machine.js';
 import { ShardReads, type ReadDone } from './shard-reads.js';
-import type { ValueRoom } from './reply-budget.js';
+import type { ReplyBudget } from './reply-budget.js';
 import { ShardScans, type ScanDone, type ScanPageRequest } from './shard-scans.js';
-import { changesPart, scanPart, type ChunkRoom, type ExportSource } from './slot-export.js';
+import {
+  readChangesPart,
+  readScanPart,
+  type ChunkLimits,
+  type ExportSource,
+} from './slot-export.js';
 import { SlotLoad } from './slot-load.js';
 import type { SlotPosition } from './slot-position.js';
 import type { SlotState } from './migration/slot-state.js';
-import { PlannedReads } from './executor/read-only-executor.js';
-import { Planner, type Work, type WorkCall } from './executor/optimistic-executor.js';
-import { TurnRuns } from './executor/commit-batcher.js';
-import { TurnWrites } from './write-batcher.js';
+import { ReadOnlyExecutor } from './executor/read-only-executor.js';
+import { OptimisticExecutor, type Job, type JobCall } from './executor/optimistic-executor.js';
+import { CommitBatcher } from './executor/commit-batcher.js';
+import { WriteBatcher } from './write-batcher.js';
 
 export type { ReadLevel } from './read-gate.js';
 export type { ReadDone, ReadResult } from './shard-reads.js';
-export type { ValueRoom } from './reply-budget.js';
+export type { ReplyBudget } from './reply-budget.js';
 export type { ScanPage, ScanPageRequest } from './shard-scans.js';
-export type { Work, WorkCall } from './executor/optimistic-executor.js';
+export type { Job, JobCall } from './executor/optimistic-executor.js';
 
 /** A command's results, and how far its slots have come with it. */
-export interface Written extends CommandResult {
+export interface AppliedWrites extends CommandResult {
   /** Asked in the callback: later it may tell of more than the command has seen. */
-  readonly positionsOf: (key: Uint8Array) => readonly SlotPosition[];
+  readonly getPositions: (key: Uint8Array) => readonly SlotPosition[];
 }
 
-type WrittenDone = (error: KvError | undefined, result: Written | undefined) => void;
+type WriteCallback = (error: KvError | undefined, result: AppliedWrites | undefined) => void;
 
 /** The little a shard needs of the call it works for. */
 export interface ShardCall {
@@ -68,7 +78,7 @@ export interface ShardCall {
   /** Set before the command is proposed: from then on a deadline has an unknown outcome. */
   mayHaveApplied: boolean;
   /** For the values that the whole call brings; undefined: there is one. */
-  readonly room?: ValueRoom;
+  readonly replyBudget?: ReplyBudget;
 }
 
 export interface ShardOptions {
@@ -96,24 +106,24 @@ export class Shard {
   private readonly time: LogTime;
   private readonly gate: ReadGate;
   private readonly load: SlotLoad;
-  private readonly turnWrites: TurnWrites;
+  private readonly writeBatcher: WriteBatcher;
   private readonly reads: ShardReads;
   private readonly scans: ShardScans;
   /** One time slice for all exports, because a chunk is read from many slots. */
   private readonly exportPause: Pause;
   private readonly expiry: ExpirySweep;
-  private readonly planner: Planner;
-  private readonly plannedReads: PlannedReads;
+  private readonly executor: OptimisticExecutor;
+  private readonly readOnlyExecutor: ReadOnlyExecutor;
   private readonly initialSlots: ShardOptions['initialSlots'];
   /** Asked before a code is proposed that came with a later cluster level than the first (level.ts). */
   readonly level: ShardOptions['level'];
-  private founding = false;
+  private isBootstrapping = false;
   private writesWithoutJournal = 0;
   /** From when log time has begun: an elected leader is told so a little later. */
   private leading = false;
-  private leaderships = 0;
+  private leadershipCount = 0;
   /** The last leadership in which the entries of earlier leaders were known to be applied. */
-  private caughtUpIn = 0;
+  private caughtUpLeadership = 0;
 
   constructor({ group, machine, clock, log, onFatal, initialSlots, ...options }: ShardOptions) {
     const { level, random = Math.random } = options;
@@ -124,7 +134,7 @@ export class Shard {
     this.clock = clock;
     this.gate = new ReadGate({ group, machine, clock });
     this.load = new SlotLoad(clock);
-    this.turnWrites = new TurnWrites(group, clock, () => this.time.now(machine.logTimeMs));
+    this.writeBatcher = new WriteBatcher(group, clock, () => this.time.now(machine.logTimeMs));
     const sources = {
       machine,
       gate: this.gate,
@@ -136,35 +146,35 @@ export class Shard {
     this.reads = new ShardReads(sources);
     this.scans = new ShardScans(sources, clock);
     this.exportPause = timeSlice(clock);
-    const logOfShard: Log = (severity, fields, message) => {
+    const shardLog: Log = (severity, fields, message) => {
       log(severity, { group: group.id, ...fields }, message);
     };
-    this.time = new LogTime(clock, logOfShard);
+    this.time = new LogTime(clock, shardLog);
     this.expiry = new ExpirySweep({
       group,
       machine,
       clock,
-      log: logOfShard,
+      log: shardLog,
       onFatal,
       nowMs: () => this.time.now(machine.logTimeMs),
-      found: () => {
-        this.found();
+      proposeBootstrap: () => {
+        this.proposeBootstrap();
       },
     });
-    const runs = new TurnRuns(group, () => this.time.now(machine.logTimeMs));
-    this.planner = new Planner({
+    const commitBatcher = new CommitBatcher(group, () => this.time.now(machine.logTimeMs));
+    this.executor = new OptimisticExecutor({
       ...{ machine, random, clock, level },
-      log: (run) => runs.log(run),
-      whenWritesEnded: () => this.whenWritesEnded(),
+      commit: (run) => commitBatcher.submit(run),
+      drainWrites: () => this.drainWrites(),
       now: () => this.time.read(machine.logTimeMs),
     });
-    this.plannedReads = new PlannedReads({
+    this.readOnlyExecutor = new ReadOnlyExecutor({
       ...{ machine, random, gate: this.gate },
       now: () => (this.leading ? this.time.read(machine.logTimeMs) : undefined),
-      logTime: () => this.control(encodeTime).then(() => undefined),
+      commitLogTime: () => this.proposeControl(encodeTime).then(() => undefined),
     });
-    machine.onMoves = () => {
-      this.planner.letGoOfGone();
+    machine.onSlotsMoved = () => {
+      this.executor.onSlotsMoved();
     };
     machine.onLogTime = (logTimeMs) => {
       this.time.observe(logTimeMs);
@@ -175,21 +185,21 @@ export class Shard {
     };
   }
 
-  private onLeading({ leading, readClocks, open }: Leadership): void {
+  private onLeading({ leading, readClocks, proposeFirstCommand: open }: Leadership): void {
     const { machine } = this;
     if (leading) {
-      this.time.lead(machine.logTimeMs, readClocks);
+      this.time.startLeading(machine.logTimeMs, readClocks);
       // Keys that expired without a leader are hidden from the first read on (D22).
       open?.(encodeTime(this.time.now(machine.logTimeMs)));
     }
     this.leading = leading;
-    if (leading) this.leaderships++;
+    if (leading) this.leadershipCount++;
     else {
       this.time.stop();
-      this.turnWrites.letGo();
-      this.planner.letGo();
+      this.writeBatcher.onLeadershipLost();
+      this.executor.onLeadershipLost();
     }
-    this.expiry.lead(leading);
+    this.expiry.setLeading(leading);
   }
 
   get id(): GroupId {
@@ -202,7 +212,7 @@ export class Shard {
 
   /** Another number each time that this replica is elected; only meaningful while it leads. */
   get leadership(): number {
-    return this.leaderships;
+    return this.leadershipCount;
   }
 
   get leaderNode(): NodeId | undefined {
@@ -228,7 +238,7 @@ export class Shard {
 
   /** Some record here may be waiting for its expiry. */
   get hasExpiring(): boolean {
-    return this.machine.due.earliestMs < Number.POSITIVE_INFINITY;
+    return this.machine.dueTimes.earliestMs < Number.POSITIVE_INFINITY;
   }
 
   /** What operators see of the shard's time; undefined unless this replica leads. */
@@ -249,77 +259,77 @@ export class Shard {
    * Work that the leader plans and logs; all its keys in one slot. Rejects with KvError, or as the work does. Needs
    * cluster level 4.
    */
-  async perform<T>(work: Work<T>, call: WorkCall): Promise<T> {
-    const { leaderships } = this;
+  async execute<T>(job: Job<T>, call: JobCall): Promise<T> {
+    const { leadershipCount } = this;
     // Who finds no value is woken by later writes alone: all earlier ones must be applied here, those of others, too.
-    if (work.patience !== undefined) await this.plannedReads.whenReadable();
-    if (!this.leading || this.leaderships !== leaderships)
+    if (job.blocking !== undefined) await this.readOnlyExecutor.whenReadable();
+    if (!this.leading || this.leadershipCount !== leadershipCount)
       throw writeError({ kind: 'notApplied', reason: 'notLeader' });
-    if (!this.machine.isInitialized) throw notFounded();
+    if (!this.machine.isInitialized) throw notBootstrappedError();
     const refusal = checkClusterLevel('this command', { has: this.level(), needs: 4 });
     if (refusal !== undefined) throw refusal;
-    this.count(work);
-    this.considerJournal(1);
-    return this.planner.perform(work, call);
+    this.countLoad(job);
+    this.maybeEnableJournal(1);
+    return this.executor.submit(job, call);
   }
 
   /** Work that changes nothing, on any replica. Rejects as `perform` does. */
-  async look<T>(work: Work<T>): Promise<T> {
-    if (!this.machine.isInitialized) throw notFounded();
-    this.count(work);
-    return this.plannedReads.perform(work);
+  async executeReadOnly<T>(job: Job<T>): Promise<T> {
+    if (!this.machine.isInitialized) throw notBootstrappedError();
+    this.countLoad(job);
+    return this.readOnlyExecutor.execute(job);
   }
 
   /** Waits behind an entry of its own, unless no write can be under way. */
-  private async whenWritesEnded(): Promise<void> {
-    const { leading, leaderships } = this;
-    if (leading && this.turnWrites.isIdle && this.caughtUpIn === leaderships) return;
-    this.turnWrites.flush();
+  private async drainWrites(): Promise<void> {
+    const { leading, leadershipCount } = this;
+    if (leading && this.writeBatcher.isIdle && this.caughtUpLeadership === leadershipCount) return;
+    this.writeBatcher.flush();
     try {
-      await this.control(encodeTime);
+      await this.proposeControl(encodeTime);
     } catch (error) {
       // Whatever became of this entry, the work that waits for it has had no effect.
       const isUnknown = toKvError(error).outcome === 'unknown';
       throw isUnknown ? writeError({ kind: 'notApplied', reason: 'notLeader' }) : error;
     }
-    this.caughtUpIn = leaderships;
+    this.caughtUpLeadership = leadershipCount;
   }
 
-  private count({ keys }: Work<unknown>): void {
-    this.load.turn();
-    for (const key of keys) this.load.count(this.machine.slotOf(key));
+  private countLoad({ keys }: Job<unknown>): void {
+    this.load.rotateWindow();
+    for (const key of keys) this.load.count(this.machine.findSlot(key));
   }
 
   /** All of them in one command, each with a result of its own. */
-  write(writes: readonly Write[], call: ShardCall, done: WrittenDone): void {
+  write(writes: readonly Write[], call: ShardCall, done: WriteCallback): void {
     if (!this.leading) {
       // Elected, but without a time of its own yet: a stamp of the old log time could be years late.
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), undefined);
       return;
     }
     if (!this.machine.isInitialized) {
-      done(notFounded(), undefined);
+      done(notBootstrappedError(), undefined);
       return;
     }
-    if (this.planner.isHolding && this.defer(writes, call, done)) return;
+    if (this.executor.hasLockedSlots && this.deferIfLocked(writes, call, done)) return;
     const hasSessions = writes.some(({ session }) => session !== undefined);
     const stamped = hasSessions ? this.stampSessions(writes) : writes;
     if (stamped instanceof KvError) {
       done(stamped, undefined);
       return;
     }
-    if (this.turnWrites.isEmpty) this.load.turn();
-    const refusals = this.refusalsOf(writes);
-    if (refusals !== undefined) {
-      done(undefined, this.written({ logTimeMs: this.nowMs, results: refusals }));
+    if (this.writeBatcher.isEmpty) this.load.rotateWindow();
+    const rejections = this.findRoutingRejections(writes);
+    if (rejections !== undefined) {
+      done(undefined, this.toAppliedWrites({ logTimeMs: this.nowMs, results: rejections }));
       return;
     }
-    this.considerJournal(writes.length);
+    this.maybeEnableJournal(writes.length);
     call.mayHaveApplied = true;
-    const { room = { bytesMax: Infinity, bytes: 0 } } = call;
-    this.turnWrites.add(stamped, room, (outcome) => {
+    const { replyBudget: room = { bytesMax: Infinity, bytes: 0 } } = call;
+    this.writeBatcher.add(stamped, room, (outcome) => {
       if (outcome.kind === 'applied') {
-        done(undefined, this.written(outcome));
+        done(undefined, this.toAppliedWrites(outcome));
         return;
       }
       if (outcome.kind === 'notApplied') call.mayHaveApplied = false;
@@ -327,18 +337,18 @@ export class Shard {
     });
   }
 
-  private written({ logTimeMs, results }: CommandResult): Written {
+  private toAppliedWrites({ logTimeMs, results }: CommandResult): AppliedWrites {
     return {
       logTimeMs,
       results,
-      positionsOf: (key) => this.gate.positionsOf(this.machine.slotOf(key), logTimeMs),
+      getPositions: (key) => this.gate.getPositions(this.machine.findSlot(key), logTimeMs),
     };
   }
 
   /** Lets writes wait for the planner, if it holds one of their slots. */
-  private defer(writes: readonly Write[], call: ShardCall, done: WrittenDone): boolean {
-    const slots = writes.map((write) => servedSlotOf(write, this.machine.live).slot);
-    return this.planner.defer(slots, () => {
+  private deferIfLocked(writes: readonly Write[], call: ShardCall, done: WriteCallback): boolean {
+    const slots = writes.map((write) => resolveWriteSlot(write, this.machine.live).slot);
+    return this.executor.deferIfLocked(slots, () => {
       // Its caller was told that nothing was applied.
       if (call.ended === true) return;
       try {
@@ -350,7 +360,7 @@ export class Shard {
   }
 
   /** Proposes the slot journal once the cluster's level allows it, and again after more writes if that entry is lost. */
-  private considerJournal(writes: number): void {
+  private maybeEnableJournal(writes: number): void {
     if (this.machine.hasJournal || this.level() < 4) return;
     this.writesWithoutJournal += writes;
     if (this.writesWithoutJournal < writesBeforeJournal) return;
@@ -364,11 +374,11 @@ export class Shard {
    * Not served here, all of them, as far as this replica knows: then they need not go into the log.
    * It cannot be wrong forever: a slot that serves again is seen as soon as that is applied here.
    */
-  private refusalsOf(writes: readonly Write[]): readonly WriteResult[] | undefined {
+  private findRoutingRejections(writes: readonly Write[]): readonly WriteResult[] | undefined {
     const results: WriteResult[] = [];
     let isServed = false;
     for (const write of writes) {
-      const { slot, refused } = servedSlotOf(write, this.machine.live);
+      const { slot, rejection: refused } = resolveWriteSlot(write, this.machine.live);
       this.load.count(slot);
       if (refused === undefined || refused.refusal === 'tooManySlots') isServed = true;
       else results.push(refused);
@@ -381,27 +391,27 @@ export class Shard {
    * step that came late changed nothing). `differing`: slots that were not handed over. Rejects with
    * KvError, as a write does.
    */
-  step(step: MigrationStep): Promise<CommandResult> {
-    return this.control((logTimeMs) => encodeMigrationStep(step, logTimeMs));
+  proposeMigrationStep(proposeMigrationStep: MigrationStep): Promise<CommandResult> {
+    return this.proposeControl((logTimeMs) => encodeMigrationStep(proposeMigrationStep, logTimeMs));
   }
 
   /** A step of a pin; as one of a migration. */
-  pinStep(step: PinStep): Promise<CommandResult> {
-    return this.control((logTimeMs) => encodePinCommand(step, logTimeMs));
+  proposePinStep(proposeMigrationStep: PinStep): Promise<CommandResult> {
+    return this.proposeControl((logTimeMs) => encodePinCommand(proposeMigrationStep, logTimeMs));
   }
 
-  private control(encoded: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
+  private proposeControl(encode: (logTimeMs: number) => Uint8Array): Promise<CommandResult> {
     return new Promise((resolve, reject) => {
       if (!this.leading) {
         reject(writeError({ kind: 'notApplied', reason: 'notLeader' }));
         return;
       }
       if (!this.machine.isInitialized) {
-        reject(notFounded());
+        reject(notBootstrappedError());
         return;
       }
       const logTimeMs = this.time.now(this.machine.logTimeMs);
-      this.group.propose(encoded(logTimeMs), (outcome) => {
+      this.group.propose(encode(logTimeMs), (outcome) => {
         if (outcome.kind === 'applied') resolve(outcome.result);
         else reject(writeError(outcome));
       });
@@ -415,10 +425,10 @@ export class Shard {
   }
 
   /** Slots that are served here, with how often they are asked for, per second. */
-  *slotFigures(): Generator<{ slot: Slot; state: SlotState; operationsPerSecond: number }> {
-    this.load.turn();
+  *slotStats(): Generator<{ slot: Slot; state: SlotState; operationsPerSecond: number }> {
+    this.load.rotateWindow();
     for (const [slot, state] of this.machine.servedSlots())
-      yield { slot, state, operationsPerSecond: this.load.rateOf(slot) };
+      yield { slot, state, operationsPerSecond: this.load.getRate(slot) };
   }
 
   /** Reads and writes that this replica was asked for since it was opened. */
@@ -431,35 +441,35 @@ export class Shard {
   }
 
   /** As in slot-export.ts; of the slot as it is applied here. */
-  scanPart(slot: Slot, cursor: Uint8Array, room: ChunkRoom): Promise<ChunkPart> {
-    return scanPart(this.exportSource(slot), cursor, room);
+  exportScanPart(slot: Slot, cursor: Uint8Array, room: ChunkLimits): Promise<ChunkPart> {
+    return readScanPart(this.exportSource(slot), cursor, room);
   }
 
-  changesPart(
+  exportChangesPart(
     slot: Slot,
     from: { readonly migration: number; readonly after: number },
-    room: ChunkRoom,
+    room: ChunkLimits,
   ): Promise<ChunkPart | undefined> {
-    return changesPart(this.exportSource(slot), from, room);
+    return readChangesPart(this.exportSource(slot), from, room);
   }
 
   /** As in pin-records.ts: of the slot that the pin's records are to leave, as it is applied here. */
-  carriedPart(
+  readPinTransferPart(
     slot: Slot,
     rule: PinRule,
     cursor: Uint8Array,
-    room: ChunkRoom,
-  ): Promise<CarriedPart> {
-    return carriedPart(this.exportSource(slot), rule, cursor, room);
+    room: ChunkLimits,
+  ): Promise<PinTransferPart> {
+    return readPinTransferPart(this.exportSource(slot), rule, cursor, room);
   }
 
   private exportSource(slot: Slot): ExportSource {
     const { engine, prefix } = this.machine;
-    const { leading, leaderships } = this;
+    const { leading, leadershipCount } = this;
     const pause = async (): Promise<void> => {
       await this.exportPause();
       // A follower's data may be replaced by a snapshot, and a part of it must not pass for the slot.
-      if (this.leading !== leading || this.leaderships !== leaderships)
+      if (this.leading !== leading || this.leadershipCount !== leadershipCount)
         throw writeError({ kind: 'notApplied', reason: 'notLeader' });
     };
     return { engine, prefix, slot, pause, instance: this.machine.slotState(slot).instance };
@@ -471,7 +481,7 @@ export class Shard {
     const notAfterMs = logTimeMs + sessionMsMax;
     for (const { session } of writes)
       if (session !== undefined && session.notAfterMs > notAfterMs + sessionSlackMs)
-        return tooFarAhead(session, logTimeMs);
+        return sessionDeadlineError(session, logTimeMs);
     return writes.map((write) => {
       const { operation, session } = write;
       return session?.notAfterMs === 0 ? { operation, session: { ...session, notAfterMs } } : write;
@@ -479,7 +489,7 @@ export class Shard {
   }
 
   /** Calls back with the index at which every replica takes the hash of its state. */
-  takeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
+  proposeHash(done: (error: KvError | undefined, index: LogIndex) => void): void {
     if (!this.leading) {
       done(writeError({ kind: 'notApplied', reason: 'notLeader' }), 0);
       return;
@@ -492,8 +502,13 @@ export class Shard {
 
   // ---- reads
 
-  read(keys: readonly Uint8Array[], level: ReadLevel, { room }: ShardCall, done: ReadDone): void {
-    this.reads.read({ keys, level, room, done });
+  read(
+    keys: readonly Uint8Array[],
+    level: ReadLevel,
+    { replyBudget: room }: ShardCall,
+    done: ReadDone,
+  ): void {
+    this.reads.read({ keys, level, budget: room, done });
   }
 
   scan(request: ScanPageRequest, _call: ShardCall, done: ScanDone): void {
@@ -501,20 +516,20 @@ export class Shard {
   }
 
   /** As in backup-snapshot.ts. */
-  openMoment(): Promise<Moment> {
+  openBackupSnapshot(): Promise<BackupSnapshot> {
     const { group, machine, clock } = this;
-    return Moment.open({ group, machine, clock });
+    return BackupSnapshot.open({ group, machine, clock });
   }
 
   // ---- birth
 
   /** Whichever leader comes first says it; the first entry counts (rule D30). */
-  private found(): void {
+  private proposeBootstrap(): void {
     const slots = this.initialSlots();
-    if (slots === undefined || this.founding) return;
-    this.founding = true;
-    this.group.propose(encodeFound(slots, this.time.now(this.machine.logTimeMs)), () => {
-      this.founding = false;
+    if (slots === undefined || this.isBootstrapping) return;
+    this.isBootstrapping = true;
+    this.group.propose(encodeBootstrap(slots, this.time.now(this.machine.logTimeMs)), () => {
+      this.isBootstrapping = false;
     });
   }
 }

@@ -16,14 +16,14 @@ import {
 import type { Pause } from '../observe/time-slice.js';
 import type { Slot } from '../slots/slot.js';
 import {
-  changesAfter,
+  getChangeRangeAfter,
   decodeChangeKey,
-  recordKind,
+  parseRecordKind,
   type IndexedChange,
   type RecordKind,
 } from './migration/change-index.js';
-import type { ChunkPart, MovedRecord } from './migration/migration-step.js';
-import { changeOf } from './apply/record-change.js';
+import type { ChunkPart, MigrationRecord } from './migration/migration-step.js';
+import { readChangeNumber } from './apply/record-change.js';
 
 export interface ExportSource {
   readonly engine: Engine;
@@ -35,7 +35,7 @@ export interface ExportSource {
 }
 
 /** How much is wanted at one time. */
-export interface ChunkRoom {
+export interface ChunkLimits {
   /** Keys and values together, both positive. */
   readonly bytesMax: number;
   readonly lengthMax: number;
@@ -56,71 +56,79 @@ const scannedKinds = [
  * The piece of the scan that begins behind `cursor` (empty: at the beginning). At least one record,
  * unless the slot is at its end: a record that is larger than the room comes alone.
  */
-export async function scanPart(
+export async function readScanPart(
   source: ExportSource,
   cursor: Uint8Array,
-  room: ChunkRoom,
+  limits: ChunkLimits,
 ): Promise<ChunkPart> {
   const { prefix, slot, instance } = source;
-  const place = { slot, instance };
-  const all = scannedKinds.map(([first, last]) => kindsRange(prefix, place, first, last));
-  const ranges = cursor.length === 0 ? all : rangesFrom(behind(prefix, place, cursor), all);
-  const { found, end } = await fitting(pairsOf(source, ranges, room), room);
-  const records = found.map(recordOf);
+  const slotInstance = { slot, instance };
+  const all = scannedKinds.map(([first, last]) => kindsRange(prefix, slotInstance, first, last));
+  const ranges =
+    cursor.length === 0 ? all : clipRanges(getKeyAfterCursor(prefix, slotInstance, cursor), all);
+  const { found, end } = await takeWithinLimits(iterateRanges(source, ranges, limits), limits);
+  const records = found.map(toMigrationRecord);
   const last = records.at(-1);
-  const next = last === undefined ? cursor : cursorAt(last);
+  const next = last === undefined ? cursor : encodeRecordCursor(last);
   return { slot, progress: { kind: 'scan', after: cursor, next, end }, records };
 }
 
 /** The record that a pair of the engine is. */
-export function recordOf({ key, value: stored }: Pair): MovedRecord {
+export function toMigrationRecord({ key, value: stored }: Pair): MigrationRecord {
   const { kind, userKey } = decodeSlotKey(key);
-  return storedRecord(recordKind(kind), userKey, stored);
+  return buildMigrationRecord(parseRecordKind(kind), userKey, stored);
 }
 
 /** Names a record, for `behind`. */
-export function cursorAt({ kind, key }: Pick<MovedRecord, 'kind' | 'key'>): Uint8Array {
+export function encodeRecordCursor({
+  kind,
+  key,
+}: Pick<MigrationRecord, 'kind' | 'key'>): Uint8Array {
   return Buffer.concat([Buffer.of(kind), key]);
 }
 
 /** Builds the first engine key behind the record that a cursor names. */
-export function behind(prefix: Uint8Array, place: SlotInstance, cursor: Uint8Array): Uint8Array {
-  const kind = recordKind(cursor[0] ?? 0);
-  return Buffer.concat([slotKey(prefix, place, kind, cursor.subarray(1)), Buffer.of(0)]);
+export function getKeyAfterCursor(
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  cursor: Uint8Array,
+): Uint8Array {
+  const kind = parseRecordKind(cursor[0] ?? 0);
+  return Buffer.concat([slotKey(prefix, slotInstance, kind, cursor.subarray(1)), Buffer.of(0)]);
 }
 
 /** What ranges in ascending order have from an engine key on. */
-export function rangesFrom(start: Uint8Array, ranges: readonly KeyRange[]): readonly KeyRange[] {
+export function clipRanges(start: Uint8Array, ranges: readonly KeyRange[]): readonly KeyRange[] {
   return ranges
     .filter(({ end }) => Buffer.compare(start, end) < 0)
     .map((range) => (Buffer.compare(start, range.start) > 0 ? { ...range, start } : range));
 }
 
 /** The content of one range after the other, each as it is when its turn comes. */
-export async function* pairsOf(
+export async function* iterateRanges(
   { engine, pause }: ExportSource,
   ranges: readonly KeyRange[],
-  { bytesMax, lengthMax }: ChunkRoom,
+  { bytesMax, lengthMax }: ChunkLimits,
 ): AsyncGenerator<Pair, void, void> {
   for (const range of ranges) {
-    const view = engine.iterate({ ...range, pageBytesMax: bytesMax, pageLengthMax: lengthMax });
+    const iterator = engine.iterate({ ...range, pageBytesMax: bytesMax, pageLengthMax: lengthMax });
     try {
       for (;;) {
-        const page = await view.next();
+        const page = await iterator.next();
         await pause?.();
         if (page.length === 0) break;
         yield* page;
       }
     } finally {
-      await view.close();
+      await iterator.close();
     }
   }
 }
 
 /** As many as there is room for, one at least. `end`: there are no more. */
-export async function fitting<T extends Pair>(
+export async function takeWithinLimits<T extends Pair>(
   pairs: AsyncIterable<T>,
-  { bytesMax, lengthMax }: ChunkRoom,
+  { bytesMax, lengthMax }: ChunkLimits,
 ): Promise<{ readonly found: readonly T[]; readonly end: boolean }> {
   const found: T[] = [];
   let bytes = 0;
@@ -137,85 +145,94 @@ export async function fitting<T extends Pair>(
  * The changes of a migration behind `after`, whole ones only, and one even if it is larger than
  * `bytesMax`. Of each change what no later one has touched. Undefined when there is none.
  */
-export async function changesPart(
+export async function readChangesPart(
   source: ExportSource,
   { migration, after }: { readonly migration: number; readonly after: number },
-  { bytesMax, lengthMax }: ChunkRoom,
+  { bytesMax, lengthMax }: ChunkLimits,
 ): Promise<ChunkPart | undefined> {
   const { engine, prefix, slot, instance, pause } = source;
-  const range = changesAfter(prefix, { slot, instance }, { migration, change: after });
-  const view = engine.iterate({ ...range, pageBytesMax: indexPageBytes, keysOnly: true });
-  const gathered = new Gathered();
+  const range = getChangeRangeAfter(prefix, { slot, instance }, { migration, change: after });
+  const iterator = engine.iterate({ ...range, pageBytesMax: indexPageBytes, keysOnly: true });
+  const collector = new ChangeCollector();
   try {
-    for (let page = await view.next(); page.length > 0; page = await view.next()) {
+    for (let page = await iterator.next(); page.length > 0; page = await iterator.next()) {
       const entries = page.map(({ key }) => decodeChangeKey(key));
       for (let at = 0; at < entries.length; at += readAhead) {
-        const some = entries.slice(at, at + readAhead);
-        const keys = some.map(({ kind, key }) => slotKey(prefix, { slot, instance }, kind, key));
+        const group = entries.slice(at, at + readAhead);
+        const keys = group.map(({ kind, key }) => slotKey(prefix, { slot, instance }, kind, key));
         const stored = await engine.getManyWithinBytes(keys, bytesMax);
-        for (const [n, entry] of some.entries()) {
+        for (const [n, entry] of group.entries()) {
           const value = stored[n];
           // Values are large: the rest one by one, until there is enough.
           const [found] = value === null ? await engine.getMany(keys.slice(n, n + 1)) : [value];
-          gathered.add(entry, found);
-          if (gathered.hasWhole && (gathered.bytes > bytesMax || gathered.length > lengthMax))
-            return gathered.part(slot, after);
+          collector.add(entry, found);
+          if (
+            collector.hasCompleteChange &&
+            (collector.bytes > bytesMax || collector.length > lengthMax)
+          )
+            return collector.toChunkPart(slot, after);
         }
         await pause?.();
       }
     }
-    gathered.endChange();
-    return gathered.hasWhole ? gathered.part(slot, after) : undefined;
+    collector.endChange();
+    return collector.hasCompleteChange ? collector.toChunkPart(slot, after) : undefined;
   } finally {
-    await view.close();
+    await iterator.close();
   }
 }
 
 /** Records by key, the newest of each; those of the last change, which may not be whole yet, apart. */
-class Gathered {
+class ChangeCollector {
   bytes = 0;
-  private whole = 0;
-  private last = 0;
-  private readonly records = new Map<string, MovedRecord>();
-  private readonly ofLast = new Map<string, MovedRecord>();
+  private completeThrough = 0;
+  private currentChange = 0;
+  private readonly records = new Map<string, MigrationRecord>();
+  private readonly currentRecords = new Map<string, MigrationRecord>();
 
   /** Records so far. */
   get length(): number {
-    return this.records.size + this.ofLast.size;
+    return this.records.size + this.currentRecords.size;
   }
 
-  get hasWhole(): boolean {
-    return this.whole > 0;
+  get hasCompleteChange(): boolean {
+    return this.completeThrough > 0;
   }
 
   add({ change, kind, key }: IndexedChange, stored: Uint8Array | undefined): void {
-    if (change > this.last) this.endChange();
-    this.last = change;
+    if (change > this.currentChange) this.endChange();
+    this.currentChange = change;
     // It was changed again, and is told with that change: so no change is larger than what was asked for
     // when it was made, and nothing of a slot that is frozen is left out.
-    if (stored !== undefined && changeOf(kind, stored) > change) return;
+    if (stored !== undefined && readChangeNumber(kind, stored) > change) return;
     const name = `${kind}/${Buffer.from(key).toString('latin1')}`;
     this.bytes += key.length + (stored?.length ?? 0);
     // What is gone by now was removed by this change or by a later one, which is told again.
-    this.ofLast.set(
+    this.currentRecords.set(
       name,
-      stored === undefined ? { kind, key, change, stored } : storedRecord(kind, key, stored),
+      stored === undefined
+        ? { kind, key, change, stored }
+        : buildMigrationRecord(kind, key, stored),
     );
   }
 
   /** No more of the last one comes. */
   endChange(): void {
-    for (const [name, record] of this.ofLast) this.records.set(name, record);
-    this.ofLast.clear();
-    this.whole = this.last;
+    for (const [name, record] of this.currentRecords) this.records.set(name, record);
+    this.currentRecords.clear();
+    this.completeThrough = this.currentChange;
   }
 
-  part(slot: Slot, after: number): ChunkPart {
-    const progress = { kind: 'changes', after, through: this.whole } as const;
+  toChunkPart(slot: Slot, after: number): ChunkPart {
+    const progress = { kind: 'changes', after, through: this.completeThrough } as const;
     return { slot, progress, records: [...this.records.values()] };
   }
 }
 
-function storedRecord(kind: RecordKind, key: Uint8Array, stored: Uint8Array): MovedRecord {
-  return { kind, key, change: changeOf(kind, stored), stored };
+function buildMigrationRecord(
+  kind: RecordKind,
+  key: Uint8Array,
+  stored: Uint8Array,
+): MigrationRecord {
+  return { kind, key, change: readChangeNumber(kind, stored), stored };
 }

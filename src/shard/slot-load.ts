@@ -13,7 +13,7 @@ export class SlotLoad {
   total = 0;
   private current = new SlotTable<number>();
   /** Counts of the last whole window. */
-  private before = new SlotTable<number>();
+  private previous = new SlotTable<number>();
 
   constructor(clock: Clock) {
     this.clock = clock;
@@ -26,16 +26,16 @@ export class SlotLoad {
   }
 
   /** Called with each batch of operations, so that nothing is counted into an old window. */
-  turn(): void {
-    const passedMs = this.clock.monotonicMs() - this.startedMs;
-    if (passedMs < windowMs) return;
-    this.before = passedMs < 2 * windowMs ? this.current : new SlotTable();
+  rotateWindow(): void {
+    const elapsedMs = this.clock.monotonicMs() - this.startedMs;
+    if (elapsedMs < windowMs) return;
+    this.previous = elapsedMs < 2 * windowMs ? this.current : new SlotTable();
     this.current = new SlotTable();
-    this.startedMs += Math.floor(passedMs / windowMs) * windowMs;
+    this.startedMs += Math.floor(elapsedMs / windowMs) * windowMs;
   }
 
   /** Operations per second in the last whole window. */
-  rateOf(slot: Slot): number {
-    return ((this.before.get(slot) ?? 0) * 1000) / windowMs;
+  getRate(slot: Slot): number {
+    return ((this.previous.get(slot) ?? 0) * 1000) / windowMs;
   }
 }

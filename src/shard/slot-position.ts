@@ -14,7 +14,7 @@ export interface SlotPosition {
 }
 
 /** Each number at least as high: epoch and revision both only rise, also when the slot moves (D20). */
-export function reaches(
+export function hasReached(
   position: Omit<SlotPosition, 'slot'>,
   wanted: Omit<SlotPosition, 'slot'>,
 ): boolean {

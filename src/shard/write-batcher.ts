@@ -7,8 +7,8 @@ import type { Group, ProposeOutcome } from '../group/group.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { WritesEncoder } from './apply/command-codec.js';
 import type { CommandResult, Write, WriteResult } from './apply/command.js';
-import { takes, type ValueRoom } from './reply-budget.js';
-import { ReturningWriters, returnMsMax } from './linger-policy.js';
+import { tryReserve, type ReplyBudget } from './reply-budget.js';
+import { LingerPolicy, lingerMsMax } from './linger-policy.js';
 
 /** What becomes of some writes that were proposed together; `results` in their order. */
 export type WriteOutcome =
@@ -38,65 +38,65 @@ const grownCountMax = 1000;
  * others follow it. Otherwise one after the other is best: with a second one on its way at once an unary
  * put of 64 clients takes 1.16 times the CPU.
  */
-const gatherMsMax = 10;
+const batchDelayMsMax = 10;
 
-interface Part {
+interface PendingRequest {
   readonly from: number;
   readonly count: number;
   readonly done: WriteDone;
 }
 
-export class TurnWrites {
-  private readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTurn'>;
+export class WriteBatcher {
+  private readonly group: Pick<Group<CommandResult>, 'propose' | 'atEndOfTick'>;
   private readonly clock: Pick<Clock, 'after'>;
   private readonly nowMs: () => number;
   private encoder = new WritesEncoder();
-  private parts: Part[] = [];
+  private requests: PendingRequest[] = [];
   /** By write: for the old values that those of its call bring. */
-  private rooms: ValueRoom[] = [];
-  private readonly returning: ReturningWriters;
-  private onTheWay = 0;
-  private isDue = false;
+  private budgets: ReplyBudget[] = [];
+  private readonly linger: LingerPolicy;
+  private inFlight = 0;
+  private isScheduled = false;
   /** Set while writes are gathered behind a command. */
-  private stopGathering: Cancel | undefined;
+  private cancelBatchTimer: Cancel | undefined;
   /** Set while they wait for returning writers. */
-  private stopWaiting: Cancel | undefined;
+  private cancelLingerTimer: Cancel | undefined;
 
   /** `nowMs`: log time, asked when a command is proposed. */
-  constructor(group: TurnWrites['group'], clock: TurnWrites['clock'], nowMs: () => number) {
+  constructor(group: WriteBatcher['group'], clock: WriteBatcher['clock'], nowMs: () => number) {
     this.group = group;
     this.clock = clock;
     this.nowMs = nowMs;
-    this.returning = new ReturningWriters(nowMs);
+    this.linger = new LingerPolicy(nowMs);
   }
 
   get isEmpty(): boolean {
-    return this.parts.length === 0;
+    return this.requests.length === 0;
   }
 
   /**
    * `done` is called exactly once, never synchronously. Throws for writes that cannot be encoded, and
    * then never calls it: in the log they would stop every replica.
    */
-  add(writes: readonly Write[], room: ValueRoom, done: WriteDone): void {
+  add(writes: readonly Write[], budget: ReplyBudget, done: WriteDone): void {
     const { count, size } = this.encoder;
     this.encoder.addAll(writes);
     const isLarge = this.encoder.size - size >= bytesMax;
     if (count > 0 && isLarge) {
       this.encoder.rewind({ count, size });
       this.propose();
-      this.add(writes, room, done);
+      this.add(writes, budget, done);
       return;
     }
-    this.parts.push({ from: count, count: writes.length, done });
-    for (const _ of writes) this.rooms.push(room);
+    this.requests.push({ from: count, count: writes.length, done });
+    for (const _ of writes) this.budgets.push(budget);
     if (isLarge || this.isFull) this.propose();
-    else this.proposeSoon();
+    else this.scheduleProposal();
   }
 
   /** No write is gathered or on its way. */
   get isIdle(): boolean {
-    return this.isEmpty && this.onTheWay === 0;
+    return this.isEmpty && this.inFlight === 0;
   }
 
   /** Proposes what is gathered, so that it comes before the next proposal. */
@@ -105,64 +105,66 @@ export class TurnWrites {
   }
 
   /** This replica does not lead any more: what is still here was not applied, and can go elsewhere. */
-  letGo(): void {
+  onLeadershipLost(): void {
     this.propose();
   }
 
   private get isFull(): boolean {
     const { size, count } = this.encoder;
-    const growth = count < grownCountMax ? Math.min(this.onTheWay, growthMax) : 1;
+    const growth = count < grownCountMax ? Math.min(this.inFlight, growthMax) : 1;
     return size >= bytesMax * Math.max(1, growth);
   }
 
-  private proposeSoon(): void {
-    if (this.isDue || this.parts.length === 0) return;
-    if (this.onTheWay > 0) {
-      this.stopGathering ??= this.clock.after(gatherMsMax, () => {
+  private scheduleProposal(): void {
+    if (this.isScheduled || this.requests.length === 0) return;
+    if (this.inFlight > 0) {
+      this.cancelBatchTimer ??= this.clock.after(batchDelayMsMax, () => {
         this.propose();
       });
-    } else if (this.returning.areMissing(this.encoder.count)) {
+    } else if (this.linger.shouldLinger(this.encoder.count)) {
       // At the end of the turn: timers run before the sockets are read.
-      this.stopWaiting ??= this.clock.after(returnMsMax, () => {
-        this.proposeAtEndOfTurn();
+      this.cancelLingerTimer ??= this.clock.after(lingerMsMax, () => {
+        this.proposeAtEndOfTick();
       });
-    } else this.proposeAtEndOfTurn();
+    } else this.proposeAtEndOfTick();
   }
 
-  private proposeAtEndOfTurn(): void {
-    if (this.isDue) return;
-    this.isDue = true;
-    this.group.atEndOfTurn(() => {
-      this.isDue = false;
+  private proposeAtEndOfTick(): void {
+    if (this.isScheduled) return;
+    this.isScheduled = true;
+    this.group.atEndOfTick(() => {
+      this.isScheduled = false;
       this.propose();
     });
   }
 
   private propose(): void {
-    const { parts, rooms, encoder } = this;
-    this.stopGathering?.();
-    this.stopGathering = undefined;
-    this.stopWaiting?.();
-    this.stopWaiting = undefined;
-    if (parts.length === 0) return;
-    this.returning.leave(encoder.count);
-    this.parts = [];
-    this.rooms = [];
+    const { requests, budgets, encoder } = this;
+    this.cancelBatchTimer?.();
+    this.cancelBatchTimer = undefined;
+    this.cancelLingerTimer?.();
+    this.cancelLingerTimer = undefined;
+    if (requests.length === 0) return;
+    this.linger.onProposed(encoder.count);
+    this.requests = [];
+    this.budgets = [];
     this.encoder = new WritesEncoder();
-    this.onTheWay++;
+    this.inFlight++;
     const done = (outcome: ProposeOutcome<CommandResult>): void => {
-      if (outcome.kind === 'applied') this.returning.expect(rooms.length + this.encoder.count);
-      this.onTheWay--;
-      this.proposeSoon();
+      if (outcome.kind === 'applied') this.linger.onAnswered(budgets.length + this.encoder.count);
+      this.inFlight--;
+      this.scheduleProposal();
       if (outcome.kind !== 'applied') {
-        for (const { done } of parts) done(outcome);
+        for (const { done } of requests) done(outcome);
         return;
       }
       const { logTimeMs, results } = outcome.result;
       // Emptied, because old tables of the group's proposals keep this closure until a full garbage collection.
-      for (const { from, count, done } of parts.splice(0))
+      for (const { from, count, done } of requests.splice(0))
         done({ kind: 'applied', logTimeMs, results: results.slice(from, from + count) });
     };
-    this.group.propose(encoder.take(this.nowMs()), done, (n, bytes) => takes(rooms[n], bytes));
+    this.group.propose(encoder.finish(this.nowMs()), done, (n, bytes) =>
+      tryReserve(budgets[n], bytes),
+    );
   }
 }

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import type { OpenViewReply, ReadViewReply } from '../../proto/backup-messages.js';
 import { BackupService } from '../../src/api/backup-service.js';
-import type { Moment, SavedPart } from '../../src/shard/backup-snapshot.js';
+import type { BackupSnapshot, BackupPart } from '../../src/shard/backup-snapshot.js';
 import type { Shard } from '../../src/shard/shard.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { longestStall } from '../support/slow-engine.js';
@@ -45,10 +45,10 @@ class Node {
     this.service.close();
   }
 
-  private moment(): Moment {
+  private moment(): BackupSnapshot {
     const number = ++this.opened;
     this.open.add(number);
-    const read = (slot: number, after: Uint8Array): SavedPart => {
+    const read = (slot: number, after: Uint8Array): BackupPart => {
       this.clock.stall(this.readMs);
       const end = slot !== 9 || after.byteLength > 0;
       return { records: Buffer.from('r'), next: Buffer.from('n'), end };
@@ -56,7 +56,7 @@ class Node {
     const close = (): void => {
       this.open.delete(number);
     };
-    return { read, close } as unknown as Moment;
+    return { read, close } as unknown as BackupSnapshot;
   }
 }
 

@@ -16,7 +16,7 @@ import { systemClock } from '../../src/observe/clock.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { KvError } from '../../src/errors.js';
 import type { KeyValue, WriteResult } from '../../src/shard/apply/command.js';
-import { noRoom } from '../../src/shard/shard-errors.js';
+import { replyFullError } from '../../src/shard/shard-errors.js';
 import { noWork } from './no-work.js';
 
 const requests = codecOf<BatchRequest>('quorate.v1.BatchRequest');
@@ -56,30 +56,30 @@ class SlowShard implements ShardAccess {
         : { kind: 'put', ...rest };
     });
     this.answer = () => {
-      done(undefined, { logTimeMs: 1, results, positionsOf: () => [] });
+      done(undefined, { logTimeMs: 1, results, getPositions: () => [] });
     };
   }
 
-  read(...[keys, , { room }, done]: Parameters<ShardAccess['read']>): void {
+  read(...[keys, , { replyBudget: room }, done]: Parameters<ShardAccess['read']>): void {
     const refused = new Map<number, KvError>();
     const values = keys.map((each, n) => {
       if (room === undefined || room.bytes >= room.bytesMax) {
-        refused.set(n, noRoom(room?.bytes ?? 0, room?.bytesMax ?? 0));
+        refused.set(n, replyFullError(room?.bytes ?? 0, room?.bytesMax ?? 0));
         return undefined;
       }
       room.bytes += this.valueBytes;
       this.valuesRead += 1;
       return this.kvOf(each);
     });
-    done(undefined, { values, refused, positionsAt: () => [], logTimeMs: 1 });
+    done(undefined, { values, keyErrors: refused, positionsAt: () => [], logTimeMs: 1 });
   }
 
   scan(): void {
     throw new Error('nothing is scanned');
   }
 
-  readonly perform = noWork;
-  readonly look = noWork;
+  readonly execute = noWork;
+  readonly executeReadOnly = noWork;
 
   private kvOf(of: Uint8Array): KeyValue {
     return {
@@ -107,16 +107,16 @@ function ask(
   const dispatch = new Dispatch({
     clock,
     forwarder: new Forwarder(clock),
-    routeOf: (slot) => ({ kind: 'local', shard: shardOf(slot) }),
-    slotOf,
-    startOf: () => ({ home: nowhere, slot: () => nowhere }),
-    addressOf: () => undefined,
+    findRoute: (slot) => ({ kind: 'local', shard: shardOf(slot) }),
+    findSlot: slotOf,
+    findScanStart: () => ({ hashSlot: nowhere, slot: () => nowhere }),
+    findAddress: () => undefined,
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: () => undefined,
     onMapVersion: () => undefined,
-    diskFull: () => isDiskFull,
+    isDiskFull: () => isDiskFull,
   });
   const deadlines = new Deadlines(clock);
   const service = new BatchService({ dispatch, limits: defaultLimits, clock, deadlines });

@@ -26,8 +26,8 @@ const silentShard: ShardAccess = {
   },
   read: () => undefined,
   scan: () => undefined,
-  perform: noWork,
-  look: noWork,
+  execute: noWork,
+  executeReadOnly: noWork,
 };
 
 function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): BatchService {
@@ -35,19 +35,19 @@ function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): Batch
   const dispatch = new Dispatch({
     clock,
     forwarder: new Forwarder(clock),
-    routeOf,
-    slotOf,
-    startOf: () => ({ home: slotOf(bytes('')), slot: () => slotOf(bytes('')) }),
-    addressOf: () => {
+    findRoute: routeOf,
+    findSlot: slotOf,
+    findScanStart: () => ({ hashSlot: slotOf(bytes('')), slot: () => slotOf(bytes('')) }),
+    findAddress: () => {
       onAsked();
       return deadAddress;
     },
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: () => undefined,
     onMapVersion: () => undefined,
-    diskFull: () => false,
+    isDiskFull: () => false,
   });
   return new BatchService({
     dispatch,
@@ -59,7 +59,7 @@ function serviceOf(routeOf: (slot: number) => Route, onAsked: () => void): Batch
 
 describe('the outcome of a batch over several shards', () => {
   it('D04: is unknown if one shard may have applied its part, even if another has not', async () => {
-    const remote = { bestNode: 2, learn: () => undefined, avoid: () => undefined };
+    const remote = { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined };
     let attempts = 0;
     const service = serviceOf(
       (slot) =>

@@ -62,7 +62,7 @@ for (const kind of endpointKinds)
       ]);
       const forwarder = new Forwarder(systemClock);
       forwarder.cluster = () => cluster;
-      const ofNode = await outcome(new NodeLink(forwarder, systemClock).status(endpoint));
+      const ofNode = await outcome(new NodeLink(forwarder, systemClock).getStatus(endpoint));
       forwarder.close();
       connections.close();
       await port.close();

@@ -55,24 +55,24 @@ async function passedOn(
   const server = await refusing(new KvError('not here', fields));
   const forwarder = new Forwarder(systemClock);
   const learned = new Map<Slot, Omit<OwnerHint, 'node'>>();
-  const place = { home, slot: () => home };
+  const place = { hashSlot: home, slot: () => home };
   const { port } = server.address() as AddressInfo;
   const dispatch = new Dispatch({
     clock: systemClock,
     forwarder,
-    routeOf: () => ({
+    findRoute: () => ({
       kind: 'remote',
-      shard: { bestNode: 2, learn: () => undefined, avoid: () => undefined },
+      shard: { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined },
     }),
-    slotOf,
-    startOf: () => place,
-    addressOf: () => `127.0.0.1:${port}`,
+    findSlot: slotOf,
+    findScanStart: () => place,
+    findAddress: () => `127.0.0.1:${port}`,
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: (slot, owner) => learned.set(slot, owner),
     onMapVersion: () => undefined,
-    diskFull: () => false,
+    isDiskFull: () => false,
   });
   const error = await new Promise<KvError | undefined>((resolve) => {
     dispatch.read(
@@ -132,19 +132,22 @@ describe('the error of a forwarded request', () => {
     const dispatch = new Dispatch({
       clock: systemClock,
       forwarder: { forward: () => undefined },
-      routeOf: () => ({ kind: 'none', error: new KvError('', elsewhere) }),
-      slotOf,
-      startOf: () => ({ home, slot: () => home }),
-      addressOf: () => undefined,
+      findRoute: () => ({ kind: 'none', error: new KvError('', elsewhere) }),
+      findSlot: slotOf,
+      findScanStart: () => ({ hashSlot: home, slot: () => home }),
+      findAddress: () => undefined,
       clusterId: 'test',
       mapVersion: () => 1,
-      ownerOf: (slot) => known.get(slot),
+      findOwner: (slot) => known.get(slot),
       onOwner: () => undefined,
       onMapVersion: () => undefined,
-      diskFull: () => false,
+      isDiskFull: () => false,
     });
     const bare = { code: 'KV_UNAVAILABLE', outcome: 'notApplied', pinSlot: 0 } as const;
-    const { fields } = dispatch.explain(new KvError('', bare), { home, slot: () => home });
+    const { fields } = dispatch.addOwnerHint(new KvError('', bare), {
+      hashSlot: home,
+      slot: () => home,
+    });
     expect(fields).to.include({ shardId: 4, slotEpoch: 1 });
   });
 });

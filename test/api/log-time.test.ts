@@ -13,20 +13,20 @@ function read(
   { clock, shard }: { readonly clock: ManualClock; readonly shard: ShardAccess },
   wantLogTime: boolean,
 ): { answer: { error: KvError | undefined; result: ReadResult | undefined } | undefined } {
-  const place = { home: slotOf(key), slot: () => slotOf(key) };
+  const place = { hashSlot: slotOf(key), slot: () => slotOf(key) };
   const dispatch = new Dispatch({
     clock,
     forwarder: new Forwarder(clock),
-    routeOf: () => ({ kind: 'local', shard }),
-    slotOf,
-    startOf: () => place,
-    addressOf: (node) => `node-${node}:7400`,
+    findRoute: () => ({ kind: 'local', shard }),
+    findSlot: slotOf,
+    findScanStart: () => place,
+    findAddress: (node) => `node-${node}:7400`,
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: () => undefined,
     onMapVersion: () => undefined,
-    diskFull: () => false,
+    isDiskFull: () => false,
   });
   const call = { deadlineMs: 60_000, forwarded: false, ended: false, mayHaveApplied: false };
   const asked: ReturnType<typeof read> = { answer: undefined };
@@ -54,12 +54,12 @@ function shardThat(isLeader: boolean, logTimeMs: () => number): ShardAccess {
     leaderNode: isLeader ? 1 : 2,
     write: () => undefined,
     scan: () => undefined,
-    perform: noWork,
-    look: noWork,
+    execute: noWork,
+    executeReadOnly: noWork,
     read: (_keys, _level, _call, done) => {
       done(undefined, {
         values: [undefined],
-        refused: new Map(),
+        keyErrors: new Map(),
         positionsAt: () => [],
         logTimeMs: logTimeMs(),
       });

@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
-import { stepHere } from '../../src/router/migration-steps.js';
+import { applyStepsAtTarget } from '../../src/router/migration-steps.js';
 import { ByteWriter } from '../../src/bytes.js';
 import { KvError } from '../../src/errors.js';
 import type { Slot } from '../../src/slots/slot.js';
 import {
-  bareTerms,
+  toEmptyStepArgs,
   encodeStep,
   type MigrationStep,
-  type MovedRecord,
+  type MigrationRecord,
 } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState } from '../../src/shard/migration/slot-state.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
@@ -25,7 +25,7 @@ async function sent(
 ): Promise<{ readonly problem: unknown; readonly logged: readonly string[] }> {
   const logged: string[] = [];
   const shard = {
-    step: (each: MigrationStep) => {
+    proposeMigrationStep: (each: MigrationStep) => {
       logged.push(each.kind);
       return Promise.resolve({ logTimeMs: 0, results: [] });
     },
@@ -36,7 +36,7 @@ async function sent(
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
   const steps = [step instanceof Uint8Array ? step : writer.take()];
   try {
-    await stepHere(shard, { shardId: 2, steps, slots: [slot], ...source }, isDiskFull, {
+    await applyStepsAtTarget(shard, { shardId: 2, steps, slots: [slot], ...source }, isDiskFull, {
       nowMs: 100_000,
       gapMsMax: 2000,
     });
@@ -46,14 +46,14 @@ async function sent(
   }
 }
 
-function chunk(record: MovedRecord): MigrationStep {
+function chunk(record: MigrationRecord): MigrationStep {
   const progress = { kind: 'changes', after: 0, through: 3 } as const;
   return { kind: 'chunk', id: 1, peer: 1, parts: [{ slot, progress, records: [record] }] };
 }
 
 describe('a migration step sent to the target', () => {
   it('D73: is refused before the handover if different log times would expire keys early', async () => {
-    const begin = { kind: 'importBegin', id: 1, peer: 1, slots: bareTerms([slot]) } as const;
+    const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     for (const [logTimeMs, atSource, atTarget, isRefused] of [
       [103_000, false, true, true],
       [103_000, true, false, false],
@@ -75,7 +75,7 @@ describe('a migration step sent to the target', () => {
   it('is logged if it is a step for targets', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect(await sent(good)).to.deep.equal({ problem: undefined, logged: ['chunk'] });
-    const begin = { kind: 'importBegin', id: 1, peer: 1, slots: bareTerms([slot]) } as const;
+    const begin = { kind: 'importBegin', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect((await sent(begin)).logged).to.deep.equal(['importBegin']);
   });
 
@@ -94,9 +94,9 @@ describe('a migration step sent to the target', () => {
   });
 
   it('is refused if it is a step for sources, names no valid slot, or cannot be decoded', async () => {
-    const handover = { kind: 'handover', id: 1, peer: 1, slots: bareTerms([slot]) } as const;
+    const handover = { kind: 'handover', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect(String((await sent(handover)).problem)).to.contain('only the source itself');
-    const far = { kind: 'seal', id: 1, peer: 1, slots: bareTerms([65_534 as Slot]) } as const;
+    const far = { kind: 'seal', id: 1, peer: 1, slots: toEmptyStepArgs([65_534 as Slot]) } as const;
     expect(String((await sent(far)).problem)).to.contain('slots are 0 to 65533');
     expect((await sent(Buffer.from([77]))).problem).to.include({ code: 'KV_INVALID' });
   });
@@ -104,7 +104,7 @@ describe('a migration step sent to the target', () => {
   it('is refused if it brings data and the disk is nearly full', async () => {
     const good = chunk({ kind: KeyKind.value, key, change: 3, stored });
     expect((await sent(good, true)).problem).to.include({ code: 'KV_DISK_FULL' });
-    const seal = { kind: 'seal', id: 1, peer: 1, slots: bareTerms([slot]) } as const;
+    const seal = { kind: 'seal', id: 1, peer: 1, slots: toEmptyStepArgs([slot]) } as const;
     expect((await sent(seal, true)).logged).to.deep.equal(['seal']);
   });
 });

@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import type { NodeCalls } from '../../src/router/forwarder.js';
+import type { RpcForwarder } from '../../src/router/forwarder.js';
 import { NodeLink } from '../../src/router/node-link.js';
 import { toKvError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 /** The way to a node that is cut off: nothing comes back, and nothing breaks. */
-const silence: NodeCalls = {
+const silence: RpcForwarder = {
   forward: () => undefined,
   forwarded: 0,
   close: () => undefined,

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { Socket } from 'node:net';
 import { expect } from 'chai';
 import type { Identity } from '../../src/auth/identity.js';
-import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../src/router/unary.js';
+import { forwardedHeader, type RpcEnvironment, type UnaryMethod } from '../../src/router/unary.js';
 import { Entrance, identityHeader, identityIn } from '../../src/api/endpoints/entrance.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
@@ -99,7 +99,7 @@ for (const kind of endpointKinds)
       const identity = { kind: 'user', name: 'ann', expiresAtMs: 10 } as const;
       const terms = {
         accessControl: new TestControl({ rights, identity }),
-      } as unknown as CallTerms;
+      } as unknown as RpcEnvironment;
       const connection = {
         leave: () => undefined,
         destroy: () => undefined,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { codecOf } from '../../proto/definitions.js';
 import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messages.js';
-import { positionsOf, tokenFor } from '../../src/router/session-token.js';
+import { decodeToken, buildReplyToken } from '../../src/router/session-token.js';
 import { KvError } from '../../src/errors.js';
 import { slot } from '../../src/slots/slot.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
@@ -32,14 +32,14 @@ function refusal(run: () => unknown): KvError {
 describe('a session token at the endpoint', () => {
   it('D24: names no position if it is empty', () => {
     for (const header of [undefined, null, {}, { token: new Uint8Array() }])
-      expect(positionsOf(header, 'here').size).to.equal(0);
+      expect(decodeToken(header, 'here').size).to.equal(0);
   });
 
   it('D24: is refused if it belongs to another cluster, and the error names both', () => {
-    const error = refusal(() => positionsOf(tokenOf('there', position({})), 'here'));
+    const error = refusal(() => decodeToken(tokenOf('there', position({})), 'here'));
     expect(error).to.include({ code: 'KV_TOKEN_MISMATCH', outcome: 'notApplied' });
     expect(error.message).to.include("'there'").and.include("'here'");
-    expect(refusal(() => positionsOf(tokenOf('there'), 'here')).code, 'without positions').to.equal(
+    expect(refusal(() => decodeToken(tokenOf('there'), 'here')).code, 'without positions').to.equal(
       'KV_TOKEN_MISMATCH',
     );
   });
@@ -52,11 +52,11 @@ describe('a session token at the endpoint', () => {
       position({ slot: 2 }),
     );
     const furthest = position({ epoch: 2, revision: 9, logTimeMs: 7 });
-    expect([...positionsOf(header, 'here').values()]).to.deep.equal([
+    expect([...decodeToken(header, 'here').values()]).to.deep.equal([
       furthest,
       position({ slot: 2 }),
     ]);
-    expect([...positionsOf(header, 'here', slot(1)).values()]).to.deep.equal([furthest]);
+    expect([...decodeToken(header, 'here', slot(1)).values()]).to.deep.equal([furthest]);
   });
 
   it('is refused if it is malformed or names impossible positions', () => {
@@ -66,15 +66,15 @@ describe('a session token at the endpoint', () => {
       tokenOf('here', position({ revision: 2 ** 60 })),
     ];
     for (const header of wrong)
-      expect(refusal(() => positionsOf(header, 'here')).code).to.equal('KV_INVALID');
+      expect(refusal(() => decodeToken(header, 'here')).code).to.equal('KV_INVALID');
   });
 
   it('D24: is returned only on request, for this cluster, with one position for each slot', () => {
     const places = (): SlotPosition[] =>
       [3, 4].map((revision) => ({ ...position({ revision }), slot: slot(1) }));
-    expect(tokenFor(undefined, 'here', places)).to.deep.equal({});
-    expect(tokenFor({ returnToken: false }, 'here', places)).to.deep.equal({});
-    const { token = new Uint8Array() } = tokenFor({ returnToken: true }, 'here', places);
+    expect(buildReplyToken(undefined, 'here', places)).to.deep.equal({});
+    expect(buildReplyToken({ returnToken: false }, 'here', places)).to.deep.equal({});
+    const { token = new Uint8Array() } = buildReplyToken({ returnToken: true }, 'here', places);
     const { clusterId, positions } = codec.decode(token);
     expect(clusterId).to.equal('here');
     expect(positions.map(({ revision }) => revision)).to.deep.equal([4]);

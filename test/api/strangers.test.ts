@@ -118,19 +118,19 @@ async function batchAt(address: string, forwarder: Forwarder): Promise<BatchRepl
   const dispatch = new Dispatch({
     clock,
     forwarder,
-    routeOf: () => ({
+    findRoute: () => ({
       kind: 'remote',
-      shard: { bestNode: 2, learn: () => undefined, avoid: () => undefined },
+      shard: { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined },
     }),
-    slotOf,
-    startOf: () => ({ home, slot: () => home }),
-    addressOf: () => address,
+    findSlot: slotOf,
+    findScanStart: () => ({ hashSlot: home, slot: () => home }),
+    findAddress: () => address,
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: () => undefined,
     onMapVersion: () => undefined,
-    diskFull: () => false,
+    isDiskFull: () => false,
   });
   const deadlines = new Deadlines(clock);
   const service = new BatchService({ dispatch, limits: defaultLimits, clock, deadlines });
@@ -159,11 +159,11 @@ describe("another program that answers at a node's address", () => {
     it(`makes only the one call fail when it sends ${what}`, () =>
       withStranger(answer, async (address, forwarder) => {
         const link = new NodeLink(forwarder, systemClock);
-        expect((await errorOf(link.topology(address))).message).to.not.equal('none');
+        expect((await errorOf(link.getTopology(address))).message).to.not.equal('none');
         const { results = [] } = await batchAt(address, forwarder);
         expect(results.map(({ error }) => error?.code ?? 'none')).to.not.include('none');
         // The next call is made over the same connection, or a new one.
-        expect((await errorOf(link.status(address))).message).to.not.equal('none');
+        expect((await errorOf(link.getStatus(address))).message).to.not.equal('none');
       }));
 
   it('D04: leaves the outcome unknown when it says "unavailable", as a proxy may have passed on the write', () =>
@@ -179,7 +179,7 @@ describe('an invalid node address', () => {
   for (const address of ['', 'no address', 'a:1:2', '[::1', '127.0.0.1:99999'])
     it(`makes the call fail: '${address}'`, async () => {
       const forwarder = new Forwarder(systemClock);
-      const error = await errorOf(new NodeLink(forwarder, systemClock).topology(address));
+      const error = await errorOf(new NodeLink(forwarder, systemClock).getTopology(address));
       expect([error.code, error.outcome]).to.deep.equal(['KV_UNAVAILABLE', 'notApplied']);
       forwarder.close();
     });

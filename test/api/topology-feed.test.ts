@@ -33,7 +33,7 @@ function feedAt(
     firstAddresses: ['node-3:7400', 'node-1:7400'],
     view,
     link: {
-      topology: (address): Promise<TopologyReply> => {
+      getTopology: (address): Promise<TopologyReply> => {
         asked.push(address);
         return address === 'node-1:7400'
           ? Promise.resolve(topologyReply(there))
@@ -122,7 +122,7 @@ describe('the topology that a node gets from others', () => {
       directoryId: directoryOf(2),
       firstAddresses: [],
       view,
-      link: { topology: () => Promise.reject(new Error('does not answer')) },
+      link: { getTopology: () => Promise.reject(new Error('does not answer')) },
       isInformed: () => false,
       onTopology: () => undefined,
       watch: ({ onEvent, onEnd }) => {

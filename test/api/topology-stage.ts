@@ -103,7 +103,7 @@ export class Follower {
       firstAddresses: [],
       view: this.view,
       link: {
-        topology: (_address, version, digest) =>
+        getTopology: (_address, version, digest) =>
           this.asked
             ? Promise.resolve(this.asked.get(version, digest))
             : Promise.reject(new Error('does not answer')),

@@ -7,24 +7,24 @@ import { savedItems } from '../../src/backup/read-items.js';
 import { FolderStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
-import type { MovedRecord } from '../../src/shard/migration/migration-step.js';
-import { birthBytes, encodeElement } from '../../src/shard/values/element-codec.js';
+import type { MigrationRecord } from '../../src/shard/migration/migration-step.js';
+import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
 import { madeCut } from './support/fake-cut.js';
 
 const change = 1;
-const birth = Buffer.alloc(birthBytes, 7);
+const birth = Buffer.alloc(collectionIdBytes, 7);
 
 /** A large list of two elements. */
-function head(): MovedRecord {
+function head(): MigrationRecord {
   const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
-  bytes.writeBigUInt64BE(2n, birthBytes);
+  bytes.writeBigUInt64BE(2n, collectionIdBytes);
   const state = { revision: change, ordinal: 0, expiresAtMs: 0 };
   const stored = encodeValue({ ...state, type: 'list', isExpanded: true, bytes });
   return { kind: KeyKind.value, key: Buffer.from('a'), change, stored };
 }
 
-function element(number: number): MovedRecord {
+function element(number: number): MigrationRecord {
   const key = Buffer.concat([birth, Buffer.alloc(6), Buffer.of(number)]);
   const stored = encodeElement({ type: 'list', change, content: Buffer.from(String(number)) });
   return { kind: KeyKind.element, key, change, stored };
@@ -37,7 +37,7 @@ describe('the keys and values of a backup', () => {
   });
 
   it('have large collections whole, or not at all', async () => {
-    const ends = async (...records: readonly MovedRecord[]): Promise<readonly unknown[]> => {
+    const ends = async (...records: readonly MigrationRecord[]): Promise<readonly unknown[]> => {
       const { manifest } = await writeBackup(
         folder,
         madeCut([{ slot: 15_495, pieces: [records] }]),

@@ -13,7 +13,7 @@ import { ViewReader } from '../../src/backup/snapshot-reader.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { wordsOf } from '../../src/cli/kv/collection-parts.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
-import { birthBytes, encodeElement } from '../../src/shard/values/element-codec.js';
+import { collectionIdBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
 import { bytesOf, madeCut, text, type MadeSlot } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
@@ -79,9 +79,9 @@ describe('reading a backup', () => {
   });
 
   it('prints a collection of many short elements in lines that a transaction can hold', async () => {
-    const [count, change, birth] = [2500, 1, Buffer.alloc(birthBytes, 7)];
+    const [count, change, birth] = [2500, 1, Buffer.alloc(collectionIdBytes, 7)];
     const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
-    bytes.writeBigUInt64BE(BigInt(count), birthBytes);
+    bytes.writeBigUInt64BE(BigInt(count), collectionIdBytes);
     const state = { revision: change, ordinal: 0, expiresAtMs: 0 };
     const stored = encodeValue({ ...state, type: 'set', isExpanded: true, bytes });
     const elements = Array.from({ length: count }, (_, n) => ({

@@ -123,9 +123,9 @@ describe("a node's view of the cluster", () => {
     expect(remote.bestNode).to.equal(1);
     remote.avoid(1);
     expect(remote.bestNode).to.equal(2);
-    remote.learn(3);
+    remote.learnLeader(3);
     expect(remote.bestNode).to.equal(3);
-    remote.learn(9);
+    remote.learnLeader(9);
     expect(remote.bestNode, 'a stranger').to.equal(3);
     remote.avoid(3);
     expect(remote.bestNode).to.equal(2);
@@ -141,7 +141,7 @@ describe("a node's view of the cluster", () => {
 
   it('keeps what it knows of the remaining nodes when replicas change', () => {
     const remote = new RemoteReplicas(shard(1, [1, 2, 3]));
-    remote.learn(2);
+    remote.learnLeader(2);
     remote.update(shard(1, [5, 3, 2]));
     expect(remote.bestNode).to.equal(2);
     remote.update(shard(1, [5]));

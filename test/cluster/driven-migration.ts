@@ -6,7 +6,7 @@ import { KvError } from '../../src/errors.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
-import { changesPart, scanPart, type ExportSource } from '../../src/shard/slot-export.js';
+import { readChangesPart, readScanPart, type ExportSource } from '../../src/shard/slot-export.js';
 import type { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, put } from '../shard/command-texts.js';
@@ -130,9 +130,9 @@ export class DrivenMigration {
       operations: 0,
       slotState: (slot) => machine.slotState(slot),
       slotsInMigration: machine.slotsInMigration,
-      scanPart: (slot, cursor, room) => scanPart(at(slot), cursor, room),
-      changesPart: (slot, from, room) => changesPart(at(slot), from, room),
-      step: async (step) => {
+      exportScanPart: (slot, cursor, room) => readScanPart(at(slot), cursor, room),
+      exportChangesPart: (slot, from, room) => readChangesPart(at(slot), from, room),
+      proposeMigrationStep: async (step) => {
         for (const earlier of this.unapplied.splice(0)) await this.two.step(source, earlier);
         return this.two.step(source, step, Math.floor(this.clock.wallMs()));
       },

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { bareTerms } from '../../src/shard/migration/migration-step.js';
+import { toEmptyStepArgs } from '../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { anySlot } from '../../src/slots/slot.js';
 import { bytes } from '../shard/command-texts.js';
@@ -86,7 +86,7 @@ describe('the driver of a migration', () => {
       await two.copyAll();
       const [ready] = [two.stateAt(two.source)];
       migration.unapplied.push(
-        { kind: 'freeze', id: two.id, peer: targetShard, slots: bareTerms([slot]) },
+        { kind: 'freeze', id: two.id, peer: targetShard, slots: toEmptyStepArgs([slot]) },
         {
           kind: 'handover',
           id: two.id,

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { ByteReader } from '../../src/bytes.js';
-import type { Moment } from '../../src/shard/backup-snapshot.js';
+import type { BackupSnapshot } from '../../src/shard/backup-snapshot.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from '../shard/command-texts.js';
 import { withShardCluster, type ShardCluster, type ShardNode } from './shard-cluster.js';
@@ -22,10 +22,10 @@ function leaderOf({ leader }: ShardCluster): ShardNode {
   return leader;
 }
 
-async function open(cluster: ShardCluster): Promise<Moment> {
+async function open(cluster: ShardCluster): Promise<BackupSnapshot> {
   const { shard } = leaderOf(cluster).shard ?? {};
   if (shard === undefined) throw new Error('the leader has no shard');
-  return settled(cluster, shard.openMoment());
+  return settled(cluster, shard.openBackupSnapshot());
 }
 
 /** Sends a write to the leader. Returns what became of it so far. */
@@ -38,7 +38,7 @@ function begin(cluster: ShardCluster, key: string): { outcome: string } {
   return state;
 }
 
-function has(moment: Moment, key: string): boolean {
+function has(moment: BackupSnapshot, key: string): boolean {
   const reader = new ByteReader(moment.read(slotOf(bytes(key)), noBytes).records);
   while (reader.left > 0) {
     reader.u8();
@@ -94,7 +94,7 @@ describe('a moment of a shard', () => {
       const { shard, group } = leaderOf(cluster).shard ?? {};
       const second = await settled(
         cluster,
-        shard?.openMoment().catch((error: unknown) => String(error)) ?? Promise.resolve(''),
+        shard?.openBackupSnapshot().catch((error: unknown) => String(error)) ?? Promise.resolve(''),
       );
       expect(second).to.match(/cannot be held now/);
       const [next] = cluster.replicas.filter(({ replica }) => replica !== group?.replica);

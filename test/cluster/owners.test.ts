@@ -4,9 +4,9 @@ import { ownerFromSlotState } from '../../src/cluster/local-shards.js';
 import { slot } from '../../src/slots/slot.js';
 import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
 import {
-  noTerms,
+  emptyStepArgs,
   type SlotStepKind,
-  type SlotTerms,
+  type SlotStepArgs,
 } from '../../src/shard/migration/migration-step.js';
 import { absentSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { sourceShard, targetShard, TwoShards } from '../shard/two-shards.js';
@@ -19,7 +19,7 @@ const empty = slot(7);
 async function say(
   cluster: ShardCluster,
   kind: SlotStepKind,
-  terms: Partial<SlotTerms> = {},
+  terms: Partial<SlotStepArgs> = {},
 ): Promise<number> {
   let logTimeMs = 0;
   let state: 'open' | 'asked' | 'done' = 'open';
@@ -27,7 +27,7 @@ async function say(
     const local = cluster.leader?.shard;
     if (state === 'open' && local !== undefined) {
       state = 'asked';
-      const slots = [{ ...noTerms, slot: empty, ...terms }];
+      const slots = [{ ...emptyStepArgs, slot: empty, ...terms }];
       logTimeMs = local.shard.nowMs;
       const step = encodeMigrationStep({ kind, id: 1, peer: 2, slots }, logTimeMs);
       local.group.propose(step, (outcome) => {

@@ -103,7 +103,7 @@ describe('the replacement of a replica', () => {
         return cluster.isAsWanted;
       });
       expect(wasLearner).to.equal(true);
-      expect(to.shard?.group.figures()['snapshotsInstalled']).to.equal(1);
+      expect(to.shard?.group.getStats()['snapshotsInstalled']).to.equal(1);
       await cluster.write(5);
       // The operation is still running, and could be cancelled.
       await cluster.tick(farewellTicks);

@@ -4,7 +4,7 @@
  */
 import { nodeId } from '../../raft/index.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import type { ReadLevel, ReadResult, Written } from '../../src/shard/shard.js';
+import type { ReadLevel, ReadResult, AppliedWrites } from '../../src/shard/shard.js';
 import { mergePosition, type SlotPosition } from '../../src/shard/slot-position.js';
 import { bytes, put, remove, write } from '../shard/command-texts.js';
 import type { ShardCluster, ShardNode } from './shard-cluster.js';
@@ -106,7 +106,7 @@ export class SessionPlay {
     if (shard === undefined) return;
     const truth = this.truthOf(key);
     const operation = kind === 'delete' ? remove(key) : put(key, 'v', brief(kind));
-    const answer = await this.within<Written>((done) => {
+    const answer = await this.within<AppliedWrites>((done) => {
       shard.write([write(operation)], newCall(), done);
     });
     const [result] = answer?.result?.results ?? [];
@@ -118,7 +118,7 @@ export class SessionPlay {
     if (kind === 'delete') truth.deletes.push(revision);
     if (kind === 'brief') truth.brief.add(revision);
     if (!own) return;
-    for (const each of answer.result.positionsOf(bytes(key))) mergePosition(this.token, each);
+    for (const each of answer.result.getPositions(bytes(key))) mergePosition(this.token, each);
     this.floors.set(key, { revision, isGone: kind === 'delete' });
   }
 

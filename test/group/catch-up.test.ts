@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { noProgressMsMax, type CatchUpPhase } from '../../src/group/catch-ups.js';
-import { unaskedMsMax } from '../../src/group/state-hashes.js';
+import { unpolledMsMax } from '../../src/group/state-hashes.js';
 import { timeSliceMs } from '../../src/observe/time-slice.js';
 import { longestStall, SlowEngine } from '../support/slow-engine.js';
 import { propose, withCluster, type Cluster, type ClusterNode } from './cluster.js';
@@ -50,7 +50,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expect(phasesAt(leader).map(({ kind }) => kind)).to.deep.equal(['snapshot']);
       finish();
       await cluster.converge();
-      expect(follower.group().figures()['snapshotsInstalled']).to.equal(1);
+      expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
       expect(await follower.ledger().texts()).to.have.length(80);
       await cluster.until('nothing is kept for it', () => phasesAt(leader).length === 0);
       expect(leader.group().status().firstIndex).to.be.above(firstIndex + 20);
@@ -66,7 +66,7 @@ describe('a follower that needs a snapshot under writes', () => {
       await cluster.writeMany('later-', 40, 400);
       cluster.network.filter = () => 'pass';
       await cluster.converge();
-      expect(follower.group().figures()['snapshotsInstalled']).to.equal(1);
+      expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
     }));
 
   it('needs no second snapshot when its leader is deposed and elected again', () =>
@@ -83,7 +83,7 @@ describe('a follower that needs a snapshot under writes', () => {
       }
       finish();
       await cluster.converge();
-      expect(follower.group().figures()['snapshotsInstalled']).to.equal(1);
+      expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
     }));
 
   it('is given up without progress, and catches up with another snapshot', () =>
@@ -94,7 +94,7 @@ describe('a follower that needs a snapshot under writes', () => {
       expectGivenUp(transfer, 'no progress');
       transfer.finish();
       await cluster.converge();
-      expect(transfer.follower.group().figures()['snapshotsInstalled']).to.equal(2);
+      expect(transfer.follower.group().getStats()['snapshotsInstalled']).to.equal(2);
       await cluster.until('its status is gone', () => phasesAt(transfer.leader).length === 0);
     }));
 
@@ -147,7 +147,7 @@ describe('a replica on a slow disk', () => {
         await cluster.until('a snapshot is under way', () => follower.group().isRestoring);
         start();
         const stallMs = await longestStall(cluster.clock, () => cluster.clock.settle());
-        expect(follower.group().figures()['snapshotsInstalled']).to.equal(1);
+        expect(follower.group().getStats()['snapshotsInstalled']).to.equal(1);
         // The end of an install has two writes and a read without a pause.
         expect(stallMs).to.be.at.most(3 * 20);
       }));
@@ -162,7 +162,7 @@ describe('a replica on a slow disk', () => {
   for (const isAsked of [true, false])
     it(isAsked ? 'reports the progress of a long hash' : 'stops a hash for which nobody asks', () =>
       withCluster({ nodes: 1 }, async (cluster) => {
-        for (const engine of await slowNodes(cluster)) engine.blockMs = unaskedMsMax / 5;
+        for (const engine of await slowNodes(cluster)) engine.blockMs = unpolledMsMax / 5;
         const group = cluster.node(1).group();
         await propose(cluster.node(1), 'hash');
         const index = group.appliedIndex;

@@ -18,7 +18,7 @@ describe('D07: a node that had a replica of a recovered group', () => {
       expect(leader.group().status().outdatedBy + other.group().status().outdatedBy).to.equal(0);
       await cluster.leader();
 
-      host.generationOf = (id) => (id === group ? 7 : 0);
+      host.getKnownGeneration = (id) => (id === group ? 7 : 0);
       await cluster.until('both have heard', () =>
         [leader, other].every((node) => node.group().status().outdatedBy === 7),
       );

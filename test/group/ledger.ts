@@ -54,11 +54,11 @@ export class Ledger implements StateMachine<LedgerResult> {
     return { results, clears: [] };
   }
 
-  written(): void {
+  onWritten(): void {
     this.length = this.pending;
   }
 
-  asksForHash(command: Uint8Array): boolean {
+  isHashRequest(command: Uint8Array): boolean {
     return Buffer.from(command).toString() === 'hash';
   }
 
@@ -69,7 +69,7 @@ export class Ledger implements StateMachine<LedgerResult> {
   onLeadership(leadership: Leadership): void {
     this.leaderships.push(leadership);
     if (leadership.leading && this.opening !== undefined)
-      leadership.open?.(Buffer.from(this.opening));
+      leadership.proposeFirstCommand?.(Buffer.from(this.opening));
   }
 
   /** All commands in the order in which they were applied. */

@@ -118,7 +118,7 @@ describe('a proposal', () => {
       const group = leader.group();
       const late = (): Promise<string> =>
         new Promise((resolve) => {
-          group.atEndOfTurn(() => {
+          group.atEndOfTick(() => {
             group.propose(Buffer.from('late'), ({ kind }) => {
               resolve(kind);
             });

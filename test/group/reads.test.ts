@@ -11,7 +11,7 @@ async function read(
   const outcome = await cluster.outcome(readIndex(node, { lease }));
   if (outcome.kind === 'notReady') return outcome.reason;
   const texts = await node.ledger().texts();
-  return outcome.holds() ? texts : 'lease ran out';
+  return outcome.isLeaseValid() ? texts : 'lease ran out';
 }
 
 describe('reads', () => {
@@ -29,12 +29,12 @@ describe('reads', () => {
     withCluster({}, async (cluster) => {
       const leader = await cluster.leader();
       await cluster.write('x');
-      const before = leader.group().figures()['readRounds'] ?? NaN;
+      const before = leader.group().getStats()['readRounds'] ?? NaN;
       const outcomes = await Promise.all(
         Array.from({ length: 50 }, () => cluster.outcome(readIndex(leader))),
       );
       expect(outcomes.every(({ kind }) => kind === 'ready')).to.equal(true);
-      expect(leader.group().figures()['readRounds']).to.equal(before + 1);
+      expect(leader.group().getStats()['readRounds']).to.equal(before + 1);
     }));
 
   it('R04: wait until a new leader has committed an entry of its own term', () =>
@@ -191,9 +191,9 @@ describe('reads', () => {
         await cluster.write('x');
         const leader = await cluster.leader();
         await cluster.tick(6);
-        const rounds = leader.group().figures()['readRounds'];
+        const rounds = leader.group().getStats()['readRounds'];
         expect(await read(cluster, leader, true)).to.deep.equal(['x']);
-        expect(leader.group().figures()['readRounds']).to.equal(rounds);
+        expect(leader.group().getStats()['readRounds']).to.equal(rounds);
       }));
 
     it('R30 lease-paused-leader: are invalid after a pause between check and answer', () =>
@@ -203,13 +203,13 @@ describe('reads', () => {
         await cluster.tick(6);
         const outcome = await cluster.outcome(readIndex(leader, { lease: true }));
         if (outcome.kind !== 'ready') throw new Error(outcome.kind);
-        expect(outcome.holds()).to.equal(true);
+        expect(outcome.isLeaseValid()).to.equal(true);
         // The event loop is stalled: time has passed, but no tick has fired yet.
         cluster.clock.jump(0);
         const stood = cluster.clock.monotonicMs();
         cluster.clock.stall(100);
         expect(cluster.clock.monotonicMs()).to.equal(stood + 100);
-        expect(outcome.holds()).to.equal(false);
+        expect(outcome.isLeaseValid()).to.equal(false);
       }));
 
     it('R30: ask for a quorum after a long pause of the leader, and include newer writes', () =>
@@ -245,7 +245,7 @@ describe('reads', () => {
           const outcome = readIndex(old, { lease: true });
           void outcome.then(async (ready) => {
             const seen = await old.ledger().texts();
-            if (ready.kind === 'ready' && ready.holds()) texts = seen;
+            if (ready.kind === 'ready' && ready.isLeaseValid()) texts = seen;
           });
           await cluster.clock.settle();
           if (texts !== undefined) byLease++;

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import {
-  freshGeneration,
+  createGeneration,
   planRecovery,
   randomBound,
   type PlanOptions,
@@ -94,7 +94,7 @@ describe('D07: the plan of a recovery', () => {
     const plan = fc.record({ wall, random });
     fc.assert(
       fc.property(plan, plan, (one, other) => {
-        const [a, b] = [one, other].map(({ wall: ms, random: r }) => freshGeneration(ms, r));
+        const [a, b] = [one, other].map(({ wall: ms, random: r }) => createGeneration(ms, r));
         if (a === undefined || b === undefined) throw new Error('two plans');
         expect(Number.isSafeInteger(a)).to.equal(true);
         expect(a === b).to.equal(one.wall === other.wall && one.random === other.random);

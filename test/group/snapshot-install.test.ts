@@ -44,7 +44,7 @@ describe('the install of a snapshot', () => {
       const { node, texts } = await laggard(cluster);
       cluster.network.setNode(node.id, true);
       await expectRebuilt(cluster, node, texts);
-      expect(node.group().figures()['snapshotsInstalled']).to.equal(1);
+      expect(node.group().getStats()['snapshotsInstalled']).to.equal(1);
       texts.push(...(await cluster.writeMany('later-', 3)));
       await expectRebuilt(cluster, node, texts);
     }));
@@ -71,7 +71,7 @@ describe('the install of a snapshot', () => {
       for (let again = 0; again < 4; again++) {
         cluster.network.setNode(node.id, true);
         await cluster.until('one more snapshot came', () => {
-          const installed = node.group().figures()['snapshotsInstalled'] ?? 0;
+          const installed = node.group().getStats()['snapshotsInstalled'] ?? 0;
           return installed > again;
         });
         cluster.network.setNode(node.id, false);
@@ -140,7 +140,7 @@ describe('the install of a snapshot', () => {
       texts.push(...(await cluster.writeMany('missed-', 60, 400)));
       cluster.network.setNode(node.id, true);
       await cluster.until('a snapshot is offered', () => {
-        const sent = cluster.nodes.map((each) => each.group().figures()['snapshotsSent'] ?? 0);
+        const sent = cluster.nodes.map((each) => each.group().getStats()['snapshotsSent'] ?? 0);
         return sent.some((count) => count > 0);
       });
       await cluster.tick(3);
@@ -173,7 +173,7 @@ describe('the install of a snapshot', () => {
           texts.push(`during-${i}`);
         }
         await expectRebuilt(cluster, node, texts);
-        expect(node.group().figures()['snapshotsInstalled']).to.be.at.least(1);
+        expect(node.group().getStats()['snapshotsInstalled']).to.be.at.least(1);
       });
     }
   });

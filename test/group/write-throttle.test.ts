@@ -48,7 +48,7 @@ describe('flow control when compaction lags', () => {
       await cluster.tick(5);
       const texts = ['a', 'b', 'c'].map(large);
       const early = texts.slice(0, 2).map((text) => propose(leader, text));
-      const hold = leader.group().hold();
+      const hold = leader.group().openWriteBarrier();
       const late = propose(leader, large('c'));
       await cluster.tick(10);
       expect(await leader.ledger().texts()).to.deep.equal(texts.slice(0, 1));

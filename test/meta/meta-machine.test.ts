@@ -39,7 +39,7 @@ async function apply(
   const batch = engine.batch();
   const { results } = await machine.apply(commands.map(entryOf), batch);
   await engine.write(batch, { sync: false });
-  machine.written();
+  machine.onWritten();
   return results;
 }
 
@@ -152,7 +152,7 @@ describe('state machine of the metadata group', () => {
     expect(machine.topology.version).to.equal(0);
     expect(seen).to.deep.equal([]);
     await engine.write(batch, { sync: false });
-    machine.written();
+    machine.onWritten();
     expect(machine.topology.clusterId).to.equal('one');
     expect(seen).to.deep.equal([1]);
   });

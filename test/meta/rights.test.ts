@@ -105,7 +105,7 @@ describe('The rights in the metadata group', () => {
         }));
         await machine.apply(entries, batch);
         await engine.write(batch, { sync: false });
-        machine.written();
+        machine.onWritten();
         const restarted = new MetaMachine(engine, prefix);
         await restarted.load();
         expect(restarted.rights).to.deep.equal(machine.rights);

@@ -12,7 +12,7 @@ import type {
   Compare,
   Condition,
   Operation,
-  Refusal,
+  RejectionReason,
   Transaction,
   Write,
   WriteResult,
@@ -22,12 +22,12 @@ import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { encodeResult } from '../../src/shard/apply/result-codec.js';
 import {
   encodeSlotState,
-  firstSlotState,
+  bootstrapSlotState,
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
 import { encodeSessionRecord, encodeValue } from '../../src/shard/apply/value-codec.js';
 import { firstNode } from '../meta/clusters.js';
-import { encodeRun } from '../../src/shard/apply/optimistic-commit.js';
+import { encodeCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { encodeElement, encodeGarbage } from '../../src/shard/values/element-codec.js';
 
 /** Text or number by name: numbers of constants, bytes as hexadecimal digits, metadata commands as JSON. */
@@ -99,14 +99,14 @@ const commands: Readonly<
     timeMs,
   ),
   time: codec.encodeTime(timeMs),
-  found: codec.encodeFound([{ first: 0, last: 99 }], timeMs),
+  found: codec.encodeBootstrap([{ first: 0, last: 99 }], timeMs),
   hash: codec.encodeHash(timeMs),
   journal: codec.encodeJournal(timeMs),
-  runs: codec.encodeRunsCommand(
+  runs: codec.encodeCommitsCommand(
     [
-      encodeRun({
-        read: [{ key, revision: 5 }],
-        effects: [
+      encodeCommit({
+        readSet: [{ key, revision: 5 }],
+        writeSet: [
           ...([undefined, 'hash', 'list', 'set', 'zset'] as const).map(
             (type) => ({ kind: 'store', key, type, value, expiresAtMs: 9 }) as const,
           ),
@@ -130,11 +130,11 @@ const ofElements: Readonly<Record<string, Uint8Array>> = {
     })),
     timeMs,
   ),
-  runs: codec.encodeRunsCommand(
+  runs: codec.encodeCommitsCommand(
     [
-      encodeRun({
-        read: [{ key, revision: 5 }],
-        effects: [
+      encodeCommit({
+        readSet: [{ key, revision: 5 }],
+        writeSet: [
           { kind: 'store', key, type: 'hash', isExpanded: true, value: birth, expiresAtMs: 9 },
           { kind: 'put', key: element, type: 'hash', content: value },
           { kind: 'take', key: element },
@@ -145,7 +145,7 @@ const ofElements: Readonly<Record<string, Uint8Array>> = {
   ),
 };
 
-const terms = { slot: home, epoch: 1, change: 2, keys: 3, sum: 4, logTimeMs: 5 };
+const terms = { slot: home, epoch: 1, change: 2, keys: 3, checksum: 4, logTimeMs: 5 };
 const slotPin = { slot: pin, key, isPrefix: true, epoch: 1, change: 2 };
 const steps: Readonly<Record<SlotStepKind, object>> = {
   exportBegin: {},
@@ -174,13 +174,13 @@ const parts: readonly ChunkPart[] = [
 const pinSteps: ByKind<PinStep> = {
   pin: { kind: 'pin', pin, id: 2, isPrefix: true, key },
   pinned: { kind: 'pinned', pin, id: 2 },
-  unpin: { kind: 'unpin', pin, home },
-  unpinned: { kind: 'unpinned', pin, home },
+  unpin: { kind: 'unpin', pin, hashSlot: home },
+  unpinned: { kind: 'unpinned', pin, hashSlot: home },
   carry: {
     kind: 'carry',
     pin,
-    home,
-    isBack: true,
+    hashSlot: home,
+    isUnpinning: true,
     instance: 2,
     after: key,
     next: value,
@@ -203,7 +203,7 @@ const results: ByKind<Exclude<WriteResult, { readonly kind: 'refused' | 'leftOut
   },
 };
 /** `resultForgotten` answers a repetition, and is stored nowhere. */
-const refusals: Readonly<Record<Exclude<Refusal, 'resultForgotten'>, true>> = {
+const refusals: Readonly<Record<Exclude<RejectionReason, 'resultForgotten'>, true>> = {
   wrongShard: true,
   moving: true,
   notInteger: true,
@@ -291,7 +291,7 @@ export function codesNow(): Codes {
   const states = Object.fromEntries(
     Object.entries(SlotOwnership).map(([name, ownership]) => [
       name,
-      { ...firstSlotState, ownership },
+      { ...bootstrapSlotState, ownership },
     ]),
   );
   const entry = { sequence: 3, hash: 4, length: 5, notAfterMs: 6, result: value };
@@ -303,7 +303,7 @@ export function codesNow(): Codes {
     logTimeMs: 5,
     copied: true,
     through: 6,
-    buried: true,
+    hasTombstones: true,
     cursor: key,
   };
   return {
@@ -322,14 +322,14 @@ export function codesNow(): Codes {
     ...named('shard command pin:', pinSteps, (each) => codec.encodePinCommand(each, timeMs)),
     ...named('result', results, encodeResult),
     ...named('result refused:', Object.fromEntries(Object.keys(refusals).map((r) => [r, r])), (r) =>
-      encodeResult({ kind: 'refused', refusal: r as Refusal }),
+      encodeResult({ kind: 'refused', refusal: r as RejectionReason }),
     ),
     ...named('slot state', states, encodeSlotState),
     ...named(
       'slot state',
       {
-        'with a migration': { ...firstSlotState, migration },
-        'with a pin': { ...firstSlotState, pins: [slotPin], lastPin: pin },
+        'with a migration': { ...bootstrapSlotState, migration },
+        'with a pin': { ...bootstrapSlotState, pins: [slotPin], lastPin: pin },
       },
       encodeSlotState,
     ),

@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import { createServer } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import { Forwarder, type Blocking } from '../../src/router/forwarder.js';
+import { Forwarder, type BlockingControl } from '../../src/router/forwarder.js';
 import { waitUntil } from '../api/client-port.js';
 import { ManualClock } from '../support/manual-clock.js';
 
@@ -21,7 +21,7 @@ describe('forwarded blocking commands', function () {
     const address = `127.0.0.1:${(server.address() as AddressInfo).port}`;
     const forwarder = new Forwarder(new ManualClock());
     let answered = 0;
-    const forward = (body: string, blocking?: Blocking): void => {
+    const forward = (body: string, blocking?: BlockingControl): void => {
       const call = { deadlineMs: 60_000, forwarded: false, ended: false, mayHaveApplied: false };
       const request = { address, path: '/test', request: Buffer.from(body), call, blocking };
       forwarder.forward(request, () => answered++);
@@ -29,7 +29,7 @@ describe('forwarded blocking commands', function () {
     try {
       const endings = Array.from({ length: 1030 }, () => new AbortController());
       for (const [n, { signal }] of endings.entries())
-        forward('wait', { signal, endRequest: () => Buffer.from(`end ${n}`) });
+        forward('wait', { signal, encodeUnblockRequest: () => Buffer.from(`end ${n}`) });
       await waitUntil('all waits', () => bodies.length === endings.length);
       forward('put');
       endings[7]?.abort();

@@ -4,16 +4,16 @@ import { expect } from 'chai';
 import { protoFiles, protoFolder } from '../../proto/definitions.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import {
-  callRights,
-  checkOperation,
-  checkTransaction,
-  type CallRight,
+  rpcPermissions,
+  authorizeOperation,
+  authorizeTransaction,
+  type RpcPermission,
 } from '../../src/router/rpc-permissions.js';
 import type { OperationBody } from '../../src/wire/operations.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 
 /** Every call with the right that it needs. A new call needs a line here. */
-const expected: Readonly<Record<string, CallRight>> = {
+const expected: Readonly<Record<string, RpcPermission>> = {
   'KV/Get': 'keys',
   'KV/Put': 'keys',
   'KV/Delete': 'keys',
@@ -65,7 +65,7 @@ describe('the rights that calls need', () => {
     expect(calls).to.include('KV/Pipeline').and.include('Topology/Watch');
     expect(Object.keys(expected)).to.include.members(calls);
     const stated = Object.entries(expected).map(([name, right]) => [`/quorate.v1.${name}`, right]);
-    expect(Object.fromEntries(callRights)).to.deep.equal(Object.fromEntries(stated));
+    expect(Object.fromEntries(rpcPermissions)).to.deep.equal(Object.fromEntries(stated));
   });
 
   it('include reading where a reply tells of the key', () => {
@@ -84,7 +84,7 @@ describe('the rights that calls need', () => {
     for (const [body, users] of bodies) {
       const allowed = ['reader', 'writer'].filter((user) => {
         try {
-          checkOperation(may(user), body);
+          authorizeOperation(may(user), body);
           return true;
         } catch {
           return false;
@@ -94,10 +94,10 @@ describe('the rights that calls need', () => {
     }
     const compare = [{ key, exists: true }];
     const put = { put: { key, value } };
-    checkTransaction(may('writer'), { then: [put], else: [put] });
+    authorizeTransaction(may('writer'), { then: [put], else: [put] });
     for (const request of [{ compare }, { then: [{ get: { key } }] }, { else: [{ get: { key } }] }])
       expect(() => {
-        checkTransaction(may('writer'), request);
+        authorizeTransaction(may('writer'), request);
       }).to.throw("may not read 'key'");
   });
 });

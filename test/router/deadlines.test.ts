@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { Deadlines, type Expiring } from '../../src/router/deadlines.js';
+import { Deadlines, type DeadlineWaiter } from '../../src/router/deadlines.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 describe('the watch of deadlines', () => {
@@ -13,13 +13,13 @@ describe('the watch of deadlines', () => {
           new Set<number>(),
           [] as number[],
         ];
-        const waits: Expiring[] = [];
+        const waits: DeadlineWaiter[] = [];
         for (const [n, enters] of steps) {
           const wait = (waits[n] ??= {
             deadlineMs: clock.monotonicMs() + n,
             expire: () => expired.push(n),
           });
-          deadlines[enters ? 'enter' : 'leave'](wait);
+          deadlines[enters ? 'add' : 'remove'](wait);
           model[enters ? 'add' : 'delete'](n);
         }
         clock.jump(100);

@@ -26,23 +26,23 @@ function readAtAnotherNode(clock: ManualClock, call: CallContext) {
   const dispatch: Dispatch = new Dispatch({
     clock,
     forwarder: { forward: (request) => sent.push(request) },
-    routeOf: () => ({
+    findRoute: () => ({
       kind: 'remote',
-      shard: { bestNode: 2, learn: () => undefined, avoid: () => undefined },
+      shard: { bestNode: 2, learnLeader: () => undefined, avoid: () => undefined },
     }),
-    slotOf,
-    startOf: () => dispatch.destinationOf(key),
-    addressOf: (node) => `node-${node}:7400`,
+    findSlot: slotOf,
+    findScanStart: () => dispatch.findDestination(key),
+    findAddress: (node) => `node-${node}:7400`,
     clusterId: 'test',
     mapVersion: () => 1,
-    ownerOf: () => undefined,
+    findOwner: () => undefined,
     onOwner: () => undefined,
     onMapVersion: () => undefined,
-    diskFull: () => false,
+    isDiskFull: () => false,
   });
   const level = { kind: 'linearizable' } as const;
   const request = {
-    destination: dispatch.destinationOf(key),
+    destination: dispatch.findDestination(key),
     keys: [key],
     level,
     call,

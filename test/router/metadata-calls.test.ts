@@ -17,7 +17,7 @@ function changeAtNodeOne() {
       leaderNode: nodeId(2),
       run: () => Promise.reject(new Error('not the leader')),
     },
-    addressesOf: (node) => [`node-${node}:7400`],
+    listAddresses: (node) => [`node-${node}:7400`],
     view,
     link: {
       changeCluster: () => Promise.resolve({ version: 7, changed: true, issued: '{}' }),
@@ -25,7 +25,7 @@ function changeAtNodeOne() {
     clock,
   });
   const state = { answered: false };
-  const reply = calls.changeText(JSON.stringify({ kind: 'drain', node: 3 }), false);
+  const reply = calls.submitJsonCommand(JSON.stringify({ kind: 'drain', node: 3 }), false);
   void reply.then(() => {
     state.answered = true;
   });

@@ -4,14 +4,14 @@ import { defaultLimits } from '../../src/config/limits.js';
 import type { KeyValue, Write } from '../../src/shard/apply/command.js';
 import { encodeWrites } from '../../src/shard/apply/command-codec.js';
 import {
-  bodyIn,
-  resultMessage,
-  sessionOf,
-  transactionOf,
-  writeOf,
+  requireOperationBody,
+  toResultMessage,
+  parseSession,
+  parseTransaction,
+  parseWrite,
 } from '../../src/router/convert.js';
-import { onwardWrites } from '../../src/router/forwarded-request.js';
-import { outcomeOfResult, type WriteOutcome } from '../../src/router/outcomes.js';
+import { buildForwardedWrites } from '../../src/router/forwarded-request.js';
+import { toWriteOutcome, type WriteOutcome } from '../../src/router/outcomes.js';
 import { isWrite } from '../../src/wire/operations.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { anyResult, anyWrite } from '../shard/arbitraries.js';
@@ -48,14 +48,14 @@ function isAskable(operation: Inner): boolean {
 function readThere(path: string, bytes: Uint8Array): Write[] {
   if (path === rpc.txn.path) {
     const request = rpc.txn.request.decode(bytes);
-    const operation = transactionOf(request, defaultLimits);
-    return [{ operation, session: sessionOf(request.session) }];
+    const operation = parseTransaction(request, defaultLimits);
+    return [{ operation, session: parseSession(request.session) }];
   }
   expect(path).to.equal(rpc.batch.path);
   return (rpc.batch.request.decode(bytes).operations ?? []).map((message) => {
-    const body = bodyIn(message);
+    const body = requireOperationBody(message);
     if (!isWrite(body)) throw new Error(`${body.kind} is no write`);
-    return writeOf(body, defaultLimits);
+    return parseWrite(body, defaultLimits);
   });
 }
 
@@ -75,7 +75,7 @@ describe('a forwarded write', () => {
   it('R50: has the same bytes in the log as a direct one, so that a retry is recognised', () => {
     fc.assert(
       fc.property(sendable, (write) => {
-        const { path, request } = onwardWrites([write], terms);
+        const { path, encodeRequest: request } = buildForwardedWrites([write], terms);
         expect(logged(readThere(path, request()))).to.equal(logged([write]));
       }),
     );
@@ -85,29 +85,32 @@ describe('a forwarded write', () => {
     fc.assert(
       fc.property(anyResult, (brought) => {
         if (brought.kind === 'refused') return;
-        const result = outcomeOfResult(brought, undefined);
+        const result = toWriteOutcome(brought, undefined);
         const reply =
           result.kind === 'transaction'
             ? rpc.txn.reply.encode({
                 ...result,
-                results: result.results.map((each) => resultMessage(each, undefined)),
+                results: result.results.map((each) => toResultMessage(each, undefined)),
               })
-            : rpc.batch.reply.encode({ results: [resultMessage(result, undefined)] });
+            : rpc.batch.reply.encode({ results: [toResultMessage(result, undefined)] });
         if (result.kind === 'get' || result.kind === 'failed') return;
-        const onward = onwardWrites(
+        const onward = buildForwardedWrites(
           [{ operation: examples[result.kind], session: undefined }],
           terms,
         );
-        const [found] = onward.result(reply).results;
+        const [found] = onward.decodeReply(reply).results;
         expect(plain(found)).to.deep.equal(plain(result));
       }),
     );
   });
 
   it('fails if the reply has no result, or one of another kind', () => {
-    const onward = onwardWrites([{ operation: examples.increment, session: undefined }], terms);
+    const onward = buildForwardedWrites(
+      [{ operation: examples.increment, session: undefined }],
+      terms,
+    );
     for (const results of [[], [{ get: { found: false } }]]) {
-      const [found] = onward.result(rpc.batch.reply.encode({ results })).results;
+      const [found] = onward.decodeReply(rpc.batch.reply.encode({ results })).results;
       expect(found?.kind === 'failed' && found.error.outcome).to.equal('unknown');
     }
   });

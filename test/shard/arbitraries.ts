@@ -1,6 +1,6 @@
 /** Random commands and results, for round trips and damage. */
 import fc from 'fast-check';
-import type { Due } from '../../src/shard/apply/command-codec.js';
+import type { DueRecord } from '../../src/shard/apply/command-codec.js';
 import type {
   Compare,
   Condition,
@@ -80,7 +80,7 @@ export const anyWrite: fc.Arbitrary<Write> = fc.record({
   session: fc.option(session, { nil: undefined }),
 });
 
-export const anyDue: fc.Arbitrary<Due> = fc.record({
+export const anyDue: fc.Arbitrary<DueRecord> = fc.record({
   slot: fc.nat(16383),
   dueMs: count,
   kind: fc.constantFrom('key' as const, 'session' as const),

@@ -163,11 +163,11 @@ describe('the positions that a shard returns for session tokens', () => {
   it('D24: have the state of the slot after a write, even if that changed nothing', async () => {
     const served = ServedShard.leading();
     const first = await served.written(write(put('k', '1')), write(put('{k}2', '2')));
-    expect(first.positionsOf(bytes('k'))[0]).to.include({ slot: slotOfK, epoch: 1, revision: 2 });
+    expect(first.getPositions(bytes('k'))[0]).to.include({ slot: slotOfK, epoch: 1, revision: 2 });
     const nothing = await served.written(write(put('k', '3', { condition: ifAbsent })));
-    expect(nothing.positionsOf(bytes('k'))[0]).to.include({ revision: 2 });
+    expect(nothing.getPositions(bytes('k'))[0]).to.include({ revision: 2 });
     const gone = await served.written(write(remove('{k}nothing')));
-    expect(gone.positionsOf(bytes('k'))[0]).to.include({ revision: 2 });
+    expect(gone.getPositions(bytes('k'))[0]).to.include({ revision: 2 });
   });
 
   it('D24: are not below a write that is answered from its session record', async () => {
@@ -175,7 +175,7 @@ describe('the positions that a shard returns for session tokens', () => {
     const once = session(1, 1, { notAfterMs: 0 });
     await served.written(write(put('k', '1'), once));
     const again = await served.written(write(put('k', '1'), once));
-    expect(again.positionsOf(bytes('k'))[0]?.revision).to.be.at.least(1);
+    expect(again.getPositions(bytes('k'))[0]?.revision).to.be.at.least(1);
   });
 
   it('D24: name the slot of each key that was read, and each written slot of a page', async () => {
@@ -237,7 +237,7 @@ describe('the positions that a shard returns for session tokens', () => {
     expect(call.result.values[0]?.revision, 'seen').to.equal(2);
     expect(call.result.positionsAt(0)[0]?.revision).to.equal(2);
     expect(page.result.positions[0]?.revision).to.equal(2);
-    machine.written();
+    machine.onWritten();
   });
 
   it('D24: keep an expired key hidden on a replica whose log time lags', async () => {

@@ -6,17 +6,17 @@ import {
   decodeCommand,
   encodeExpire,
   encodeHash,
-  isHash,
+  isHashCommand,
   encodeTime,
   encodeWrites,
   UnknownCommand,
 } from '../../src/shard/apply/command-codec.js';
 import { decodeResult, encodeResult } from '../../src/shard/apply/result-codec.js';
-import { decodeCursor, encodeCursor, startOf } from '../../src/shard/scan-cursor.js';
+import { decodeCursor, encodeCursor, findScanStart } from '../../src/shard/scan-cursor.js';
 import {
   decodeSlotState,
   encodeSlotState,
-  firstSlotState,
+  bootstrapSlotState,
   SlotOwnership,
 } from '../../src/shard/migration/slot-state.js';
 import {
@@ -24,7 +24,7 @@ import {
   decodeValue,
   encodeSessionRecord,
   encodeValue,
-  valueHeadBytes,
+  valueHeaderBytes,
 } from '../../src/shard/apply/value-codec.js';
 import { anyCount, anyDamage, anyDue, anyResult, anyWrite, damaged } from './arbitraries.js';
 import { bytes, ifRevision, put, session, write } from './command-texts.js';
@@ -64,7 +64,7 @@ describe('codecs of the shard', () => {
     );
     expect(decodeCommand(encodeTime(77))).to.deep.equal({ kind: 'time', logTimeMs: 77 });
     expect(decodeCommand(encodeHash(78))).to.deep.equal({ kind: 'hash', logTimeMs: 78 });
-    expect([encodeHash(78), encodeTime(78)].map(isHash)).to.deep.equal([true, false]);
+    expect([encodeHash(78), encodeTime(78)].map(isHashCommand)).to.deep.equal([true, false]);
   });
 
   it('D21: separate the bytes of an operation from those of its session', () => {
@@ -95,7 +95,7 @@ describe('codecs of the shard', () => {
     fc.assert(
       fc.property(value, (each) => {
         expect(decodeValue(encodeValue(each))).to.deep.equal(each);
-        expect(encodeValue(each).byteLength).to.equal(valueHeadBytes + each.bytes.byteLength);
+        expect(encodeValue(each).byteLength).to.equal(valueHeaderBytes + each.bytes.byteLength);
       }),
     );
     const entry = fc.record({
@@ -117,7 +117,7 @@ describe('codecs of the shard', () => {
       }),
     );
     for (const ownership of Object.values(SlotOwnership)) {
-      const counts = { keys: 2 ** 33, bytes: 2 ** 34, sum: 2 ** 47 + 1, ended: 2 ** 20 };
+      const counts = { keys: 2 ** 33, bytes: 2 ** 34, checksum: 2 ** 47 + 1, lastEndedMigration: 2 ** 20 };
       const state = { epoch: 3, instance: 2 ** 40, change: 2 ** 50, expiring: true, ...counts };
       const migration = {
         id: 2 ** 21,
@@ -126,7 +126,7 @@ describe('codecs of the shard', () => {
         logTimeMs: 2 ** 41,
         copied: true,
         through: 2 ** 36,
-        buried: true,
+        hasTombstones: true,
         cursor: Buffer.from('k'),
       };
       for (const each of [undefined, migration]) {
@@ -145,7 +145,7 @@ describe('codecs of the shard', () => {
       fc.array(anyWrite, { maxLength: 3 }).map((each) => encodeWrites(each, 9)),
       fc.array(anyDue, { maxLength: 3 }).map((each) => encodeExpire(each, 9)),
       anyResult.map(encodeResult),
-      fc.constant(encodeSlotState({ ...firstSlotState, change: 5 })),
+      fc.constant(encodeSlotState({ ...bootstrapSlotState, change: 5 })),
     );
     fc.assert(
       fc.property(encoded, anyDamage, (whole, damage) => {
@@ -178,7 +178,7 @@ describe('codecs of the shard', () => {
         encodeSessionRecord({ change: 0, floor: 0, lastNotAfterMs: 1, entries: [] }),
         decodeSessionRecord,
       ],
-      [encodeSlotState({ ...firstSlotState, change: 5 }), decodeSlotState],
+      [encodeSlotState({ ...bootstrapSlotState, change: 5 }), decodeSlotState],
     ];
     for (const [whole, decode] of wholes) {
       expect(() => decode(whole)).to.not.throw();
@@ -250,7 +250,7 @@ describe('codecs of the shard', () => {
     const record = encodeSessionRecord({ change: 0, floor: 0, lastNotAfterMs: 0, entries: [] });
     record[0] = 7;
     expect(() => decodeSessionRecord(record)).to.throw(RangeError, 'session record of version 7');
-    const state = encodeSlotState({ ...firstSlotState, change: 0 });
+    const state = encodeSlotState({ ...bootstrapSlotState, change: 0 });
     state[0] = 9;
     expect(() => decodeSlotState(state)).to.throw(RangeError, 'slot state of version 9');
     state[0] = 3;
@@ -308,17 +308,20 @@ describe('scan cursor', () => {
     const other = slotOf(bytes('b'));
     const nothing = { cursor: undefined, afterKey: undefined };
     const cursor = encodeCursor({ slot: other, from: bytes('') });
-    expect(() => startOf({ ...nothing, slot: asked, cursor }))
+    expect(() => findScanStart({ ...nothing, slot: asked, cursor }))
       .to.throw(KvError, 'slot')
       .that.includes({ code: 'KV_INVALID' });
-    expect(() => startOf({ ...nothing, slot: asked, afterKey: bytes('b') }))
+    expect(() => findScanStart({ ...nothing, slot: asked, afterKey: bytes('b') }))
       .to.throw(KvError, 'slot')
       .that.includes({ code: 'KV_INVALID' });
-    expect(startOf({ ...nothing, slot: other, cursor })).to.deep.equal({
+    expect(findScanStart({ ...nothing, slot: other, cursor })).to.deep.equal({
       slot: other,
       from: bytes(''),
     });
-    expect(startOf({ ...nothing, slot: undefined, cursor }).slot).to.equal(other);
-    expect(startOf({ ...nothing, slot: undefined })).to.deep.equal({ slot: 0, from: bytes('') });
+    expect(findScanStart({ ...nothing, slot: undefined, cursor }).slot).to.equal(other);
+    expect(findScanStart({ ...nothing, slot: undefined })).to.deep.equal({
+      slot: 0,
+      from: bytes(''),
+    });
   });
 });

@@ -1,12 +1,16 @@
 import { expect } from 'chai';
 import { KeyKind } from '../../storage/index.js';
-import { addSum, recordSum, subtractSum } from '../../src/shard/apply/content-checksum.js';
+import {
+  addChecksum,
+  computeRecordChecksum,
+  subtractChecksum,
+} from '../../src/shard/apply/content-checksum.js';
 import { bytes } from './command-texts.js';
 
 const { value, session } = KeyKind;
 const of = (kind: number, key: string, stored: string): number =>
-  recordSum(kind, bytes(key), bytes(stored));
-const sumOf = (...records: readonly number[]): number => records.reduce(addSum, 0);
+  computeRecordChecksum(kind, bytes(key), bytes(stored));
+const sumOf = (...records: readonly number[]): number => records.reduce(addChecksum, 0);
 
 describe('the content sum of a slot', () => {
   it('changes with the key, value or kind of a record', () => {
@@ -31,6 +35,6 @@ describe('the content sum of a slot', () => {
     const all = sumOf(...records);
     expect(sumOf(...[...records].reverse())).to.equal(all);
     expect(Number.isSafeInteger(all) && all >= 0 && all < 2 ** 48).to.equal(true);
-    expect(records.reduce(subtractSum, all)).to.equal(0);
+    expect(records.reduce(subtractChecksum, all)).to.equal(0);
   });
 });

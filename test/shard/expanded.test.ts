@@ -1,9 +1,9 @@
 /** Collections with a record for each element: their indexes, their end, and their way to another shard. */
 import { expect } from 'chai';
 import { stateMachineKey, MemoryEngine } from '../../storage/index.js';
-import { encodeExpire, type Due } from '../../src/shard/apply/command-codec.js';
+import { encodeExpire, type DueRecord } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { GarbageElements } from '../../src/shard/garbage-collector.js';
+import { GarbageCollector } from '../../src/shard/garbage-collector.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, remove, write } from './command-texts.js';
 import {
@@ -101,8 +101,8 @@ describe('collections with a record for each element', () => {
     const place = { slot, instance: two.stateAt(two.source).instance };
     const due = (await two.source.dueOf(slot)).find(({ kind }) => kind === 'garbage');
     if (due === undefined) throw new Error('no garbage');
-    const remains = (): Promise<readonly Due[]> =>
-      new GarbageElements(two.source).remainsOf(due, place, { count: 100, bytes: 1 << 20 });
+    const remains = (): Promise<readonly DueRecord[]> =>
+      new GarbageCollector(two.source).listRemovable(due, place, { count: 100, bytes: 1 << 20 });
     expect(await remains()).to.have.length(members.length + 1);
     await two.migrate();
     // Who still holds the note would otherwise say that it is all that there is, and the slot may come back.
@@ -127,7 +127,7 @@ describe('collections with a record for each element', () => {
     await two.copyAll();
     const wanted = await contentOf(two.source, slot);
     await two.seal();
-    expect((await two.handover()).differing).to.deep.equal([]);
+    expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
     await two.activate();
     await two.say(two.source, 'collect');
     const moved = await checked(two.target);

@@ -1,23 +1,23 @@
 /** Collections with a record for each element, made and changed by runs as a leader would plan them. */
 import type { Slot } from '../../src/slots/slot.js';
-import { encodeRunsCommand, type Due } from '../../src/shard/apply/command-codec.js';
-import type { RunResult } from '../../src/shard/apply/command.js';
+import { encodeCommitsCommand, type DueRecord } from '../../src/shard/apply/command-codec.js';
+import type { CommitResult } from '../../src/shard/apply/command.js';
 import {
-  encodeRun,
-  type Effect,
-  type ElementEffect,
-  type Run,
+  encodeCommit,
+  type Mutation,
+  type ElementMutation,
+  type OptimisticCommit,
 } from '../../src/shard/apply/optimistic-commit.js';
-import { GarbageElements } from '../../src/shard/garbage-collector.js';
+import { GarbageCollector } from '../../src/shard/garbage-collector.js';
 import type { CollectionType } from '../../src/shard/values/collection-type.js';
-import { birthBytes } from '../../src/shard/values/element-codec.js';
+import { collectionIdBytes } from '../../src/shard/values/element-codec.js';
 import { bytes } from './command-texts.js';
 import type { Replica } from './replica.js';
 
 /** Names the life of a collection. */
 export function birth(number: number): Buffer {
-  const name = Buffer.alloc(birthBytes);
-  name.writeUInt32BE(number, birthBytes - 4);
+  const name = Buffer.alloc(collectionIdBytes);
+  name.writeUInt32BE(number, collectionIdBytes - 4);
   return name;
 }
 
@@ -26,7 +26,7 @@ export function putElement(
   of: Uint8Array,
   type: CollectionType,
   [name, content]: readonly [string, string],
-): ElementEffect {
+): ElementMutation {
   const score = Buffer.alloc(8);
   score.writeDoubleBE(type === 'zset' ? Number(content) : 0);
   return {
@@ -37,7 +37,7 @@ export function putElement(
   };
 }
 
-export function takeElement(of: Uint8Array, name: string): ElementEffect {
+export function takeElement(of: Uint8Array, name: string): ElementMutation {
   return { kind: 'take', key: elementKey(of, name) };
 }
 
@@ -50,7 +50,7 @@ export function storeExpanded(
   key: string,
   type: CollectionType,
   { of, expiresAtMs = 0 }: { readonly of: Uint8Array; readonly expiresAtMs?: number },
-): Effect {
+): Mutation {
   const value = Buffer.concat([of, Buffer.alloc(type === 'list' ? 24 : 16)]);
   return { kind: 'store', key: bytes(key), type, isExpanded: true, value, expiresAtMs };
 }
@@ -59,24 +59,24 @@ export function storeExpanded(
 export async function runOn(
   replica: Replica,
   keys: readonly string[],
-  effects: readonly Effect[],
-): Promise<Run> {
+  effects: readonly Mutation[],
+): Promise<OptimisticCommit> {
   const read = keys.map(async (key) => ({
     key: bytes(key),
     revision: (await replica.get(key))?.revision ?? 0,
   }));
-  return { read: await Promise.all(read), effects };
+  return { readSet: await Promise.all(read), writeSet: effects };
 }
 
 export async function perform(
   replica: Replica,
   keys: readonly string[],
-  effects: readonly Effect[],
+  effects: readonly Mutation[],
   logTimeMs = 1000,
-): Promise<RunResult | undefined> {
-  const run = encodeRun(await runOn(replica, keys, effects));
-  const [result] = await replica.apply([encodeRunsCommand([run], logTimeMs)]);
-  return result?.runs?.[0];
+): Promise<CommitResult | undefined> {
+  const run = encodeCommit(await runOn(replica, keys, effects));
+  const [result] = await replica.apply([encodeCommitsCommand([run], logTimeMs)]);
+  return result?.commitResults?.[0];
 }
 
 /** Makes a collection of these elements under a key. */
@@ -92,7 +92,7 @@ export function create(
     readonly of: Uint8Array;
     readonly elements: readonly (readonly [string, string])[];
   },
-): Promise<RunResult | undefined> {
+): Promise<CommitResult | undefined> {
   const puts = elements.map((each) => putElement(of, type, each));
   return perform(replica, [key], [...puts, storeExpanded(key, type, { of })]);
 }
@@ -102,14 +102,14 @@ export async function sweptFrom(
   replica: Replica,
   slot: Slot,
   count: number,
-): Promise<readonly Due[]> {
+): Promise<readonly DueRecord[]> {
   const { engine, prefix, machine } = replica;
   const place = { slot, instance: machine.slotState(slot).instance };
-  const due: Due[] = [];
-  const garbage = new GarbageElements({ engine, prefix });
+  const due: DueRecord[] = [];
+  const garbage = new GarbageCollector({ engine, prefix });
   for (const each of await replica.dueOf(slot)) {
     if (each.kind !== 'garbage') due.push(each);
-    else due.push(...(await garbage.remainsOf(each, place, { count, bytes: 1 << 20 })));
+    else due.push(...(await garbage.listRemovable(each, place, { count, bytes: 1 << 20 })));
   }
   return due;
 }

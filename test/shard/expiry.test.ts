@@ -142,7 +142,11 @@ describe('expiry by the leader of a shard', () => {
     const opened: Uint8Array[] = [];
     const { machine } = served.replica;
     const open = (command: Uint8Array): void => void opened.push(command);
-    machine.onLeadership({ leading: true, readClocks: served.group.readClocks, open });
+    machine.onLeadership({
+      leading: true,
+      readClocks: served.group.readClocks,
+      proposeFirstCommand: open,
+    });
     expect(opened).to.have.length(1);
     // The group applies it before any read of this office.
     await served.replica.apply(opened);
@@ -256,7 +260,7 @@ describe('expiry by the leader of a shard', () => {
     await machine.apply([entryOf(command, 99)], batch);
     await served.pass(100);
     await engine.write(batch, { sync: false });
-    machine.written();
+    machine.onWritten();
     for (let n = 0; n < 4; n++) await served.pass(100);
     expect(machine.keys, '{s}b alone').to.equal(1);
   });

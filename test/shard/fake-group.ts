@@ -6,7 +6,7 @@ import { groupId, noReplica, nodeId, replicaId, type RaftStatus } from '../../ra
 import { findClockRange, type ClockRange } from '../../src/group/clock-range.js';
 import type {
   Group,
-  GroupFigures,
+  GroupStats,
   HashAt,
   ProposeOutcome,
   ReadOutcome,
@@ -61,7 +61,7 @@ export class FakeGroup implements Group<CommandResult> {
     return this.state.index;
   }
 
-  rouse(): void {
+  wakeUp(): void {
     // This group never falls quiet.
   }
 
@@ -103,7 +103,7 @@ export class FakeGroup implements Group<CommandResult> {
     this.noticed();
   }
 
-  atEndOfTurn(run: () => void): void {
+  atEndOfTick(run: () => void): void {
     if (this.lastOfTurn.push(run) === 1)
       queueMicrotask(() => {
         this.endTurn();
@@ -156,14 +156,18 @@ export class FakeGroup implements Group<CommandResult> {
     const index = this.appliedIndex;
     const holds = (): boolean => this.leaseValid;
     for (const done of reads)
-      done(reason === undefined ? { kind: 'ready', index, holds } : { kind: 'notReady', reason });
+      done(
+        reason === undefined
+          ? { kind: 'ready', index, isLeaseValid: holds }
+          : { kind: 'notReady', reason },
+      );
   }
 
   get membership(): never {
     throw new Error('not of this group');
   }
 
-  hold(): undefined {
+  openWriteBarrier(): undefined {
     return undefined;
   }
 
@@ -179,7 +183,7 @@ export class FakeGroup implements Group<CommandResult> {
     throw new Error(`the status of group ${this.id} is of no interest to ${noReplica}`);
   }
 
-  figures(): GroupFigures {
+  getStats(): GroupStats {
     return {};
   }
 

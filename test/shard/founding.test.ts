@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
 import { MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { slot, slotOf } from '../../src/slots/slot.js';
-import { encodeFound, encodeWrites } from '../../src/shard/apply/command-codec.js';
+import { encodeBootstrap, encodeWrites } from '../../src/shard/apply/command-codec.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, put, write } from './command-texts.js';
@@ -30,7 +30,7 @@ async function apply(
   const entries = commands.map((data, n) => entryOf(data, n + 1));
   const { results } = await machine.apply(entries, batch);
   await engine.write(batch, { sync: false });
-  machine.written();
+  machine.onWritten();
   return results.flatMap((result) =>
     result.results.map((each) => (each.kind === 'refused' ? each.refusal : each.kind)),
   );
@@ -51,7 +51,7 @@ describe('the founding of a shard', () => {
   it('gives the shard its slots at epoch 1, effective within the same batch', async () => {
     const engine = new MemoryEngine();
     const machine = await machineOn(engine);
-    const results = await apply(machine, engine, [encodeFound(withoutA, 1000), putA, putB]);
+    const results = await apply(machine, engine, [encodeBootstrap(withoutA, 1000), putA, putB]);
     expect(results).to.deep.equal(['wrongShard', 'put']);
     expect(machine.ownedSlots).to.equal(16_383);
     expect(machine.slotState(slotOf(bytes('b')))).to.include({
@@ -64,8 +64,8 @@ describe('the founding of a shard', () => {
   it('D30: takes effect once, also over restarts', async () => {
     const engine = new MemoryEngine();
     const machine = await machineOn(engine);
-    await apply(machine, engine, [encodeFound(withoutA, 1000)]);
-    await apply(machine, engine, [encodeFound(everything, 1000)]);
+    await apply(machine, engine, [encodeBootstrap(withoutA, 1000)]);
+    await apply(machine, engine, [encodeBootstrap(everything, 1000)]);
     const again = await machineOn(engine);
     for (const each of [machine, again]) {
       expect(each.isInitialized).to.equal(true);
@@ -77,7 +77,7 @@ describe('the founding of a shard', () => {
   it('may leave a shard without slots, to be filled by migrations', async () => {
     const engine = new MemoryEngine();
     const machine = await machineOn(engine);
-    await apply(machine, engine, [encodeFound([], 1000)]);
+    await apply(machine, engine, [encodeBootstrap([], 1000)]);
     const again = await machineOn(engine);
     expect(again.isInitialized).to.equal(true);
     expect(again.ownedSlots).to.equal(0);

@@ -62,7 +62,7 @@ async function act(keyspace: Keyspace, steps: readonly Step[]): Promise<void> {
     if (keyspace.get(key) instanceof Buffer) keyspace.delete(key);
     if (each.kind === 'add')
       for (const member of numbers(each.from, each.count))
-        await keyspace.open(key, 'set').add(member);
+        await keyspace.getOrCreate(key, 'set').add(member);
     else if (each.kind === 'take')
       for (const member of numbers(each.from, each.count))
         await keyspace.find(key, 'set')?.delete(member);
@@ -106,13 +106,13 @@ class Model {
 }
 
 function perform<T>(served: ServedShard, work: (keyspace: Keyspace) => Promise<T>): Promise<T> {
-  return served.shard.perform({ keys: names.map(bytes), act: work }, new Call<T>());
+  return served.shard.execute({ keys: names.map(bytes), execute: work }, new Call<T>());
 }
 
 const membersIn = (served: ServedShard): Promise<unknown> =>
-  served.shard.look({
+  served.shard.executeReadOnly({
     keys: names.map(bytes),
-    act: async (keyspace) => {
+    execute: async (keyspace) => {
       const found = new Map<string, unknown>();
       for (const key of names) {
         const value = keyspace.get(bytes(key));
@@ -168,9 +168,9 @@ describe('large collections', () => {
           for (let round = 0; round < 20; round++) await served.pass(200);
           model.pass();
           expect(await count(served, KeyKind.garbage)).to.equal(0);
-          const elements = await served.shard.look({
+          const elements = await served.shard.executeReadOnly({
             keys: names.map(bytes),
-            act: (keyspace) => {
+            execute: (keyspace) => {
               const sets = names.map((key) => keyspace.find(bytes(key), 'set'));
               return Promise.resolve(
                 sets.reduce((sum, set) => sum + (set?.stored === undefined ? 0 : set.size), 0),

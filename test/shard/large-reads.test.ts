@@ -4,7 +4,7 @@ import { MiB } from '../../src/bytes.js';
 import { MemoryEngine } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { ReadResult } from '../../src/shard/shard.js';
-import { changesPart } from '../../src/shard/slot-export.js';
+import { readChangesPart } from '../../src/shard/slot-export.js';
 import { bytes, put, text, write } from './command-texts.js';
 import { Replica } from './replica.js';
 import { Call, linearizable, ServedShard } from './served-shard.js';
@@ -66,7 +66,7 @@ describe('a read of many large values', () => {
     served.shard.read(keys.map(bytes), linearizable, call, call.done);
     await served.settle();
     expect(engine.bytes).to.be.within(2 * MiB, 4 * MiB);
-    const { values, refused } = call.result;
+    const { values, keyErrors: refused } = call.result;
     const found = values.filter((kv) => kv !== undefined).length;
     expect(found).to.be.within(8, 16);
     expect([...refused.keys()]).to.deep.equal(keys.map((_, n) => n).slice(found));
@@ -136,7 +136,7 @@ describe('the changes of a migration', () => {
     for (const key of keys) await two.source.one(write(put(key, largeValue)));
     engine.looks = [];
     const { instance } = two.source.machine.slotState(slot);
-    const part = await changesPart(
+    const part = await readChangesPart(
       { engine, prefix: two.source.prefix, slot, instance },
       { migration: two.id, after: 0 },
       { bytesMax: valueBytes, lengthMax: 1000 },

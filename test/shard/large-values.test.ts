@@ -50,7 +50,7 @@ async function applied(
   const entry = entryOf(command, replica.index + 1);
   const { results } = await replica.machine.apply([entry], batch, engine.nextTurn);
   await engine.write(batch, { sync: false });
-  replica.machine.written();
+  replica.machine.onWritten();
   expect(Math.max(...engine.turns), 'bytes read in one turn').to.be.below(2 ** 20 + 2 * valueBytes);
   expect(engine.turns.length).to.be.within(7, 12);
   expect(replica.machine.keys).to.equal(0);
@@ -156,7 +156,7 @@ describe('old values that one command brings', () => {
           () => room,
         );
         await engine.write(batch, { sync: false });
-        replica.machine.written();
+        replica.machine.onWritten();
         // 8 MiB are 32 values; one turn reads 4 more.
         expect(engine.heldMax).to.be.within(1, 40);
         const told = results[0]?.results.flatMap((each): readonly WriteResult[] =>

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { firstSlotState, takeCounts } from '../../src/shard/migration/slot-state.js';
+import { bootstrapSlotState, tryUpdateCounters } from '../../src/shard/migration/slot-state.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { bytes, put, write } from './command-texts.js';
 import { Replica } from './replica.js';
@@ -21,10 +21,10 @@ describe('the counts of a slot', () => {
   });
 
   it('D23: are the only fields that change in place', () => {
-    const taken = Object.keys(firstSlotState).filter((field) => {
-      const [state, next] = [{ ...firstSlotState }, { ...firstSlotState, [field]: 7 }];
-      const isTaken = takeCounts(state, next);
-      expect(state, field).to.deep.equal(isTaken ? next : firstSlotState);
+    const taken = Object.keys(bootstrapSlotState).filter((field) => {
+      const [state, next] = [{ ...bootstrapSlotState }, { ...bootstrapSlotState, [field]: 7 }];
+      const isTaken = tryUpdateCounters(state, next);
+      expect(state, field).to.deep.equal(isTaken ? next : bootstrapSlotState);
       return isTaken;
     });
     expect(taken).to.deep.equal(['change', 'keys', 'bytes', 'sum']);

@@ -15,7 +15,7 @@ class Voter {
   offsetsMs: (number | undefined)[] = [0, 0, 0];
 
   lead(appliedMs = 0): void {
-    this.time.lead(appliedMs, () =>
+    this.time.startLeading(appliedMs, () =>
       findClockRange(
         this.offsetsMs.map((ms) => (ms === undefined ? ms : this.clock.wallMs() + ms)),
       ),

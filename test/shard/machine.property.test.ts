@@ -91,7 +91,7 @@ async function expectExactIndex(replica: Replica, model: Model): Promise<void> {
       const dues = due.filter((each) => `${slot}/${text(each.key)}` === name);
       expect(Math.min(...dues.map(({ dueMs }) => dueMs))).to.be.at.most(lastNotAfterMs + 1);
     }
-    const slots = [...replica.machine.due.dueBy(Number.MAX_SAFE_INTEGER)];
+    const slots = [...replica.machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)];
     const content = await contentOf(replica, slot);
     expectCounted(replica, slot, content);
     expectNoOrphans(content, slot);
@@ -134,7 +134,7 @@ async function expectRunLikeModel(
       const expected = applyToModel(model, played, seen);
       expect(plain(results[n]?.results), played.kind).to.deep.equal(expected);
       expect(results[n]?.logTimeMs).to.equal(model.logTimeMs);
-      if (played.kind === 'run') expect(results[n]?.runs).to.deep.equal([model.lastRun]);
+      if (played.kind === 'run') expect(results[n]?.commitResults).to.deep.equal([model.lastRun]);
     }
     await expectEqualState(replica, model);
   }

@@ -8,9 +8,9 @@ import {
 } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import {
-  bareTerms,
-  bytesOfParts,
-  noTerms,
+  toEmptyStepArgs,
+  countPartBytes,
+  emptyStepArgs,
   type ChunkPart,
 } from '../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
@@ -37,14 +37,14 @@ async function expectMoved(two: TwoShards, of: Slot): Promise<void> {
   await two.copyAll(256 * 1024);
   const wanted = await contentOf(two.source, of);
   await two.seal();
-  expect((await two.handover()).differing).to.deep.equal([]);
+  expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
   await two.activate();
   await two.say(two.source, 'collect');
   const { values, sessions, sum } = await contentOf(two.target, of);
   expect({ values, sessions, sum }).to.deep.equal({
     values: wanted.values,
     sessions: wanted.sessions,
-    sum: wanted.sum,
+    checksum: wanted.sum,
   });
   expect(two.stateAt(two.target, of).ownership).to.equal(SlotOwnership.owned);
 }
@@ -164,7 +164,7 @@ describe('a slot that migrates', () => {
     );
     for (const name of names) await two.source.one(write(put(name, 'y'.repeat(1000))));
     const first = await partOf(two, 1);
-    expect(bytesOfParts([first])).to.be.below(1200);
+    expect(countPartBytes([first])).to.be.below(1200);
     await expectMoved(two, slot);
   });
 
@@ -253,7 +253,7 @@ describe('the copy of a slot', () => {
     await two.freeze(1000);
     await two.seal();
     const activate = (change: number): Promise<unknown> =>
-      two.tell(two.target, 'activate', [{ ...noTerms, slot, epoch: 2, change }]);
+      two.tell(two.target, 'activate', [{ ...emptyStepArgs, slot, epoch: 2, change }]);
     await activate(2);
     expect(two.stateAt(two.target).ownership, 'of another change').to.equal(SlotOwnership.ready);
     await two.say(two.source, 'thaw');
@@ -372,11 +372,11 @@ describe('the copy of a slot', () => {
     const all = { id: 2, peer: 2 };
     await two.source.apply(
       [
-        { kind: 'collect', id: 1, peer: 2, slots: bareTerms([slot]) } as const,
+        { kind: 'collect', id: 1, peer: 2, slots: toEmptyStepArgs([slot]) } as const,
         {
           kind: 'importBegin',
           ...all,
-          slots: [{ ...noTerms, slot, epoch: 2, change: 1 }],
+          slots: [{ ...emptyStepArgs, slot, epoch: 2, change: 1 }],
         } as const,
         { kind: 'chunk', ...all, parts: [part] } as const,
       ].map((step) => encodeMigrationStep(step, 1000)),
@@ -397,7 +397,7 @@ describe('the copy of a slot', () => {
     expect(two.stateAt(two.target).migration?.through).to.equal(2);
     await two.freeze(2000);
     await two.seal();
-    expect((await two.handover()).differing).to.deep.equal([]);
+    expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.handedOver);
   });
 
@@ -405,7 +405,7 @@ describe('the copy of a slot', () => {
     const two = new TwoShards([slot]);
     await two.source.one(write(put('{s}a', 'v')));
     await two.migrate();
-    const begin = { ...noTerms, slot, epoch: 2, change: 1 };
+    const begin = { ...emptyStepArgs, slot, epoch: 2, change: 1 };
     const back = { kind: 'importBegin', id: 2, peer: 2, slots: [begin] } as const;
     await two.step(two.source, back);
     expect(two.stateAt(two.source)).to.include({
@@ -428,16 +428,16 @@ describe('the copy of a slot', () => {
       await two.copyAll();
       await two.seal();
       // A sweep has looked at it while it stood still.
-      for (const { machine } of [two.source, two.target]) machine.due.take(slot);
+      for (const { machine } of [two.source, two.target]) machine.dueTimes.remove(slot);
       const report = reportOf(slot, two.stateAt(two.target));
-      if (end === 'differs') await two.tell(two.source, 'handover', [{ ...report, sum: 1 }]);
+      if (end === 'differs') await two.tell(two.source, 'handover', [{ ...report, checksum: 1 }]);
       else if (end !== 'activate') await two.say(two.source, end);
       else {
         await two.handover();
         await two.activate();
       }
       const { machine } = end === 'activate' ? two.target : two.source;
-      expect([...machine.due.dueBy(1010)], end).to.deep.equal([slot]);
+      expect([...machine.dueTimes.listSlotsDueBy(1010)], end).to.deep.equal([slot]);
     }
   });
 

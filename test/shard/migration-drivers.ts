@@ -5,14 +5,14 @@
  * has ended the migration without a handover.
  */
 import type { Slot } from '../../src/slots/slot.js';
-import { changesPart, scanPart, type ChunkRoom } from '../../src/shard/slot-export.js';
+import { readChangesPart, readScanPart, type ChunkLimits } from '../../src/shard/slot-export.js';
 import {
-  noTerms,
+  emptyStepArgs,
   sourceSteps,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
-  type SlotTerms,
+  type SlotStepArgs,
 } from '../../src/shard/migration/migration-step.js';
 import {
   SlotOwnership,
@@ -45,9 +45,11 @@ export const isGiven = (plan: Plan, { source }: Ends): boolean =>
   source.ownership === SlotOwnership.handedOver && isIn(plan, source);
 /** Tells whether the source can no longer hand the slot over in this migration. */
 export const isOff = (plan: Plan, { source }: Ends): boolean =>
-  source.ended >= plan.id && !isGiven(plan, { source, target: source });
+  source.lastEndedMigration >= plan.id && !isGiven(plan, { source, target: source });
 const isTaken = (plan: Plan, { source, target }: Ends): boolean =>
-  isGiven(plan, { source, target }) && target.ended >= plan.id && target.epoch >= source.epoch;
+  isGiven(plan, { source, target }) &&
+  target.lastEndedMigration >= plan.id &&
+  target.epoch >= source.epoch;
 
 /** Tells whether the driver's duties allow a step. */
 export function mayBeSaid(kind: StepKind, plan: Plan, ends: Ends): boolean {
@@ -70,7 +72,7 @@ export function mayBeSaid(kind: StepKind, plan: Plan, ends: Ends): boolean {
 export function nextStep(plan: Plan, ends: Ends): StepKind | undefined {
   const { source, target } = ends;
   if (isTaken(plan, ends)) return 'collect';
-  if (isOff(plan, ends)) return target.ended >= plan.id ? undefined : 'endImport';
+  if (isOff(plan, ends)) return target.lastEndedMigration >= plan.id ? undefined : 'endImport';
   if (!isIn(plan, source)) return 'exportBegin';
   if (!isIn(plan, target)) return 'importBegin';
   const { migration } = target;
@@ -83,8 +85,8 @@ export function nextStep(plan: Plan, ends: Ends): StepKind | undefined {
   return isSealed ? 'handover' : 'seal';
 }
 
-export function termsOf(kind: SlotStepKind, slot: Slot, { source, target }: Ends): SlotTerms {
-  const bare = { ...noTerms, slot };
+export function termsOf(kind: SlotStepKind, slot: Slot, { source, target }: Ends): SlotStepArgs {
+  const bare = { ...emptyStepArgs, slot };
   switch (kind) {
     case 'importBegin':
       return {
@@ -177,7 +179,7 @@ export class Driver {
   }
 
   /** Now and then a lie; but nobody makes up that the target has what it has not. */
-  private told(terms: SlotTerms, kind: SlotStepKind): SlotTerms {
+  private told(terms: SlotStepArgs, kind: SlotStepKind): SlotStepArgs {
     const { world } = this;
     if (!world.lied || kind === 'activate' || !world.random.chance(0.1)) return terms;
     const lie = kind === 'handover' ? 0 : world.random.integer(-1, 1);
@@ -185,7 +187,7 @@ export class Driver {
       ...terms,
       change: Math.max(0, terms.change + lie),
       keys: Math.max(0, terms.keys + world.random.integer(-1, 1)),
-      sum: terms.sum + world.random.integer(0, 1),
+      checksum: terms.checksum + world.random.integer(0, 1),
     };
   }
 
@@ -238,10 +240,10 @@ export function nextPart(
   plan: Plan,
   slot: Slot,
   { copied, cursor, through }: Position,
-  room: ChunkRoom,
+  room: ChunkLimits,
 ): Promise<ChunkPart | undefined> {
   const at = { engine, prefix, slot, instance: machine.slotState(slot).instance };
   return copied
-    ? changesPart(at, { migration: plan.id, after: through }, room)
-    : scanPart(at, cursor, room);
+    ? readChangesPart(at, { migration: plan.id, after: through }, room)
+    : readScanPart(at, cursor, room);
 }

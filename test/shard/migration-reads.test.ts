@@ -130,8 +130,8 @@ describe('reads while a slot moves', () => {
         await move(two);
         return values;
       };
-      const work = { keys: [Buffer.from('{s}a')], act: () => Promise.resolve('answered') };
-      const answer = await source.shard.look(work).catch((error: unknown) => error);
+      const work = { keys: [Buffer.from('{s}a')], execute: () => Promise.resolve('answered') };
+      const answer = await source.shard.executeReadOnly(work).catch((error: unknown) => error);
       expect(answer).to.have.property('code', move === frozen ? 'KV_MOVING' : 'KV_WRONG_SHARD');
     }
   });
@@ -141,7 +141,7 @@ describe('reads while a slot moves', () => {
     await given(two);
     const call = source.read(['{other}', '{s}a']);
     await source.settle();
-    const { values, refused } = call.result;
+    const { values, keyErrors: refused } = call.result;
     expect(Buffer.from(values[0]?.value ?? '').toString()).to.equal('2');
     expect([...refused].map(([n, { code }]) => [n, code])).to.deep.equal([[1, 'KV_WRONG_SHARD']]);
   });
@@ -179,4 +179,4 @@ describe('reads while a slot moves', () => {
   });
 });
 
-const bare = { epoch: 0, change: 0, keys: 0, sum: 0, logTimeMs: 0 };
+const bare = { epoch: 0, change: 0, keys: 0, checksum: 0, logTimeMs: 0 };

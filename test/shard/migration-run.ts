@@ -1,7 +1,7 @@
 /** One simulated run from one seed: trouble first, then every migration is brought to its end. */
 import type { Slot } from '../../src/slots/slot.js';
-import { slotOfWrite } from '../../src/shard/apply/write-slot.js';
-import { bareTerms, sourceSteps } from '../../src/shard/migration/migration-step.js';
+import { findHashSlot } from '../../src/shard/apply/write-slot.js';
+import { toEmptyStepArgs, sourceSteps } from '../../src/shard/migration/migration-step.js';
 import { isServing } from '../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../sim/random.js';
 import {
@@ -125,7 +125,7 @@ export class MigrationRun {
   private write(): void {
     const from = random(this.random, this.clients);
     const write = from.next(this.world.nowMs);
-    const slot = slotOfWrite(write);
+    const slot = findHashSlot(write);
     const owner = this.world.shards.find(
       (shard) => slot !== undefined && isServing(shard.state(slot)),
     );
@@ -233,7 +233,7 @@ export class MigrationRun {
       const parts = part === undefined ? [] : [part];
       await say({ kind: 'step', step: { kind, id, peer, parts } });
     } else {
-      const terms = kind === 'endExport' ? bareTerms([slot]) : [termsOf(kind, slot, ends)];
+      const terms = kind === 'endExport' ? toEmptyStepArgs([slot]) : [termsOf(kind, slot, ends)];
       await say({ kind: 'step', step: { kind, id, peer, slots: terms } });
     }
   }

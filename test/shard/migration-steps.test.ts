@@ -3,7 +3,7 @@ import { KeyKind, MemoryEngine } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeTime } from '../../src/shard/apply/command-codec.js';
 import {
-  noTerms,
+  emptyStepArgs,
   sourceSteps,
   type MigrationStep,
 } from '../../src/shard/migration/migration-step.js';
@@ -134,9 +134,9 @@ describe('a crash while a slot migrates', () => {
 /** Every step, with terms that are valid in its own state. */
 function everyStep(two: TwoShards, id: number): readonly MigrationStep[] {
   const source = two.stateAt(two.source);
-  const { change, keys, sum, migration } = source;
+  const { change, keys, checksum: sum, migration } = source;
   const { logTimeMs = 0, from = change, through = change } = migration ?? {};
-  const terms = { ...noTerms, slot, epoch: 9, change, keys, sum, logTimeMs };
+  const terms = { ...emptyStepArgs, slot, epoch: 9, change, keys, sum, logTimeMs };
   const kinds = [...sourceSteps, 'importBegin', 'seal', 'activate', 'endImport'] as const;
   const records = [{ kind: KeyKind.value, key: bytes('{s}x'), change: 999, stored: undefined }];
   const cursor = two.stateAt(two.target).migration?.cursor ?? bytes('');

@@ -6,16 +6,16 @@ import { expect } from 'chai';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import {
   encodeExpire,
-  encodeFound,
+  encodeBootstrap,
   encodeMigrationStep,
-  encodeRunsCommand,
+  encodeCommitsCommand,
   encodeWrites,
-  type Due,
+  type DueRecord,
 } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult, Write } from '../../src/shard/apply/command.js';
-import { encodeRun, type Run } from '../../src/shard/apply/optimistic-commit.js';
+import { encodeCommit, type OptimisticCommit } from '../../src/shard/apply/optimistic-commit.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
-import { slotOfWrite } from '../../src/shard/apply/write-slot.js';
+import { findHashSlot } from '../../src/shard/apply/write-slot.js';
 import {
   isMoving,
   isServing,
@@ -33,8 +33,8 @@ import { contentOf, expectContent, expectCounted, expectExactIndex } from './slo
 /** A command in transit. It gets its log time when it arrives. */
 export type Sent =
   | { readonly kind: 'writes'; readonly writes: readonly Write[] }
-  | { readonly kind: 'run'; readonly run: Run }
-  | { readonly kind: 'expire'; readonly due: readonly Due[] }
+  | { readonly kind: 'run'; readonly run: OptimisticCommit }
+  | { readonly kind: 'expire'; readonly due: readonly DueRecord[] }
   | { readonly kind: 'step'; readonly step: MigrationStep };
 
 /** History of a slot. */
@@ -83,7 +83,7 @@ export class MigrationWorld {
     for (const [n, shard] of this.shards.entries()) {
       const own = slots.filter((_, at) => at % this.shards.length === n);
       const spans = own.map((slot) => ({ first: slot, last: slot }));
-      await shard.append(encodeFound(spans, this.timeAt(shard)));
+      await shard.append(encodeBootstrap(spans, this.timeAt(shard)));
     }
   }
 
@@ -105,7 +105,11 @@ export class MigrationWorld {
       case 'writes':
         return this.judgeWrites(shard, sent.writes, encodeWrites(sent.writes, logTimeMs));
       case 'run':
-        return this.judgeRun(shard, sent.run, encodeRunsCommand([encodeRun(sent.run)], logTimeMs));
+        return this.judgeRun(
+          shard,
+          sent.run,
+          encodeCommitsCommand([encodeCommit(sent.run)], logTimeMs),
+        );
       case 'expire':
         return this.judgeExpiry(shard, sent.due, encodeExpire(sent.due, logTimeMs));
       case 'step':
@@ -124,10 +128,10 @@ export class MigrationWorld {
     writes: readonly Write[],
     command: Uint8Array,
   ): Promise<CommandResult> {
-    const states = writes.map((write) => shard.state(slotOfWrite(write) ?? (0 as Slot)));
+    const states = writes.map((write) => shard.state(findHashSlot(write) ?? (0 as Slot)));
     const result = await shard.append(command);
     for (const [n, write] of writes.entries()) {
-      const slot = slotOfWrite(write) ?? (0 as Slot);
+      const slot = findHashSlot(write) ?? (0 as Slot);
       const state = states[n];
       if (state === undefined) continue;
       const found = plain(result.results[n]);
@@ -146,23 +150,23 @@ export class MigrationWorld {
       this.note(String(wanted['refusal'] ?? kind));
       expect(found, `answer of shard ${shard.id}`).to.deep.equal(wanted);
     }
-    for (const write of writes) await this.lookAt(shard, slotOfWrite(write) ?? (0 as Slot));
+    for (const write of writes) await this.lookAt(shard, findHashSlot(write) ?? (0 as Slot));
     return result;
   }
 
   private async judgeRun(
     shard: SimulatedShard,
-    run: Run,
+    run: OptimisticCommit,
     command: Uint8Array,
   ): Promise<CommandResult> {
-    const slot = slotOf(run.read[0]?.key ?? bytes(''));
+    const slot = slotOf(run.readSet[0]?.key ?? bytes(''));
     const state = shard.state(slot);
     const result = await shard.append(command);
     const { model } = this.of(slot);
     if (isServing(state)) model.time(shard.first.machine.logTimeMs);
     const refusal = isMoving(state) ? 'moving' : 'wrongShard';
     const wanted = isServing(state) ? model.perform(run) : refusal;
-    expect(result.runs, `run at shard ${shard.id}`).to.deep.equal([wanted]);
+    expect(result.commitResults, `run at shard ${shard.id}`).to.deep.equal([wanted]);
     this.note(`run ${wanted}`);
     await this.lookAt(shard, slot);
     return result;
@@ -170,7 +174,7 @@ export class MigrationWorld {
 
   private async judgeExpiry(
     shard: SimulatedShard,
-    due: readonly Due[],
+    due: readonly DueRecord[],
     command: Uint8Array,
   ): Promise<CommandResult> {
     const states = due.map(({ slot }) => shard.state(slot as Slot));
@@ -201,7 +205,7 @@ export class MigrationWorld {
       if (was?.ownership !== now.ownership || was.migration !== now.migration) this.note(step.kind);
       await this.lookAt(shard, slot);
     }
-    if ((result.differing ?? []).length > 0) {
+    if ((result.mismatchedSlots ?? []).length > 0) {
       this.note('differs');
       expect(this.lied, 'a copy differs though nobody lied').to.equal(true);
     }
@@ -278,8 +282,8 @@ export class MigrationWorld {
     const { logTimeMs } = shard.first.machine;
     expect(logTimeMs, `log time of shard ${shard.id}`).to.be.at.least(before.logTimeMs);
     expect(state.epoch, `epoch of ${name}`).to.be.at.least(before.epoch);
-    expect(state.ended, `ended migration of ${name}`).to.be.at.least(before.ended);
-    this.highest.set(name, { epoch: state.epoch, ended: state.ended, logTimeMs });
+    expect(state.lastEndedMigration, `ended migration of ${name}`).to.be.at.least(before.ended);
+    this.highest.set(name, { epoch: state.epoch, ended: state.lastEndedMigration, logTimeMs });
     if (!isServing(state)) return;
     const history = this.of(slot);
     expect(

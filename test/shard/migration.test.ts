@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../storage/index.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodeExpire, encodeTime } from '../../src/shard/apply/command-codec.js';
-import { noTerms } from '../../src/shard/migration/migration-step.js';
+import { emptyStepArgs } from '../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { bytes, increment, put, remove, session, write } from './command-texts.js';
 import { reportOf, TwoShards } from './two-shards.js';
@@ -56,7 +56,7 @@ describe('a slot that migrates', () => {
     await two.say(two.source, 'freeze');
     await two.copyAll();
     await two.seal();
-    expect((await two.handover()).differing).to.deep.equal([]);
+    expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
     await two.activate();
     expect(Buffer.from((await two.target.get('{s}3'))?.value ?? '').toString()).to.equal('changed');
     expect(await two.target.get('{s}late')).to.include({ revision: 21 });
@@ -79,7 +79,7 @@ describe('a slot that migrates', () => {
     await two.copyAll();
     await two.seal();
     expect(two.stateAt(target).ownership).to.equal(SlotOwnership.ready);
-    expect((await two.handover()).differing).to.deep.equal([]);
+    expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
   });
 
   it('R71 both-serve: is served by one shard at a time', async () => {
@@ -144,7 +144,7 @@ describe('a slot that migrates', () => {
     await two.copyAll();
     await two.say(two.source, 'freeze');
     await two.seal();
-    expect((await two.handover()).differing).to.deep.equal([]);
+    expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
   });
 
   it('D25: leaves no old data, change index or tombstones on either side', async () => {
@@ -178,7 +178,7 @@ describe('a slot that migrates', () => {
     ];
     await two.chunk(parts);
     for (const kind of ['importBegin', 'seal', 'activate', 'endImport'] as const)
-      await two.tell(two.target, kind, [{ ...noTerms, slot, epoch: 7, change: 20 }]);
+      await two.tell(two.target, kind, [{ ...emptyStepArgs, slot, epoch: 7, change: 20 }]);
     await two.handover();
     expect([two.stateAt(two.source), two.stateAt(two.target)]).to.deep.equal(before);
   });
@@ -206,7 +206,7 @@ describe('a slot that migrates', () => {
     expect(await two.source.one(write(put('{s}1', 'more')))).to.include({ applied: true });
     await two.say(two.source, 'freeze');
     // The report of the first freeze decides nothing about the second.
-    expect((await two.tell(two.source, 'handover', [report])).differing).to.deep.equal([]);
+    expect((await two.tell(two.source, 'handover', [report])).mismatchedSlots).to.deep.equal([]);
     expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.frozen);
     await two.copyAll();
     await two.seal();
@@ -243,7 +243,7 @@ describe('a slot that migrates', () => {
     await two.freeze(1500);
     await two.seal();
     await two.handover();
-    await two.tell(two.target, 'seal', [{ ...noTerms, slot, change: 1, logTimeMs: 1010 }]);
+    await two.tell(two.target, 'seal', [{ ...emptyStepArgs, slot, change: 1, logTimeMs: 1010 }]);
     await two.activate();
     expect(two.target.machine.logTimeMs).to.equal(1500);
   });
@@ -255,7 +255,7 @@ describe('a slot that migrates', () => {
     const steps = [() => Promise.resolve(), () => two.begin(), () => two.copyAll()];
     for (const step of steps) {
       await step();
-      expect((await two.handover()).differing).to.deep.equal([]);
+      expect((await two.handover()).mismatchedSlots).to.deep.equal([]);
       expect(two.stateAt(two.source).ownership).to.equal(SlotOwnership.frozen);
     }
     await two.seal();
@@ -271,7 +271,7 @@ describe('a slot that migrates', () => {
     await two.say(two.source, 'freeze');
     await two.seal();
     const lost = { ...reportOf(slot, two.stateAt(two.target)), sum: 1 };
-    expect((await two.tell(two.source, 'handover', [lost])).differing).to.deep.equal([slot]);
+    expect((await two.tell(two.source, 'handover', [lost])).mismatchedSlots).to.deep.equal([slot]);
     expect(two.stateAt(two.source)).to.include({
       ownership: SlotOwnership.owned,
       ended: 1,

@@ -6,16 +6,16 @@ import type {
   Compare,
   Condition,
   Operation,
-  RunResult,
+  CommitResult,
   Session,
   Transaction,
   Write,
   WriteOperation,
 } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
-import type { Due } from '../../src/shard/apply/command-codec.js';
-import type { Run } from '../../src/shard/apply/optimistic-commit.js';
-import { birthBytes } from '../../src/shard/values/element-codec.js';
+import type { DueRecord } from '../../src/shard/apply/command-codec.js';
+import type { OptimisticCommit } from '../../src/shard/apply/optimistic-commit.js';
+import { collectionIdBytes } from '../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';
 
 interface Stored {
@@ -155,7 +155,7 @@ export class Model {
   }
 
   /** Expires a key or session, and returns true if that removed something. */
-  expire({ slot, dueMs, kind, revision, key }: Due): boolean {
+  expire({ slot, dueMs, kind, revision, key }: DueRecord): boolean {
     if (dueMs > this.logTimeMs) return false;
     if (kind === 'key') {
       const found = this.stored.get(text(key));
@@ -167,7 +167,7 @@ export class Model {
     }
     if (kind === 'element' || kind === 'garbage') {
       const name = text(key);
-      if (!this.garbage.has(name.slice(0, birthBytes))) return false;
+      if (!this.garbage.has(name.slice(0, collectionIdBytes))) return false;
       if (!(kind === 'element' ? this.elements : this.garbage).delete(name)) return false;
       this.nextChange(slot);
       return true;
@@ -180,9 +180,9 @@ export class Model {
   }
 
   /** What became of the last run. */
-  lastRun: RunResult = 'applied';
+  lastRun: CommitResult = 'applied';
 
-  perform({ read, effects }: Run): RunResult {
+  perform({ readSet: read, writeSet: effects }: OptimisticCommit): CommitResult {
     const isSame = read.every(
       ({ key, revision }) => (this.visible(text(key))?.revision ?? 0) === revision,
     );
@@ -209,7 +209,7 @@ export class Model {
         this.stored.set(key, {
           ...{ value: text(value), revision, expiresAtMs },
           ...(type === undefined ? {} : { type }),
-          ...(isExpanded === true ? { birth: text(value.subarray(0, birthBytes)) } : {}),
+          ...(isExpanded === true ? { birth: text(value.subarray(0, collectionIdBytes)) } : {}),
         });
       } else if (old !== undefined)
         this.stored.set(key, { ...old, revision, expiresAtMs: effect.expiresAtMs });

@@ -4,9 +4,9 @@
  */
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { PinRule } from '../../src/slots/pins.js';
-import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
+import { listWriteKeys } from '../../src/shard/apply/write-slot.js';
 import type { Write } from '../../src/shard/apply/command.js';
-import { bareTerms, sourceSteps } from '../../src/shard/migration/migration-step.js';
+import { toEmptyStepArgs, sourceSteps } from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { isServing, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { SimRandom } from '../sim/random.js';
@@ -174,7 +174,7 @@ export class PinRun {
   private write(): void {
     const from = pick(this.random, this.clients);
     const write = from.next(this.world.nowMs);
-    const [key = bytes('')] = keysOfWrite(write.operation);
+    const [key = bytes('')] = listWriteKeys(write.operation);
     const owner = this.world.serverOf(text(key));
     const to = owner === undefined || this.random.chance(0.2) ? this.anyShard() : owner;
     this.send({ to, sent: { kind: 'writes', writes: [write] }, from });
@@ -185,7 +185,7 @@ export class PinRun {
     const one = pick(this.random, collectionKeys);
     const to = this.world.serverOf(one);
     if (to === undefined) return;
-    const slotAt = (key: string): Slot => to.first.machine.slotOf(bytes(key));
+    const slotAt = (key: string): Slot => to.first.machine.findSlot(bytes(key));
     const other = this.random.pick(
       collectionKeys.filter((key) => key !== one && slotAt(key) === slotAt(one)),
     );
@@ -241,8 +241,8 @@ export class PinRun {
     const begin: PinStep = { kind: 'pin', pin: slot, id, key: pin.key, isPrefix: pin.isPrefix };
     const end = [
       { kind: 'pinned', pin: slot, id },
-      { kind: 'unpin', pin: slot, home },
-      { kind: 'unpinned', pin: slot, home },
+      { kind: 'unpin', pin: slot, hashSlot: home },
+      { kind: 'unpinned', pin: slot, hashSlot: home },
     ] as const;
     if (isRash) return pick(this.random, [begin, ...end]);
     const isBack = state.ownership === SlotOwnership.draining;
@@ -340,7 +340,7 @@ export class PinRun {
       const parts = part === undefined ? [] : [part];
       await this.world.arrive(shard, { kind: 'step', step: { kind, id, peer, parts } });
     } else {
-      const terms = kind === 'endExport' ? bareTerms([slot]) : [termsOf(kind, slot, ends)];
+      const terms = kind === 'endExport' ? toEmptyStepArgs([slot]) : [termsOf(kind, slot, ends)];
       await this.world.arrive(shard, { kind: 'step', step: { kind, id, peer, slots: terms } });
     }
   }

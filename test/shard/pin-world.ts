@@ -7,36 +7,40 @@
 import { expect } from 'chai';
 import { covers, type PinRule } from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
+import { listWriteKeys } from '../../src/shard/apply/write-slot.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
 import {
   encodeExpire,
-  encodeFound,
+  encodeBootstrap,
   encodeMigrationStep,
   encodePinCommand,
-  encodeRunsCommand,
+  encodeCommitsCommand,
   encodeWrites,
-  type Due,
+  type DueRecord,
 } from '../../src/shard/apply/command-codec.js';
 import type {
   CommandResult,
   OperationResult,
-  RunResult,
+  CommitResult,
   Write,
   WriteOperation,
   WriteResult,
 } from '../../src/shard/apply/command.js';
-import { encodeRun, type Effect, type Run } from '../../src/shard/apply/optimistic-commit.js';
+import {
+  encodeCommit,
+  type Mutation,
+  type OptimisticCommit,
+} from '../../src/shard/apply/optimistic-commit.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import {
-  isBetween,
+  isInPinTransfer,
   isMoving,
   isServing,
   SlotOwnership,
   type SlotState,
 } from '../../src/shard/migration/slot-state.js';
-import { birthOf, decodeValue } from '../../src/shard/apply/value-codec.js';
+import { getCollectionId, decodeValue } from '../../src/shard/apply/value-codec.js';
 import type { SimRandom } from '../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';
@@ -66,8 +70,8 @@ export const pinnable = [
 
 export type Sent =
   | { readonly kind: 'writes'; readonly writes: readonly Write[] }
-  | { readonly kind: 'run'; readonly run: Run }
-  | { readonly kind: 'expire'; readonly due: readonly Due[] }
+  | { readonly kind: 'run'; readonly run: OptimisticCommit }
+  | { readonly kind: 'expire'; readonly due: readonly DueRecord[] }
   | { readonly kind: 'step'; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly step: PinStep };
 
@@ -120,7 +124,7 @@ export class PinWorld {
     for (const [n, shard] of this.shards.entries()) {
       const own = homes.filter((_, at) => at % this.shards.length === n);
       const spans = own.map((slot) => ({ first: slot, last: slot }));
-      await shard.append(encodeFound(spans, this.timeAt(shard)));
+      await shard.append(encodeBootstrap(spans, this.timeAt(shard)));
     }
   }
 
@@ -140,7 +144,7 @@ export class PinWorld {
 
   serves(shard: SimulatedShard, key: string): boolean {
     const { machine } = shard.first;
-    return isServing(machine.slotState(machine.slotOf(bytes(key))));
+    return isServing(machine.slotState(machine.findSlot(bytes(key))));
   }
 
   /** A leader's clock; the next one's may be behind. */
@@ -161,9 +165,9 @@ export class PinWorld {
     if (sent.kind === 'writes')
       for (const [n, write] of sent.writes.entries())
         this.judge(shard, write, result.results[n], places[n]);
-    if (sent.kind === 'run') this.judgeRun(shard, sent.run, result.runs?.[0]);
+    if (sent.kind === 'run') this.judgeRun(shard, sent.run, result.commitResults?.[0]);
     if (sent.kind === 'step' || sent.kind === 'pin') {
-      expect(result.differing ?? [], 'a copy differs').to.deep.equal([]);
+      expect(result.mismatchedSlots ?? [], 'a copy differs').to.deep.equal([]);
       const isNews = this.slots.some(
         (slot, n) =>
           shard.state(slot).ownership !== before[n]?.ownership ||
@@ -256,8 +260,8 @@ export class PinWorld {
 
   private judgeRun(
     shard: SimulatedShard,
-    { read, effects }: Run,
-    result: RunResult | undefined,
+    { readSet: read, writeSet: effects }: OptimisticCommit,
+    result: CommitResult | undefined,
   ): void {
     this.note(`run ${result}`);
     if (result !== 'applied') return;
@@ -266,11 +270,11 @@ export class PinWorld {
       const found = this.visible(text(key), machine.logTimeMs)?.revision ?? 0;
       expect(found, `revision of ${text(key)} that a run has read`).to.equal(revision);
     }
-    const revision = machine.slotState(machine.slotOf(read[0]?.key ?? bytes(''))).change;
+    const revision = machine.slotState(machine.findSlot(read[0]?.key ?? bytes(''))).change;
     for (const effect of effects) this.carryOut(effect, revision);
   }
 
-  private carryOut(effect: Effect, revision: number): void {
+  private carryOut(effect: Mutation, revision: number): void {
     const key = text(effect.key);
     const old = this.truths.get(key);
     if (effect.kind === 'put') this.elements.set(key, text(effect.content));
@@ -297,7 +301,7 @@ export class PinWorld {
     for (const key of [...keys, ...collectionKeys]) {
       if (!this.serves(shard, key)) continue;
       const [stored] = await engine.getMany([
-        machine.valueKey(machine.slotOf(bytes(key)), bytes(key)),
+        machine.valueKey(machine.findSlot(bytes(key)), bytes(key)),
       ]);
       const value = stored && decodeValue(stored);
       const seen =
@@ -310,13 +314,13 @@ export class PinWorld {
             };
       const wanted = this.visible(key, machine.logTimeMs);
       expect(seen, `${key} at shard ${shard.id}`).to.deep.equal(wanted && { ...wanted });
-      const birth = seen && value && birthOf(value);
+      const birth = seen && value && getCollectionId(value);
       if (birth !== undefined) await this.readElements(shard, key, text(birth));
     }
   }
 
   private async readElements(shard: SimulatedShard, key: string, birth: string): Promise<void> {
-    const { elements } = await contentOf(shard.first, shard.first.machine.slotOf(bytes(key)));
+    const { elements } = await contentOf(shard.first, shard.first.machine.findSlot(bytes(key)));
     const seen = [...elements].map(([name, { content }]) => [name, content] as const);
     const ofKey = ([name]: readonly [string, string]): boolean => name.startsWith(birth);
     expect(seen.filter(ofKey), `elements of ${key} at shard ${shard.id}`).to.have.deep.members(
@@ -332,7 +336,7 @@ export class PinWorld {
       expectCounted(shard.first, slot, content);
       await expectExactIndex(shard.first, slot, content);
       const state = shard.state(slot);
-      const isWhole = !state.pins.some((pin) => isBetween(shard.state(pin.slot)));
+      const isWhole = !state.pins.some((pin) => isInPinTransfer(shard.state(pin.slot)));
       if (isServing(state) && isWhole) expectNoOrphans(content, slot);
     }
     const sum = this.slots.reduce((total, slot) => total + shard.state(slot).keys, 0);
@@ -405,8 +409,8 @@ export class PinWorld {
 /** Keys of a transaction are of one hash slot. */
 function placeOf(shard: SimulatedShard, { operation }: Write): WriteSlot {
   const { machine } = shard.first;
-  const all = keysOfWrite(operation);
-  const [slot, ...others] = all.map((key) => machine.slotOf(key));
+  const all = listWriteKeys(operation);
+  const [slot, ...others] = all.map((key) => machine.findSlot(key));
   const [key] = all;
   if (slot === undefined || key === undefined) throw new TypeError('a write without keys');
   const isAcross = others.some((each) => each !== slot);
@@ -418,7 +422,7 @@ function encoded(sent: Sent, logTimeMs: number): Uint8Array {
     case 'writes':
       return encodeWrites(sent.writes, logTimeMs);
     case 'run':
-      return encodeRunsCommand([encodeRun(sent.run)], logTimeMs);
+      return encodeCommitsCommand([encodeCommit(sent.run)], logTimeMs);
     case 'expire':
       return encodeExpire(sent.due, logTimeMs);
     case 'step':

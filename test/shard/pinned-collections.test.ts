@@ -49,7 +49,7 @@ describe('collections that are pinned', () => {
     expect(await contentOf(replica, home)).to.deep.include({
       values: before.values,
       elements: before.elements,
-      sum: before.sum,
+      checksum: before.sum,
     });
   });
 

@@ -2,7 +2,7 @@
 import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { encodePinCommand } from '../../src/shard/apply/command-codec.js';
-import { carriedPart } from '../../src/shard/pin-records.js';
+import { readPinTransferPart } from '../../src/shard/pin-records.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import { SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { bytes } from './command-texts.js';
@@ -20,8 +20,8 @@ export async function carryOf(
   const slot = isBack ? pin.slot : home;
   const source = { engine, prefix, slot, instance: machine.slotState(slot).instance };
   const room = { bytesMax: 400, lengthMax };
-  const part = await carriedPart(source, pin, migration?.cursor ?? bytes(''), room);
-  return { kind: 'carry', pin: pin.slot, home, isBack, instance, ...part };
+  const part = await readPinTransferPart(source, pin, migration?.cursor ?? bytes(''), room);
+  return { kind: 'carry', pin: pin.slot, hashSlot: home, isUnpinning: isBack, instance, ...part };
 }
 
 export async function sayOfPin(replica: Replica, step: PinStep): Promise<void> {
@@ -43,7 +43,7 @@ export async function pinAt(replica: Replica, pin: PinRule, id: number): Promise
 }
 
 export async function unpinAt(replica: Replica, pin: PinRule): Promise<void> {
-  const ends = { pin: pin.slot, home: slotOf(pin.key) };
+  const ends = { pin: pin.slot, hashSlot: slotOf(pin.key) };
   await sayOfPin(replica, { kind: 'unpin', ...ends });
   await carryAll(replica, pin);
   await sayOfPin(replica, { kind: 'unpinned', ...ends });

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import type { PinRule } from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { encodePinCommand } from '../../src/shard/apply/command-codec.js';
-import { carriedPart } from '../../src/shard/pin-records.js';
+import { readPinTransferPart } from '../../src/shard/pin-records.js';
 import type { PinStep } from '../../src/shard/migration/pin-step.js';
 import type { ReadLevel } from '../../src/shard/shard.js';
 import { mergePosition, type SlotPosition } from '../../src/shard/slot-position.js';
@@ -33,8 +33,8 @@ async function nextCarry(replica: Replica, pin: PinRule, lengthMax = 100): Promi
   const slot = isBack ? pin.slot : home;
   const source = { engine, prefix, slot, instance: machine.slotState(slot).instance };
   const cursor = migration?.cursor ?? bytes('');
-  const part = await carriedPart(source, pin, cursor, { bytesMax: 1 << 16, lengthMax });
-  return { kind: 'carry', pin: pin.slot, home, isBack, instance, ...part };
+  const part = await readPinTransferPart(source, pin, cursor, { bytesMax: 1 << 16, lengthMax });
+  return { kind: 'carry', pin: pin.slot, hashSlot: home, isUnpinning: isBack, instance, ...part };
 }
 
 async function carryAll(replica: Replica, pin: PinRule, lengthMax?: number): Promise<void> {
@@ -58,9 +58,9 @@ async function pinKeys(replica: Replica, pin: PinRule, lengthMax?: number): Prom
 
 async function unpinKeys(replica: Replica, pin: PinRule, lengthMax?: number): Promise<void> {
   const home = slotOf(pin.key);
-  await step(replica, { kind: 'unpin', pin: pin.slot, home });
+  await step(replica, { kind: 'unpin', pin: pin.slot, hashSlot: home });
   await carryAll(replica, pin, lengthMax);
-  await step(replica, { kind: 'unpinned', pin: pin.slot, home });
+  await step(replica, { kind: 'unpinned', pin: pin.slot, hashSlot: home });
 }
 
 const names = ['', 'a', 'aa', 'ab', 'b', 'ba', 'c', 'c\u0000', 'd'];
@@ -168,7 +168,7 @@ describe('reads and writes of pinned keys', () => {
       if (isBack) {
         await carryAll(served.replica, pin);
         await step(served.replica, { kind: 'pinned', pin: pin.slot, id: pin.slot });
-        await step(served.replica, { kind: 'unpin', pin: pin.slot, home: slotOf(pin.key) });
+        await step(served.replica, { kind: 'unpin', pin: pin.slot, hashSlot: slotOf(pin.key) });
       }
       const { results } = await served.written(write(put('{s}ab', '1')), write(put('{s}b', '2')));
       expect(results[0]).to.include({ kind: 'refused', ...at });
@@ -252,7 +252,7 @@ describe('reads and writes of pinned keys', () => {
     await pinKeys(replica, rule(16_384, '{s}b'));
     const written = await served.written(write(put('{s}b', 'new')));
     const positions = new Map<Slot, SlotPosition>();
-    for (const each of written.positionsOf(bytes('{s}b'))) mergePosition(positions, each);
+    for (const each of written.getPositions(bytes('{s}b'))) mergePosition(positions, each);
     expect([...positions.keys()]).to.deep.equal([16_384, slotOf(bytes('{s}b'))]);
     const maxStalenessMs = Number.MAX_SAFE_INTEGER;
     const level: ReadLevel = { kind: 'atLeast', positions, maxStalenessMs };
@@ -271,8 +271,8 @@ describe('steps of a pin', () => {
     const late: PinStep[] = [
       begin(pin),
       { kind: 'pinned', pin: id, id },
-      { kind: 'unpin', pin: id, home },
-      { kind: 'unpinned', pin: id, home },
+      { kind: 'unpin', pin: id, hashSlot: home },
+      { kind: 'unpinned', pin: id, hashSlot: home },
     ];
     const unchangedBy = async (...steps: readonly PinStep[]): Promise<void> => {
       const before = replica.machine.slotState(id);
@@ -290,11 +290,11 @@ describe('steps of a pin', () => {
     await carryAll(replica, pin);
     await step(replica, { kind: 'pinned', pin: id, id });
     await unchangedBy(first, begin(pin), ...late.slice(1, 2), ...late.slice(3));
-    await step(replica, { kind: 'unpin', pin: id, home });
+    await step(replica, { kind: 'unpin', pin: id, hashSlot: home });
     // A piece of the way there is none of the way back.
     await unchangedBy(first, ...late);
     await carryAll(replica, pin);
-    await step(replica, { kind: 'unpinned', pin: id, home });
+    await step(replica, { kind: 'unpinned', pin: id, hashSlot: home });
     await unchangedBy(first, ...late);
     // A later pin may overlap no more than an earlier one.
     await pinKeys(replica, rule(16_390, '{s}a', true));

@@ -10,9 +10,9 @@ type Act<T> = (keyspace: Keyspace) => T | Promise<T>;
 function perform<T>(served: ServedShard, keys: readonly string[], act: Act<T>): Promise<T> {
   const work = {
     keys: keys.map(bytes),
-    act: (keyspace: Keyspace) => Promise.resolve(act(keyspace)),
+    execute: (keyspace: Keyspace) => Promise.resolve(act(keyspace)),
   };
-  return served.shard.perform(work, new Call<T>());
+  return served.shard.execute(work, new Call<T>());
 }
 
 const stringOf = (keyspace: Keyspace, key: string): string =>
@@ -118,10 +118,10 @@ describe('planned work of a shard', () => {
   it('D04: is not logged when its caller was told meanwhile that nothing was applied', async () => {
     const served = ServedShard.leading();
     const call = new EndedCall();
-    const late = served.shard.perform(
+    const late = served.shard.execute(
       {
         keys: [bytes('k')],
-        act: (keyspace) => {
+        execute: (keyspace) => {
           call.ended = true;
           return Promise.resolve(append('k', 'late')(keyspace));
         },
@@ -178,9 +178,9 @@ describe('planned work of a shard', () => {
     const served = ServedShard.leading();
     await served.written(write(put('k', 'old', { ttlMs: 50 })));
     served.clock.jump(60);
-    const seen = await served.shard.look({
+    const seen = await served.shard.executeReadOnly({
       keys: [bytes('k')],
-      act: (keyspace) => Promise.resolve(stringOf(keyspace, 'k')),
+      execute: (keyspace) => Promise.resolve(stringOf(keyspace, 'k')),
     });
     expect(seen).to.equal('');
     expect(served.replica.machine.logTimeMs).to.be.at.least(served.clock.wallMs() - 10);
@@ -189,7 +189,9 @@ describe('planned work of a shard', () => {
   it('on a collection stores it with its type, which other calls see and leave alone', async () => {
     const served = ServedShard.leading();
     const added = perform(served, ['h'], async (keyspace) => {
-      await keyspace.open(bytes('h'), 'hash').set(Buffer.from('field'), Buffer.from('value'));
+      await keyspace
+        .getOrCreate(bytes('h'), 'hash')
+        .set(Buffer.from('field'), Buffer.from('value'));
     });
     await served.settle();
     await added;
@@ -201,9 +203,9 @@ describe('planned work of a shard', () => {
     expect([kvs, leftOut]).to.deep.equal([[], 1]);
     const [kv] = (await served.page({ slot, collections: true })).kvs;
     expect([kv?.type, text(kv?.key ?? bytes(''))]).to.deep.equal(['hash', 'h']);
-    const field = await served.shard.look({
+    const field = await served.shard.executeReadOnly({
       keys: [bytes('h')],
-      act: async (keyspace) => keyspace.find(bytes('h'), 'hash')?.get(Buffer.from('field')),
+      execute: async (keyspace) => keyspace.find(bytes('h'), 'hash')?.get(Buffer.from('field')),
     });
     expect(field?.toString()).to.equal('value');
   });
@@ -222,13 +224,13 @@ describe('planned work of a shard', () => {
   it('that waits for a value is known to have it before the log has it', async () => {
     const served = ServedShard.leading();
     const call = new Call<Buffer | undefined>();
-    const list = (keyspace: Keyspace) => keyspace.open(bytes('l'), 'list');
-    const taken = served.shard.perform(
+    const list = (keyspace: Keyspace) => keyspace.getOrCreate(bytes('l'), 'list');
+    const taken = served.shard.execute(
       {
         keys: [bytes('l')],
-        act: async (keyspace) => (await list(keyspace).splice(0, 1))[0],
-        patience: {
-          ...{ keys: [bytes('l')], type: 'list', ms: 1000, waitedMs: 0 },
+        execute: async (keyspace) => (await list(keyspace).splice(0, 1))[0],
+        blocking: {
+          ...{ keys: [bytes('l')], type: 'list', timeoutMs: 1000, waitedMs: 0 },
           isEmpty: (value) => value === undefined,
         },
       },

@@ -1,14 +1,14 @@
 /** Turns random steps into the commands a leader would propose: it stamps times and finds what is due. */
 import {
   encodeExpire,
-  encodeRunsCommand,
+  encodeCommitsCommand,
   encodeTime,
   encodeWrites,
-  type Due,
+  type DueRecord,
 } from '../../src/shard/apply/command-codec.js';
 import type { Write } from '../../src/shard/apply/command.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { encodeRun, type Run } from '../../src/shard/apply/optimistic-commit.js';
+import { encodeCommit, type OptimisticCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { SimRandom } from '../sim/random.js';
 import { bytes, text } from './command-texts.js';
 import { sweptFrom } from './expanded.js';
@@ -19,9 +19,9 @@ import type { Replica } from './replica.js';
 
 export type Played =
   | { readonly kind: 'writes'; readonly logTimeMs: number; readonly writes: readonly Write[] }
-  | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly Due[] }
+  | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly DueRecord[] }
   | { readonly kind: 'time'; readonly logTimeMs: number }
-  | { readonly kind: 'run'; readonly logTimeMs: number; readonly run: Run };
+  | { readonly kind: 'run'; readonly logTimeMs: number; readonly run: OptimisticCommit };
 
 const firstMs = 1000;
 const slots = [...new Set(keys.map((key) => slotOf(bytes(key))))];
@@ -29,7 +29,7 @@ const slots = [...new Set(keys.map((key) => slotOf(bytes(key))))];
 export class Player {
   private readonly leader: Replica;
   private readonly sent: Write[] = [];
-  private readonly expired: (readonly Due[])[] = [];
+  private readonly expired: (readonly DueRecord[])[] = [];
   private works = 0;
 
   /** `leader`: replica whose index has the due keys. */
@@ -51,19 +51,22 @@ export class Player {
     return { kind: 'writes', logTimeMs, writes };
   }
 
-  private async planned({ read, effects }: Extract<Step, { kind: 'run' }>): Promise<Run> {
+  private async planned({
+    read,
+    effects,
+  }: Extract<Step, { kind: 'run' }>): Promise<OptimisticCommit> {
     const found = read.map(async (key) => {
       const kv = await this.leader.get(text(key));
       return { key, revision: kv?.revision ?? 0 };
     });
     const names = new Set(read.map(text));
     return {
-      read: await Promise.all(found),
-      effects: effects.filter(({ key }) => names.has(text(key))),
+      readSet: await Promise.all(found),
+      writeSet: effects.filter(({ key }) => names.has(text(key))),
     };
   }
 
-  private onCollections(seed: number): Promise<Run> {
+  private onCollections(seed: number): Promise<OptimisticCommit> {
     const random = new SimRandom(seed);
     const tag = random.pick(['{1}', '{2}']) ?? '';
     const [one = '', other = ''] = random.chance(0.5) ? ['a', 'b'] : ['b', 'c'];
@@ -86,7 +89,7 @@ export class Player {
   private async due(
     step: Extract<Step, { kind: 'expire' | 'lateExpire' }>,
     logTimeMs: number,
-  ): Promise<readonly Due[]> {
+  ): Promise<readonly DueRecord[]> {
     if (step.kind === 'lateExpire') return this.expired[this.expired.length - 1 - step.ago] ?? [];
     const found = await Promise.all(slots.map((slot) => sweptFrom(this.leader, slot, 2)));
     const due = found.flat().filter(({ dueMs }) => dueMs <= logTimeMs);
@@ -104,6 +107,6 @@ export function encode(played: Played): Uint8Array {
     case 'time':
       return encodeTime(played.logTimeMs);
     case 'run':
-      return encodeRunsCommand([encodeRun(played.run)], played.logTimeMs);
+      return encodeCommitsCommand([encodeCommit(played.run)], played.logTimeMs);
   }
 }

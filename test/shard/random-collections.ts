@@ -1,8 +1,12 @@
 /** Random work on collections with a record for each element, as a leader plans it on what a replica has. */
 import { KeyKind, kindRange, decodeSlotKey } from '../../storage/index.js';
-import type { Effect, Run } from '../../src/shard/apply/optimistic-commit.js';
+import type { Mutation, OptimisticCommit } from '../../src/shard/apply/optimistic-commit.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
-import { birthOf, decodeValue, type StoredValue } from '../../src/shard/apply/value-codec.js';
+import {
+  getCollectionId,
+  decodeValue,
+  type StoredValue,
+} from '../../src/shard/apply/value-codec.js';
 import type { CollectionType } from '../../src/shard/values/collection-type.js';
 import type { SimRandom } from '../sim/random.js';
 import { bytes } from './command-texts.js';
@@ -23,7 +27,7 @@ export class CollectionWork {
   }
 
   /** `keys`: two of one slot. */
-  async plan(replica: Replica, [key, other]: readonly [string, string]): Promise<Run> {
+  async plan(replica: Replica, [key, other]: readonly [string, string]): Promise<OptimisticCommit> {
     const [found, beside] = [await valueOf(replica, key), await valueOf(replica, other)];
     const read = [
       { key: bytes(key), revision: found?.revision ?? 0 },
@@ -31,8 +35,8 @@ export class CollectionWork {
     ];
     const { random } = this;
     if (found === undefined || random.chance(0.15))
-      return { read, effects: this.create(key, replica.machine.logTimeMs) };
-    const of = birthOf(found);
+      return { readSet: read, writeSet: this.create(key, replica.machine.logTimeMs) };
+    const of = getCollectionId(found);
     const kind = random.weighted([
       ['change', 6],
       ['rename', 3],
@@ -41,16 +45,16 @@ export class CollectionWork {
     ] as const);
     if (kind === 'expire') {
       const expiresAtMs = replica.machine.logTimeMs + random.integer(1, 250);
-      return { read, effects: [{ kind: 'expiry', key: bytes(key), expiresAtMs }] };
+      return { readSet: read, writeSet: [{ kind: 'expiry', key: bytes(key), expiresAtMs }] };
     }
     const removed = { kind: 'remove', key: bytes(key) } as const;
-    if (kind === 'rename') return { read, effects: [stored(other, found), removed] };
-    if (kind === 'remove' || of === undefined) return { read, effects: [removed] };
+    if (kind === 'rename') return { readSet: read, writeSet: [stored(other, found), removed] };
+    if (kind === 'remove' || of === undefined) return { readSet: read, writeSet: [removed] };
     const changes = await this.changes(replica, of, found.type ?? 'hash');
-    return { read, effects: [...changes, stored(key, found)] };
+    return { readSet: read, writeSet: [...changes, stored(key, found)] };
   }
 
-  private create(key: string, nowMs: number): readonly Effect[] {
+  private create(key: string, nowMs: number): readonly Mutation[] {
     const { random } = this;
     const of = birth(++this.births);
     const type = random.pick(types) ?? 'hash';
@@ -65,7 +69,7 @@ export class CollectionWork {
     replica: Replica,
     of: Uint8Array,
     type: CollectionType,
-  ): Promise<readonly Effect[]> {
+  ): Promise<readonly Mutation[]> {
     const { random } = this;
     const taken = random.chance(0.5) ? random.pick(await elementsOf(replica, of)) : undefined;
     const puts = names
@@ -80,7 +84,10 @@ export class CollectionWork {
   }
 }
 
-function stored(key: string, { type, isExpanded, bytes: value, expiresAtMs }: StoredValue): Effect {
+function stored(
+  key: string,
+  { type, isExpanded, bytes: value, expiresAtMs }: StoredValue,
+): Mutation {
   return { kind: 'store', key: bytes(key), type, isExpanded, value, expiresAtMs };
 }
 
@@ -88,7 +95,9 @@ async function valueOf(
   { engine, machine }: Replica,
   key: string,
 ): Promise<StoredValue | undefined> {
-  const [found] = await engine.getMany([machine.valueKey(machine.slotOf(bytes(key)), bytes(key))]);
+  const [found] = await engine.getMany([
+    machine.valueKey(machine.findSlot(bytes(key)), bytes(key)),
+  ]);
   const value = found && decodeValue(found);
   return value === undefined || isExpired(value, machine.logTimeMs) ? undefined : value;
 }

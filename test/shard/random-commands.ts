@@ -7,7 +7,7 @@ import type {
   Session,
   Write,
 } from '../../src/shard/apply/command.js';
-import type { Effect } from '../../src/shard/apply/optimistic-commit.js';
+import type { Mutation } from '../../src/shard/apply/optimistic-commit.js';
 import { bytes, clientId } from './command-texts.js';
 
 /** Two slots with three keys each. */
@@ -112,7 +112,7 @@ export type Step =
   | {
       readonly kind: 'run';
       readonly read: readonly Uint8Array[];
-      readonly effects: readonly Effect[];
+      readonly effects: readonly Mutation[];
     };
 
 export interface TimedStep {
@@ -121,7 +121,7 @@ export interface TimedStep {
   readonly passedMs: number;
 }
 
-function effectOn(key: fc.Arbitrary<Uint8Array>): fc.Arbitrary<Effect> {
+function effectOn(key: fc.Arbitrary<Uint8Array>): fc.Arbitrary<Mutation> {
   const expiresAtMs = fc.oneof(fc.constant(0), fc.integer({ min: 900, max: 3000 }));
   return fc.oneof(
     fc.record({

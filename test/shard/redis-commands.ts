@@ -8,11 +8,11 @@ import { Call, type ServedShard } from './served-shard.js';
 /** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */
 export async function run(served: ServedShard, line: string): Promise<string> {
   const commands = [line.split(' ').map((word) => Buffer.from(word))];
-  const { work, isRead } = workRequest({ commands, version: 2 }, defaultLimits);
+  const { job: work, isRead } = workRequest({ commands, version: 2 }, defaultLimits);
   try {
     const [reply] = await (isRead
-      ? served.shard.look(work)
-      : served.shard.perform(work, new Call()));
+      ? served.shard.executeReadOnly(work)
+      : served.shard.execute(work, new Call()));
     return (reply && encodeReply(reply, 2).toString().trim().split('\r\n').at(-1)) ?? '';
   } catch (error) {
     if (error instanceof KvError) return error.code;

@@ -14,14 +14,14 @@ import {
   type Engine,
   type KeyRange,
 } from '../../storage/index.js';
-import type { ResultRoom } from '../../src/group/state-machine.js';
+import type { ResultBudget } from '../../src/group/state-machine.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { SlotSpan } from '../../src/slots/slot-spans.js';
-import { encodeWrites, type Due } from '../../src/shard/apply/command-codec.js';
+import { encodeWrites, type DueRecord } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult, KeyValue, Write, WriteResult } from '../../src/shard/apply/command.js';
-import { keyValue } from '../../src/shard/apply/command-applier.js';
+import { toKeyValue } from '../../src/shard/apply/command-applier.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
-import { firstDue } from '../../src/shard/apply/expiry-index.js';
+import { readFirstDue } from '../../src/shard/apply/expiry-index.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { encodeSlotState, type SlotState } from '../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../src/shard/apply/value-codec.js';
@@ -38,11 +38,11 @@ export const entryOf = (data: Uint8Array, index: number): Entry => ({
 
 /** State machine that has all slots from the start, so that the first entry of a test can be a write. */
 export class WholeShard extends ShardMachine {
-  protected override founding: readonly SlotSpan[] | undefined = everySlot;
+  protected override initialSlots: readonly SlotSpan[] | undefined = everySlot;
 
   override async load(): Promise<void> {
     await super.load();
-    this.founding ??= everySlot;
+    this.initialSlots ??= everySlot;
   }
 }
 
@@ -59,7 +59,7 @@ export class Replica {
   /** Ranges that the last batch cleared. */
   clears: readonly KeyRange[] = [];
   /** Tells whether there is room for an old value in the results. */
-  room: ResultRoom = () => true;
+  room: ResultBudget = () => true;
   private readonly number: number;
   private readonly make: MakeMachine;
 
@@ -105,7 +105,7 @@ export class Replica {
     const last = entries[entries.length - 1];
     if (last !== undefined) putAppliedMarker(batch, this.prefix, last);
     await this.engine.write(batch, { sync: false });
-    this.machine.written();
+    this.machine.onWritten();
     this.clears = clears;
     await beforeClears?.();
     for (const range of clears) await this.engine.clear(range);
@@ -126,21 +126,21 @@ export class Replica {
   }
 
   async get(key: string): Promise<KeyValue | undefined> {
-    const slot = this.machine.slotOf(bytes(key));
+    const slot = this.machine.findSlot(bytes(key));
     const [stored] = await this.engine.getMany([this.machine.valueKey(slot, bytes(key))]);
     if (stored === undefined) return undefined;
     const value = decodeValue(stored);
-    return isExpired(value, this.machine.logTimeMs) ? undefined : keyValue(bytes(key), value);
+    return isExpired(value, this.machine.logTimeMs) ? undefined : toKeyValue(bytes(key), value);
   }
 
   /** Reads the expiry index of a key's slot. */
-  due(key: string): Promise<readonly Due[]> {
+  due(key: string): Promise<readonly DueRecord[]> {
     return this.dueOf(slotOf(bytes(key)));
   }
 
-  dueOf(slot: Slot): Promise<readonly Due[]> {
+  dueOf(slot: Slot): Promise<readonly DueRecord[]> {
     const { instance } = this.machine.slotState(slot);
-    return firstDue(this.engine, this.prefix, { slot, instance }, 10_000);
+    return readFirstDue(this.engine, this.prefix, { slot, instance }, 10_000);
   }
 
   /** Counts the records of one kind in a key's slot. */

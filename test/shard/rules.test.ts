@@ -19,7 +19,11 @@ import {
   encodeWrites,
   UnknownCommand,
 } from '../../src/shard/apply/command-codec.js';
-import { firstSlotState, isMoving, SlotOwnership } from '../../src/shard/migration/slot-state.js';
+import {
+  bootstrapSlotState,
+  isMoving,
+  SlotOwnership,
+} from '../../src/shard/migration/slot-state.js';
 import { decodeValue } from '../../src/shard/apply/value-codec.js';
 import {
   bytes,
@@ -396,9 +400,9 @@ describe('state machine of a shard: what readers see', () => {
     expect(seen(), 'applied').to.deep.equal(before);
     await engine.write(batch, { sync: false });
     expect(seen(), 'written').to.deep.equal(before);
-    machine.written();
-    const { bytes: stored, sum } = machine.slotState(slot);
-    const state = { ...firstSlotState, change: 3, keys: 2, bytes: stored, sum };
+    machine.onWritten();
+    const { bytes: stored, checksum: sum } = machine.slotState(slot);
+    const state = { ...bootstrapSlotState, change: 3, keys: 2, bytes: stored, sum };
     expect(seen(), 'told so').to.deep.equal([2000, 2, state]);
   });
 });
@@ -408,7 +412,7 @@ describe('state machine of a shard: keys in the engine', () => {
     const replica = Replica.fresh();
     const slot = slotOf(bytes('k'));
     await replica.one(write(put('k', 'dead', { ttlMs: 10 }), session(1, 1)));
-    await replica.setSlotState(slot, { ...firstSlotState, epoch: 3, instance: 7, change: 10 });
+    await replica.setSlotState(slot, { ...bootstrapSlotState, epoch: 3, instance: 7, change: 10 });
     expect(await texts(replica, ['k'])).to.deep.equal([undefined]);
     await replica.one(write(put('k', 'alive', { ttlMs: 10 }), session(1, 1)));
     await replica.engine.clear(instanceRange(replica.prefix, { slot, instance: 0 }));

@@ -7,14 +7,14 @@ import {
   type ReadResult,
   type ScanPage,
   type ScanPageRequest,
-  type Written,
+  type AppliedWrites,
 } from '../../src/shard/shard.js';
 import { supportedClusterLevel } from '../../src/config/level.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { bytes, text } from './command-texts.js';
 import { FakeGroup } from './fake-group.js';
 import { Replica } from './replica.js';
-import { returnMsMax } from '../../src/shard/linger-policy.js';
+import { lingerMsMax } from '../../src/shard/linger-policy.js';
 
 export interface Answer<T> {
   readonly error: KvError | undefined;
@@ -85,17 +85,17 @@ export class ServedShard {
     return served;
   }
 
-  write(...writes: readonly Write[]): Call<Written> {
-    const call = new Call<Written>();
+  write(...writes: readonly Write[]): Call<AppliedWrites> {
+    const call = new Call<AppliedWrites>();
     this.shard.write(writes, call, call.done);
     return call;
   }
 
-  async written(...writes: readonly Write[]): Promise<Written> {
+  async written(...writes: readonly Write[]): Promise<AppliedWrites> {
     const call = this.write(...writes);
     await this.settle();
     // Behind a larger command it waits for further writes.
-    if (call.answers.length === 0) await this.pass(returnMsMax);
+    if (call.answers.length === 0) await this.pass(lingerMsMax);
     return call.result;
   }
 

@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import { KeyKind, slotKey } from '../../storage/index.js';
-import { sessionOf } from '../../src/router/convert.js';
+import { parseSession } from '../../src/router/convert.js';
 import { KvError } from '../../src/errors.js';
 import { slotOf } from '../../src/slots/slot.js';
 import type { Write, WriteResult } from '../../src/shard/apply/command.js';
 import { encodeExpire, encodeTime, encodeWrites } from '../../src/shard/apply/command-codec.js';
-import { firstSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
+import { bootstrapSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import {
   bytes,
   clientId,
@@ -22,7 +22,7 @@ import {
 } from './command-texts.js';
 import { plain } from './model.js';
 import { Replica } from './replica.js';
-import { refusalError } from '../../src/router/rejections.js';
+import { toRejectionError } from '../../src/router/rejections.js';
 
 const valueOf = async (replica: Replica, key: string): Promise<string | undefined> => {
   const kv = await replica.get(key);
@@ -31,7 +31,7 @@ const valueOf = async (replica: Replica, key: string): Promise<string | undefine
 
 function errorOfRetry(result: WriteResult): KvError {
   if (result.kind !== 'refused') throw new Error(`the retry was answered with ${result.kind}`);
-  return refusalError(result.refusal, result.pin, result.remembered);
+  return toRejectionError(result.refusal, result.pin, result.remembered);
 }
 
 describe('sessions', () => {
@@ -98,7 +98,7 @@ describe('sessions', () => {
       expect(result).to.deep.equal({ kind: 'refused', refusal: 'sessionMismatch' });
     }
     expect((await replica.hash()).hash).to.equal(before.hash);
-    expect(refusalError('sessionMismatch')).to.include({
+    expect(toRejectionError('sessionMismatch')).to.include({
       code: 'KV_SESSION_MISMATCH',
       outcome: 'notApplied',
     });
@@ -121,7 +121,7 @@ describe('sessions', () => {
     const late = await replica.one(write(put('k', 'b'), until(2)), 2001);
     expect(late).to.deep.equal({ kind: 'refused', refusal: 'sessionExpired' });
     expect(await valueOf(replica, 'k')).to.equal('a');
-    expect(refusalError('sessionExpired').outcome).to.equal('unknown');
+    expect(toRejectionError('sessionExpired').outcome).to.equal('unknown');
   });
 
   it('D21, R53: a record stays until log time has passed its last not_after', async () => {
@@ -162,7 +162,7 @@ describe('sessions', () => {
     }
     expect(await replica.one(write(increment('k', 1), session(1, 3)))).to.include({ value: 3 });
     expect(await valueOf(replica, 'k')).to.equal('4');
-    expect(refusalError('sessionForgotten').outcome).to.equal('unknown');
+    expect(toRejectionError('sessionForgotten').outcome).to.equal('unknown');
   });
 
   it('D21: an old message cannot lower first_unacknowledged', async () => {
@@ -317,18 +317,21 @@ describe('sessions', () => {
   it('D21, R75: a write to a slot of another shard leaves no record, so that the owner can apply it', async () => {
     const replica = Replica.fresh();
     const slot = slotOf(bytes('k'));
-    await replica.setSlotState(slot, { ...firstSlotState, ownership: SlotOwnership.handedOver });
+    await replica.setSlotState(slot, {
+      ...bootstrapSlotState,
+      ownership: SlotOwnership.handedOver,
+    });
     const add = write(increment('k', 1), session(1, 1));
     expect(await replica.one(add)).to.deep.equal({ kind: 'refused', refusal: 'wrongShard' });
     expect(await replica.count('k', KeyKind.session)).to.equal(0);
-    await replica.setSlotState(slot, { ...firstSlotState, epoch: 2 });
+    await replica.setSlotState(slot, { ...bootstrapSlotState, epoch: 2 });
     expect(await replica.one(add)).to.include({ kind: 'increment', value: 1 });
   });
 
   it('D21: sequence numbers may be up to 2^53 - 2', () => {
     const message = { clientId: clientId(1), sequence: Number.MAX_SAFE_INTEGER - 1 };
-    expect(sessionOf(message)).to.include({ sequence: Number.MAX_SAFE_INTEGER - 1 });
-    expect(() => sessionOf({ ...message, sequence: Number.MAX_SAFE_INTEGER }))
+    expect(parseSession(message)).to.include({ sequence: Number.MAX_SAFE_INTEGER - 1 });
+    expect(() => parseSession({ ...message, sequence: Number.MAX_SAFE_INTEGER }))
       .to.throw(KvError, 'session.sequence')
       .that.includes({ code: 'KV_INVALID' });
   });

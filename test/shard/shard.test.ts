@@ -413,7 +413,7 @@ describe('reads of a shard', () => {
         const calls = [served.read(['other', 'k'], level), served.read(['other'], level)];
         await served.settle();
         const code = change.epoch === undefined ? 'KV_MOVING' : 'KV_WRONG_SHARD';
-        const { refused, values } = calls[0]?.result ?? {};
+        const { keyErrors: refused, values } = calls[0]?.result ?? {};
         expect([...(refused?.keys() ?? [])], 'the other key is answered').to.deep.equal([1]);
         expect(refused?.get(1)).to.include({ code, outcome: 'notApplied' });
         expect(values?.[0]).to.not.equal(undefined);

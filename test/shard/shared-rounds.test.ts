@@ -13,7 +13,7 @@ function store(served: ServedShard, names: readonly string[]): Promise<string> {
     for (const key of keys) keyspace.set(key, large);
     return Promise.resolve('done');
   };
-  return served.shard.perform({ keys, act }, new Call()).catch(String);
+  return served.shard.execute({ keys, execute: act }, new Call()).catch(String);
 }
 
 const repeated = (length: number): string[] => Array.from({ length }, () => 'bitmap');

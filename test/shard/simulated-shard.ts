@@ -8,7 +8,7 @@ import type { Slot } from '../../src/slots/slot.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
 import { isServing, type SlotState } from '../../src/shard/migration/slot-state.js';
-import { firstDue } from '../../src/shard/apply/expiry-index.js';
+import { readFirstDue } from '../../src/shard/apply/expiry-index.js';
 import type { SimRandom } from '../sim/random.js';
 import { entryOf, Replica, type MakeMachine } from './replica.js';
 
@@ -52,12 +52,12 @@ export class SimulatedShard {
   /** Looks where something may be due, as a leader does, and knows it again. */
   async sweep(): Promise<void> {
     const { engine, prefix, machine } = this.first;
-    for (const slot of [...machine.due.dueBy(Number.MAX_SAFE_INTEGER)]) {
-      machine.due.take(slot);
+    for (const slot of [...machine.dueTimes.listSlotsDueBy(Number.MAX_SAFE_INTEGER)]) {
+      machine.dueTimes.remove(slot);
       if (!isServing(machine.slotState(slot))) continue;
       const { instance } = machine.slotState(slot);
-      const [next] = await firstDue(engine, prefix, { slot, instance }, 1);
-      if (next !== undefined) machine.due.note(slot, next.dueMs);
+      const [next] = await readFirstDue(engine, prefix, { slot, instance }, 1);
+      if (next !== undefined) machine.dueTimes.lowerTo(slot, next.dueMs);
     }
   }
 

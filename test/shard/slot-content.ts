@@ -8,10 +8,18 @@ import {
   type SlotKeyParts,
 } from '../../storage/index.js';
 import type { Slot } from '../../src/slots/slot.js';
-import { addSum, recordSum } from '../../src/shard/apply/content-checksum.js';
+import { addChecksum, computeRecordChecksum } from '../../src/shard/apply/content-checksum.js';
 import { isServing, SlotOwnership, type SlotState } from '../../src/shard/migration/slot-state.js';
-import { birthOf, decodeSessionRecord, decodeValue } from '../../src/shard/apply/value-codec.js';
-import { birthBytes, decodeElement, scoreKeyOf } from '../../src/shard/values/element-codec.js';
+import {
+  getCollectionId,
+  decodeSessionRecord,
+  decodeValue,
+} from '../../src/shard/apply/value-codec.js';
+import {
+  collectionIdBytes,
+  decodeElement,
+  encodeScoreKey,
+} from '../../src/shard/values/element-codec.js';
 import { text } from './command-texts.js';
 import type { Model, ModelElement } from './model.js';
 import type { Replica } from './replica.js';
@@ -117,18 +125,18 @@ class Content implements SlotContent {
     else if (kind === KeyKind.element) {
       const { type, change, content } = decodeElement(stored);
       this.elements.set(name, { type, change, content: text(content) });
-      const score = scoreKeyOf(userKey, { type, content });
+      const score = encodeScoreKey(userKey, { type, content });
       if (score !== undefined) this.wantedScores.push(text(score));
     } else return;
     this.bytes += userKey.byteLength + stored.byteLength;
-    this.sum = addSum(this.sum, recordSum(kind, userKey, stored));
+    this.sum = addChecksum(this.sum, computeRecordChecksum(kind, userKey, stored));
   }
 }
 
 function shownValue(stored: Uint8Array): ContentValue {
   const found = decodeValue(stored);
   const { type, revision, expiresAtMs, bytes: value } = found;
-  const birth = birthOf(found);
+  const birth = getCollectionId(found);
   return {
     ...{ value: text(value), revision, expiresAtMs },
     ...(type === undefined ? {} : { type }),
@@ -137,8 +145,8 @@ function shownValue(stored: Uint8Array): ContentValue {
 }
 
 export function expectCounted(replica: Replica, slot: Slot, content: SlotContent): void {
-  const { keys, bytes, sum } = replica.machine.slotState(slot);
-  const counted = { keys: content.keys, bytes: content.bytes, sum: content.sum };
+  const { keys, bytes, checksum: sum } = replica.machine.slotState(slot);
+  const counted = { keys: content.keys, bytes: content.bytes, checksum: content.sum };
   expect({ keys, bytes, sum }, `counts of slot ${slot}`).to.deep.equal(counted);
   expect(content.dead, `dead keys of slot ${slot}`).to.deep.equal([]);
   expect(content.scores, `score index of slot ${slot}`).to.have.members(content.wantedScores);
@@ -148,7 +156,7 @@ export function expectCounted(replica: Replica, slot: Slot, content: SlotContent
 export function expectNoOrphans({ values, elements, garbage }: SlotContent, slot: Slot): void {
   const living = new Set([...values.values()].flatMap(({ birth }) => birth ?? []));
   const orphans = [...elements.keys()].filter((key) => {
-    const birth = key.slice(0, birthBytes);
+    const birth = key.slice(0, collectionIdBytes);
     return living.has(birth) === garbage.has(birth);
   });
   expect(orphans, `elements without a collection in slot ${slot}`).to.deep.equal([]);
@@ -178,7 +186,9 @@ export async function expectExactIndex(
   const due = await replica.dueOf(slot);
   const { machine } = replica;
   if (due[0] !== undefined && isServing(machine.slotState(slot)))
-    expect([...machine.due.dueBy(due[0].dueMs)], 'slots to be looked at').to.include(slot);
+    expect([...machine.dueTimes.listSlotsDueBy(due[0].dueMs)], 'slots to be looked at').to.include(
+      slot,
+    );
   const found = due
     .filter(({ kind }) => kind === 'key')
     .map(({ key, dueMs, revision }) => `${text(key)} ${dueMs} ${revision}`);

@@ -29,7 +29,7 @@ const towards = (peer: number): SlotMigration => ({
   logTimeMs: 0,
   copied: true,
   through: 0,
-  buried: false,
+  hasTombstones: false,
   cursor: bytes(''),
 });
 

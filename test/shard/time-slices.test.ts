@@ -56,7 +56,9 @@ describe('a shard on a slow disk', () => {
     const { served } = await slowShard();
     const { machine } = served.replica;
     expect(await longestStall(served.clock, () => machine.load())).to.be.at.most(stallMsMax + 2);
-    expect([...machine.due.dueBy(Infinity)]).to.have.members([...new Set(slotsOf(keys))]);
+    expect([...machine.dueTimes.listSlotsDueBy(Infinity)]).to.have.members([
+      ...new Set(slotsOf(keys)),
+    ]);
   });
 
   it('R48: gives the event loop turns while it exports one slot after the other', async () => {
@@ -64,7 +66,7 @@ describe('a shard on a slow disk', () => {
     let records = 0;
     const stallMs = await longestStall(served.clock, async () => {
       for (const slot of new Set(slotsOf(keys.slice(0, 30))))
-        records += (await served.shard.scanPart(slot, bytes(''), room)).records.length;
+        records += (await served.shard.exportScanPart(slot, bytes(''), room)).records.length;
     });
     expect(records).to.be.at.least(30);
     expect(stallMs).to.be.at.most(stallMsMax);
@@ -73,7 +75,7 @@ describe('a shard on a slow disk', () => {
   it('ends an export during whose pause the leadership was lost', async () => {
     const { served, engine } = await slowShard();
     engine.blockMs = timeSliceMs;
-    const part = served.shard.scanPart(slotOf(bytes('key-0')), bytes(''), room);
+    const part = served.shard.exportScanPart(slotOf(bytes('key-0')), bytes(''), room);
     const outcome = part.then(
       () => 'exported',
       (error: { code: string }) => error.code,

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../src/bytes.js';
 import { decodeCommand } from '../../src/shard/apply/command-codec.js';
-import { TurnWrites } from '../../src/shard/write-batcher.js';
+import { WriteBatcher } from '../../src/shard/write-batcher.js';
 import { ManualClock } from '../support/manual-clock.js';
 import { put, write } from './command-texts.js';
 
@@ -14,7 +14,7 @@ describe('writes behind commands that are not applied yet', () => {
       const command = decodeCommand(bytes);
       counts.push(command.kind === 'writes' ? command.writes.length : 0);
     };
-    const writes = new TurnWrites({ propose, atEndOfTurn: (run) => run() }, clock, () => 1);
+    const writes = new WriteBatcher({ propose, atEndOfTick: (run) => run() }, clock, () => 1);
     for (const size of sizes)
       writes.add(
         [write(put('k', 'v'.repeat(size * KiB)))],

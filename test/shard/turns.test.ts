@@ -18,17 +18,17 @@ describe('work on ten thousand keys', () => {
     const keys = Array.from({ length: 10_000 }, (_, n) => bytes(`{1}${n}`));
     const stored = {
       keys,
-      act: (keyspace: Keyspace) => {
+      execute: (keyspace: Keyspace) => {
         for (const key of keys) keyspace.set(key, Buffer.from('x'));
         return Promise.resolve();
       },
     };
-    await shard.perform(stored, new Call());
+    await shard.execute(stored, new Call());
     expect(turns).to.be.at.least(3);
     turns = 0;
-    const count = await shard.look({
+    const count = await shard.executeReadOnly({
       keys,
-      act: (keyspace) =>
+      execute: (keyspace) =>
         Promise.resolve(keys.filter((key) => keyspace.get(key) !== undefined).length),
     });
     expect([count, turns >= 2]).to.deep.equal([keys.length, true]);

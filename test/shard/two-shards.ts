@@ -3,15 +3,15 @@ import type { Engine } from '../../storage/index.js';
 import { encodeMigrationStep } from '../../src/shard/apply/command-codec.js';
 import type { CommandResult } from '../../src/shard/apply/command.js';
 import {
-  bareTerms,
-  noTerms,
+  toEmptyStepArgs,
+  emptyStepArgs,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
-  type SlotTerms,
+  type SlotStepArgs,
 } from '../../src/shard/migration/migration-step.js';
 import { ShardMachine } from '../../src/shard/apply/shard-machine.js';
-import { changesPart, scanPart } from '../../src/shard/slot-export.js';
+import { readChangesPart, readScanPart } from '../../src/shard/slot-export.js';
 import type { SlotState } from '../../src/shard/migration/slot-state.js';
 import type { Slot } from '../../src/slots/slot.js';
 import { Replica } from './replica.js';
@@ -20,13 +20,23 @@ export const sourceShard = 1;
 export const targetShard = 2;
 
 /** Describes the target's copy of a slot for a handover. */
-export function reportOf(slot: Slot, { change, keys, sum, migration }: SlotState): SlotTerms {
-  return { ...noTerms, slot, change, keys, sum, logTimeMs: migration?.logTimeMs ?? 0 };
+export function reportOf(
+  slot: Slot,
+  { change, keys, checksum: sum, migration }: SlotState,
+): SlotStepArgs {
+  return {
+    ...emptyStepArgs,
+    slot,
+    change,
+    keys,
+    checksum: sum,
+    logTimeMs: migration?.logTimeMs ?? 0,
+  };
 }
 
 /** State machine of a shard that starts without slots. */
 class EmptyShard extends ShardMachine {
-  protected override founding = [];
+  protected override initialSlots = [];
 }
 
 export class TwoShards {
@@ -58,10 +68,14 @@ export class TwoShards {
 
   /** A step that says no more than its slots. */
   say(replica: Replica, kind: SlotStepKind, slots = this.slots): Promise<CommandResult> {
-    return this.tell(replica, kind, bareTerms(slots));
+    return this.tell(replica, kind, toEmptyStepArgs(slots));
   }
 
-  tell(replica: Replica, kind: SlotStepKind, slots: readonly SlotTerms[]): Promise<CommandResult> {
+  tell(
+    replica: Replica,
+    kind: SlotStepKind,
+    slots: readonly SlotStepArgs[],
+  ): Promise<CommandResult> {
     return this.step(replica, { kind, id: this.id, peer: this.peerOf(replica), slots });
   }
 
@@ -76,7 +90,7 @@ export class TwoShards {
       'importBegin',
       this.slots.map((slot) => {
         const { epoch, migration } = this.stateAt(this.source, slot);
-        return { ...noTerms, slot, epoch, change: migration?.from ?? 0 };
+        return { ...emptyStepArgs, slot, epoch, change: migration?.from ?? 0 };
       }),
     );
   }
@@ -90,8 +104,8 @@ export class TwoShards {
     const room = { bytesMax, lengthMax: 1000 };
     if (migration === undefined) return undefined;
     return migration.copied
-      ? changesPart(at, { migration: this.id, after: migration.through }, room)
-      : scanPart(at, migration.cursor, room);
+      ? readChangesPart(at, { migration: this.id, after: migration.through }, room)
+      : readScanPart(at, migration.cursor, room);
   }
 
   /** Copies until the target has everything of the slot. */
@@ -109,7 +123,7 @@ export class TwoShards {
   }
 
   freeze(logTimeMs: number): Promise<CommandResult> {
-    const slots = bareTerms(this.slots);
+    const slots = toEmptyStepArgs(this.slots);
     const step = { kind: 'freeze', id: this.id, peer: targetShard, slots } as const;
     return this.step(this.source, step, logTimeMs);
   }
@@ -120,7 +134,7 @@ export class TwoShards {
       'seal',
       this.slots.map((slot) => {
         const { change, migration } = this.stateAt(this.source, slot);
-        return { ...noTerms, slot, change, logTimeMs: migration?.logTimeMs ?? 0 };
+        return { ...emptyStepArgs, slot, change, logTimeMs: migration?.logTimeMs ?? 0 };
       }),
     );
   }
@@ -140,7 +154,7 @@ export class TwoShards {
       'activate',
       this.slots.map((slot) => {
         const { change, epoch } = this.stateAt(this.source, slot);
-        return { ...noTerms, slot, change, epoch };
+        return { ...emptyStepArgs, slot, change, epoch };
       }),
     );
   }

@@ -22,7 +22,7 @@ import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
 import { Allowance, tooManyResets } from '../http2/limits.js';
 import { RequestBudget } from './request-budget.js';
 import { endCalmly, single, UnaryEndpoint } from './unary-endpoint.js';
-import type { CallTerms, UnaryMethods } from '../../router/unary.js';
+import type { RpcEnvironment, UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
 
 /**
@@ -42,7 +42,7 @@ export interface ClientListenerOptions {
   readonly host: string;
   /** 0: any free port. */
   readonly port: number;
-  readonly terms: CallTerms;
+  readonly terms: RpcEnvironment;
   /** Served by the unary endpoint; an empty map sends everything through grpc-js. */
   readonly unaryMethods: UnaryMethods;
   /** Served by the lean listener itself; undefined: through grpc-js. */

@@ -6,9 +6,9 @@ import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
 import type { Identity } from '../../auth/identity.js';
 import type { Cancel } from '../../observe/clock.js';
-import { checkCall, isOpen } from '../../router/rpc-permissions.js';
-import { wrongCluster } from '../../router/cluster-guard.js';
-import type { CallTerms } from '../../router/unary.js';
+import { authorizeRpc, isPublicRpc } from '../../router/rpc-permissions.js';
+import { findClusterMismatch } from '../../router/cluster-guard.js';
+import type { RpcEnvironment } from '../../router/unary.js';
 
 /** Tells the grpc-js server inside this process who is at the other end. What a client sends by this name is dropped. */
 export const identityHeader = 'x-quorate-identity';
@@ -36,7 +36,7 @@ const expiredGraceMs = 5000;
 export const congestionLookMs = 1000;
 
 export class Entrance {
-  private readonly terms: CallTerms;
+  private readonly terms: RpcEnvironment;
   private readonly caller: Caller | undefined;
   private readonly socket: Socket;
   private readonly connection: ClosableConnection;
@@ -45,7 +45,7 @@ export class Entrance {
   private hasLoggedIn = false;
   private stopLooking: Cancel | undefined;
 
-  constructor(terms: CallTerms, socket: Socket, connection: ClosableConnection) {
+  constructor(terms: RpcEnvironment, socket: Socket, connection: ClosableConnection) {
     const { accessControl } = terms;
     this.terms = terms;
     this.socket = socket;
@@ -61,11 +61,11 @@ export class Entrance {
     if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
       this.stopLooking ??= this.watchCongestion();
     const foreign =
-      cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
+      cluster === undefined ? undefined : findClusterMismatch(cluster, this.terms.cluster?.());
     if (foreign !== undefined) throw foreign;
-    if (this.caller === undefined || isOpen(path)) return undefined;
+    if (this.caller === undefined || isPublicRpc(path)) return undefined;
     const access = this.logIn(this.caller, authorization);
-    if (access !== undefined) checkCall(access, path);
+    if (access !== undefined) authorizeRpc(access, path);
     return access;
   }
 
@@ -116,7 +116,7 @@ export class Entrance {
   /** Tells whether a call that `enter` has let in comes without the login that the cluster requires. */
   isAnonymous({ path, authorization }: Arrival): boolean {
     const { caller, terms } = this;
-    if (caller === undefined || terms.accessControl?.isEnabled !== true || !isOpen(path))
+    if (caller === undefined || terms.accessControl?.isEnabled !== true || !isPublicRpc(path))
       return false;
     return !caller.isAuthenticated(authorization);
   }

@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
 import { copyOf, KiB, MiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
-import { isOpen } from '../../router/rpc-permissions.js';
+import { isPublicRpc } from '../../router/rpc-permissions.js';
 import { forwardedHeader } from '../../router/unary.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { identityHeader } from './entrance.js';
@@ -121,7 +121,7 @@ export class GrpcEndpoint {
     const timeoutMs = parseTimeoutMs(headers['grpc-timeout']?.toString()) ?? 0;
     if (timeoutMs > timeoutHoursMax * 3_600_000) headers['grpc-timeout'] = `${timeoutHoursMax}H`;
     const { server, openServer } = this.options;
-    const session = this.sessionWith(isOpen(String(headers[':path'])) ? openServer : server);
+    const session = this.sessionWith(isPublicRpc(String(headers[':path'])) ? openServer : server);
     if (isAnonymous && session.openStreams >= openStreamsMax)
       throw new KvError('too many calls without a login arrive at once: try again', {
         code: 'KV_OVERLOADED',

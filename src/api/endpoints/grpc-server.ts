@@ -24,8 +24,8 @@ import type {
 } from '../../../proto/messages.js';
 import { Caller, type UserPermissions, type AccessControl } from '../../auth/access.js';
 import type { Clock } from '../../observe/clock.js';
-import { checkCall } from '../../router/rpc-permissions.js';
-import type { Deadlines, Expiring } from '../../router/deadlines.js';
+import { authorizeRpc } from '../../router/rpc-permissions.js';
+import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { identityHeader, identityIn } from './entrance.js';
 import { readRequests } from './read-requests.js';
@@ -180,7 +180,7 @@ function unaryHandler(
       context.expire();
       return;
     }
-    options.deadlines.enter(context);
+    options.deadlines.add(context);
     try {
       context.access = accessOf(call.metadata, options)();
     } catch (error) {
@@ -195,7 +195,7 @@ function unaryHandler(
 
 type Callback = Parameters<handleUnaryCall<Uint8Array, Uint8Array>>[1];
 
-class GrpcCall implements CallContext, Expiring {
+class GrpcCall implements CallContext, DeadlineWaiter {
   readonly deadlineMs: number;
   readonly forwarded: boolean;
   access: UserPermissions | undefined;
@@ -235,7 +235,7 @@ class GrpcCall implements CallContext, Expiring {
   private leave(): boolean {
     if (this.ended) return false;
     this.ended = true;
-    this.deadlines.leave(this);
+    this.deadlines.remove(this);
     return true;
   }
 }
@@ -260,7 +260,7 @@ function adminImplementation(options: GrpcServerOptions): UntypedServiceImplemen
       const isForwarded = metadata.get(forwardedHeader).length > 0;
       // The request may come long after its headers, which were checked before.
       const access = accessOf(metadata, options)();
-      if (access !== undefined) checkCall(access, call.getPath());
+      if (access !== undefined) authorizeRpc(access, call.getPath());
       if (accessControl?.isEnabled === true && changing.has(name) && !isForwarded)
         onChange?.(access?.user, name, request);
       return method(request, isForwarded);
@@ -324,7 +324,7 @@ class StreamSink<T extends object> implements ReplySink<T> {
   private untilRead(begin: (settle: () => void) => void): Promise<void> {
     return new Promise((resolve, reject) => {
       const settle = (): void => {
-        this.deadlines.leave(patience);
+        this.deadlines.remove(patience);
         this.stream.removeListener('drain', settle);
         this.stream.removeListener('cancelled', settle);
         resolve();
@@ -336,14 +336,14 @@ class StreamSink<T extends object> implements ReplySink<T> {
           if (this.taken > taken) {
             taken = this.taken;
             patience.deadlineMs = this.clock.monotonicMs() + this.patienceMs;
-            this.deadlines.enter(patience);
+            this.deadlines.add(patience);
             return;
           }
           this.ended = true;
           reject(unreadError(this.patienceMs));
         },
       };
-      this.deadlines.enter(patience);
+      this.deadlines.add(patience);
       this.stream.once('cancelled', settle);
       begin(settle);
     });

@@ -4,8 +4,8 @@ import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
 import { KiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
-import type { Expiring } from '../../router/deadlines.js';
-import type { CallTerms } from '../../router/unary.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { RpcEnvironment } from '../../router/unary.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
 import { toKvError } from '../../wire/status.js';
@@ -37,7 +37,7 @@ const batchesPerTurn = 256;
 
 export interface PipelineStreamOptions {
   readonly stream: ServerStream;
-  readonly terms: CallTerms;
+  readonly terms: RpcEnvironment;
   readonly budget: RequestBudget;
   readonly access: () => UserPermissions | undefined;
   /** Called once, with the name of the gRPC status. */
@@ -54,7 +54,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   private isWhole = false;
   /** Size of all replies so far. */
   private replyBytes = 0;
-  private patience: Expiring | undefined;
+  private patience: DeadlineWaiter | undefined;
   private wake: (() => void) | undefined;
   /** Resolves when the client has room again. */
   private room: Promise<void> | undefined;
@@ -142,7 +142,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     return new Promise((resolve, reject) => {
       this.watch(reject);
       stream.onRoom = () => {
-        if (this.patience !== undefined) terms.deadlines.leave(this.patience);
+        if (this.patience !== undefined) terms.deadlines.remove(this.patience);
         this.room = undefined;
         resolve();
       };
@@ -160,7 +160,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
         else fail(unreadError(unreadMsMax));
       },
     };
-    terms.deadlines.enter(this.patience);
+    terms.deadlines.add(this.patience);
   }
 
   private finish(status: Readonly<Record<string, string>>): void {

@@ -4,8 +4,8 @@
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import { isOpen } from '../../router/rpc-permissions.js';
-import type { CallTerms } from '../../router/unary.js';
+import { isPublicRpc } from '../../router/rpc-permissions.js';
+import type { RpcEnvironment } from '../../router/unary.js';
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';
 import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
@@ -20,7 +20,7 @@ const overheadBytes = 128;
 export const openRequestMsMax = 10_000;
 
 export interface RelayedRequestOptions {
-  readonly terms: CallTerms;
+  readonly terms: RpcEnvironment;
   readonly budget: RequestBudget;
   readonly path: string;
   /** The cluster requires a login, and the caller has none. */
@@ -43,7 +43,7 @@ export class RelayedRequest implements Evictable {
   constructor(options: RelayedRequestOptions, refuse: (error: KvError) => void) {
     this.options = options;
     this.refuse = refuse;
-    this.isOpen = isOpen(options.path);
+    this.isOpen = isPublicRpc(options.path);
     if (this.isOpen) this.renewDeadline();
     if (options.isAnonymous) options.budget.addAnonymous(this);
   }
@@ -67,7 +67,7 @@ export class RelayedRequest implements Evictable {
 
   /** The request is whole. Returns false if the call has ended, and grpc-js must not carry it out. */
   end(): boolean {
-    this.options.terms.deadlines.leave(this);
+    this.options.terms.deadlines.remove(this);
     this.options.budget.release(this);
     return !this.isClosed;
   }
@@ -96,7 +96,7 @@ export class RelayedRequest implements Evictable {
   private renewDeadline(): void {
     const { clock, deadlines } = this.options.terms;
     this.deadlineMs = clock.monotonicMs() + openRequestMsMax;
-    deadlines.enter(this);
+    deadlines.add(this);
   }
 
   /** Follows the length prefixes through a piece. Returns how many messages end in it. */

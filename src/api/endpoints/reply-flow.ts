@@ -2,8 +2,8 @@
  * Flow control for the replies of one connection. A client takes replies as fast as it can; calls that begin
  * meanwhile would fill this node's memory. So a call waits until the replies before it have left.
  */
-import type { Expiring } from '../../router/deadlines.js';
-import type { CallTerms } from '../../router/unary.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
+import type { RpcEnvironment } from '../../router/unary.js';
 
 /** Calls whose replies may be large that run at once while replies are small; fewer when they are large. */
 const runningMax = 256;
@@ -75,7 +75,7 @@ export interface Reader {
 }
 
 export class ReplyFlow {
-  readonly terms: CallTerms;
+  readonly terms: RpcEnvironment;
   /** Another node passes its clients' calls on here. It is never cut: one slow client must not harm the others. */
   isFromNode = false;
   private readonly reader: Reader;
@@ -83,9 +83,9 @@ export class ReplyFlow {
   /** In order of arrival. Calls with small replies do not wait for those with large ones. */
   private readonly waiting = { large: new Set<FlowingCall>(), small: new Set<FlowingCall>() };
   private isDue = false;
-  private patience: Expiring | undefined;
+  private patience: DeadlineWaiter | undefined;
 
-  constructor(terms: CallTerms, reader: Reader) {
+  constructor(terms: RpcEnvironment, reader: Reader) {
     this.terms = terms;
     this.reader = reader;
     this.room = new ReplyRoom(terms.limits);
@@ -111,7 +111,7 @@ export class ReplyFlow {
   taken(bytes: number): void {
     this.room.taken(bytes);
     if (this.patience !== undefined && !this.room.isFull) {
-      this.terms.deadlines.leave(this.patience);
+      this.terms.deadlines.remove(this.patience);
       this.patience = undefined;
     }
     this.runSoon();
@@ -156,7 +156,7 @@ export class ReplyFlow {
         else this.reader.cut(unreadReason(this.room.unreadBytes, limits.unreadMsMax));
       },
     };
-    deadlines.enter(this.patience);
+    deadlines.add(this.patience);
   }
 }
 

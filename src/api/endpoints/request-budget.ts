@@ -6,7 +6,7 @@
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import type { CallTerms } from '../../router/unary.js';
+import type { RpcEnvironment } from '../../router/unary.js';
 
 /** Calls of all callers without a login. It leaves about half of the health watchers to those with one. */
 export const anonymousCallsMax = 512;
@@ -27,14 +27,14 @@ export class RequestBudget {
   /** Held by all unfinished requests. */
   bytes = 0;
   readonly bytesMax: number;
-  private readonly terms: CallTerms;
+  private readonly terms: RpcEnvironment;
   /** The request that has been silent for the longest time comes first. */
   private readonly holders = new Map<Evictable, { bytes: number; sinceMs: number }>();
   /** The oldest call comes first. */
   private readonly anonymous = new Set<Evictable>();
   private waitingRefusals = 0;
 
-  constructor(terms: CallTerms) {
+  constructor(terms: RpcEnvironment) {
     this.terms = terms;
     this.bytesMax = Math.max(terms.limits.unfinishedBytesMax, 2 * terms.limits.stepBytesMax);
   }
@@ -92,13 +92,13 @@ export class RequestBudget {
       if (isSent) return;
       isSent = true;
       this.waitingRefusals -= 1;
-      deadlines.leave(wait);
+      deadlines.remove(wait);
       send();
     };
     const wait = { deadlineMs: clock.monotonicMs() + refusalWaitMs, expire: sendOnce };
     this.waitingRefusals += 1;
     if (this.waitingRefusals > waitingRefusalsMax) sendOnce();
-    else deadlines.enter(wait);
+    else deadlines.add(wait);
     return sendOnce;
   }
 }

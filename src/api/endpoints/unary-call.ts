@@ -5,7 +5,7 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
-import type { Expiring } from '../../router/deadlines.js';
+import type { DeadlineWaiter } from '../../router/deadlines.js';
 import { acceptedEncodings, decompress } from './compression.js';
 import {
   encodeGrpcMessage,
@@ -105,9 +105,9 @@ const pathsWithValues: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
-export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable {
+export class UnaryCall implements CallContext, DeadlineWaiter, FlowingCall, Evictable {
   deadlineMs = 0;
-  watchedAt = 0;
+  waiterIndex = 0;
   forwarded = false;
   access: UserPermissions | undefined;
   private accessNow: CallHead['accessNow'];
@@ -151,7 +151,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
       this.refuseEarly(toKvError(error));
       return;
     }
-    deadlines.enter(this);
+    deadlines.add(this);
   }
 
   /** A piece of the body, which is kept until the body is whole. `isLast`: `onEnd` follows at once. */
@@ -249,7 +249,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     if (this.ended) return false;
     this.ended = true;
     this.dropPieces();
-    this.flow.terms.deadlines.leave(this);
+    this.flow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
     if (this.request !== undefined) this.flow.end(this, replyBytes);
     return true;

@@ -22,18 +22,18 @@ import {
   type CallHead,
 } from './unary-call.js';
 import { streamsRequests } from './stream-methods.js';
-import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../router/unary.js';
+import { forwardedHeader, type RpcEnvironment, type UnaryMethod } from '../../router/unary.js';
 
 const okHeaders = { ':status': 200, 'content-type': replyContentType } as const;
 const okTrailers = { 'grpc-status': '0' } as const;
 const respondWithTrailers = { waitForTrailers: true } as const;
 
 export class UnaryEndpoint {
-  private readonly terms: CallTerms;
+  private readonly terms: RpcEnvironment;
   private readonly budget: RequestBudget;
   private readonly flows = new WeakMap<Http2Session, ReplyFlow>();
 
-  constructor(terms: CallTerms, budget: RequestBudget) {
+  constructor(terms: RpcEnvironment, budget: RequestBudget) {
     this.terms = terms;
     this.budget = budget;
   }

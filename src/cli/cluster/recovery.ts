@@ -109,7 +109,11 @@ export async function plan(
     );
   if (new Set(listings.map(({ nodeId }) => nodeId)).size < listings.length)
     throw new UsageError('two lists come from the same node');
-  const { freshGeneration, planRecovery, randomBound } =
+  const {
+    createGeneration: freshGeneration,
+    planRecovery,
+    randomBound,
+  } =
     await import('../../group/recovery-plan.js');
   const { force = false, giveUpUnusable = false } = flags;
   const generation = freshGeneration(Date.now(), randomInt(randomBound));

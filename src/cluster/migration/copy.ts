@@ -3,7 +3,7 @@
  * stand still for the rest. Nothing here is more than a guess of how to go on: what the target has, it says.
  */
 import type { Slot } from '../../slots/slot.js';
-import { bytesOfParts, type ChunkPart } from '../../shard/migration/migration-step.js';
+import { countPartBytes, type ChunkPart } from '../../shard/migration/migration-step.js';
 import type { SourceShard } from './order.js';
 import type { MigrationTarget } from './target.js';
 
@@ -19,7 +19,7 @@ const forcedFreezeLagMax = 16_384;
 export interface MigrationCopyOptions {
   /** Id of the migration. */
   readonly id: number;
-  readonly shard: Pick<SourceShard, 'slotState' | 'scanPart' | 'changesPart'>;
+  readonly shard: Pick<SourceShard, 'slotState' | 'exportScanPart' | 'exportChangesPart'>;
   readonly target: Pick<MigrationTarget, 'getSlotMigration'>;
 }
 
@@ -84,7 +84,7 @@ export class MigrationCopy {
       const part = await this.nextPart(slot, { bytesMax: bytes, lengthMax: records });
       if (part === undefined) continue;
       parts.push(part);
-      bytes -= bytesOfParts([part]);
+      bytes -= countPartBytes([part]);
       records -= part.records.length;
     }
     return parts;
@@ -98,9 +98,9 @@ export class MigrationCopy {
     // A target that has not answered yet is assumed to have nothing. If it has data, it ignores this part.
     const migration = target.getSlotMigration(slot);
     if (migration?.copied !== true)
-      return shard.scanPart(slot, migration?.cursor ?? new Uint8Array(), limits);
+      return shard.exportScanPart(slot, migration?.cursor ?? new Uint8Array(), limits);
     if (this.getSlotLag(slot) === 0) return undefined;
-    return shard.changesPart(slot, { migration: id, after: migration.through }, limits);
+    return shard.exportChangesPart(slot, { migration: id, after: migration.through }, limits);
   }
 
   private getSlotLag(slot: Slot): number {

@@ -14,13 +14,13 @@ import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
 import {
-  bareTerms,
-  bytesOfParts,
-  noTerms,
+  toEmptyStepArgs,
+  countPartBytes,
+  emptyStepArgs,
   type ChunkPart,
   type MigrationStep,
   type SlotStepKind,
-  type SlotTerms,
+  type SlotStepArgs,
 } from '../../shard/migration/migration-step.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
 import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './order.js';
@@ -89,7 +89,7 @@ export class MigrationDriver {
     const { shard, id, spec } = this.options;
     const left = [...slotsOf(spec()?.slots ?? [])]
       .map((slot) => shard.slotState(slot))
-      .filter((state) => isServing(state) && state.ended < id);
+      .filter((state) => isServing(state) && state.lastEndedMigration < id);
     const lag = this.copy.lag(this.slotsIn(SlotOwnership.exporting, SlotOwnership.frozen));
     return {
       slotsLeft: left.length,
@@ -238,7 +238,7 @@ export class MigrationDriver {
     for (const slot of slotsOf(spec.slots)) {
       const state = shard.slotState(slot);
       if (state.ownership !== SlotOwnership.owned) continue;
-      if (state.ended >= id) leftAtSource ??= slot;
+      if (state.lastEndedMigration >= id) leftAtSource ??= slot;
       else {
         bytes += state.bytes;
         const isFull = batch.length >= batchSlotsMax || bytes > batchBytesMax;
@@ -256,7 +256,7 @@ export class MigrationDriver {
     this.target.clearReports();
     this.copy.resetForBatch();
     this.clientBackoff.begin(shard.operations);
-    await this.proposeAtSource(spec, 'exportBegin', bareTerms(batch));
+    await this.proposeAtSource(spec, 'exportBegin', toEmptyStepArgs(batch));
     if (!batch.some((slot) => shard.slotState(slot).migration?.id === id)) {
       this.recordStall(`keys of slot ${batch[0] ?? ''} are on their way into a pin or back`);
       return false;
@@ -283,7 +283,7 @@ export class MigrationDriver {
       return this.target.isReachable ? this.freeze(spec, slots) : this.beginImport(spec, slots);
     }
     const parts = await this.copy.nextParts(slots);
-    if (copied) this.copy.recordRound(bytesOfParts(parts));
+    if (copied) this.copy.recordRound(countPartBytes(parts));
     if (parts.length > 0) await this.sendChunk(spec, parts, slots, {});
     else await this.beginImport(spec, slots);
     if (!copied) this.recordProgress();
@@ -296,9 +296,9 @@ export class MigrationDriver {
     slots: readonly Slot[],
     parts: readonly ChunkPart[] = [],
   ): Promise<boolean> {
-    const terms = slots.map((slot): SlotTerms => {
+    const terms = slots.map((slot): SlotStepArgs => {
       const { epoch, migration, pins, lastPin } = this.options.shard.slotState(slot);
-      return { ...noTerms, slot, epoch, change: migration?.from ?? 0, pins, lastPin };
+      return { ...emptyStepArgs, slot, epoch, change: migration?.from ?? 0, pins, lastPin };
     });
     await this.sendChunk(spec, parts, slots, { before: [this.buildStep('importBegin', terms)] });
     return true;
@@ -313,7 +313,7 @@ export class MigrationDriver {
       after = [],
     }: Readonly<Partial<Record<'before' | 'after', readonly MigrationStep[]>>>,
   ): Promise<void> {
-    const bytes = bytesOfParts(parts);
+    const bytes = countPartBytes(parts);
     const { id } = this.options;
     const chunk: MigrationStep = { kind: 'chunk', id, peer: this.sourceId, parts };
     const steps = parts.length === 0 ? [] : [chunk];
@@ -344,7 +344,7 @@ export class MigrationDriver {
   private async freeze(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     // Without an answer, the slots count as frozen from here on.
     this.freezes.restart();
-    await this.proposeAtSource(spec, 'freeze', bareTerms(slots));
+    await this.proposeAtSource(spec, 'freeze', toEmptyStepArgs(slots));
     this.freezes.restart();
     return true;
   }
@@ -359,9 +359,9 @@ export class MigrationDriver {
       const parts = await this.copy.nextParts(slots);
       const seal = this.buildStep(
         'seal',
-        slots.map((slot): SlotTerms => {
+        slots.map((slot): SlotStepArgs => {
           const { change, migration } = shard.slotState(slot);
-          return { ...noTerms, slot, change, logTimeMs: migration?.logTimeMs ?? 0 };
+          return { ...emptyStepArgs, slot, change, logTimeMs: migration?.logTimeMs ?? 0 };
         }),
       );
       await this.sendChunk(spec, parts, slots, { after: [seal] });
@@ -372,12 +372,23 @@ export class MigrationDriver {
       if (spec.canFail) await this.fail(wrong);
       return false;
     }
-    const terms = slots.map((slot): SlotTerms => {
-      const { change, keys, sum, migration } =
-        this.target.getSlotState(slot) ?? shard.slotState(slot);
-      return { ...noTerms, slot, change, keys, sum, logTimeMs: migration?.logTimeMs ?? 0 };
+    const terms = slots.map((slot): SlotStepArgs => {
+      const {
+        change,
+        keys,
+        checksum: sum,
+        migration,
+      } = this.target.getSlotState(slot) ?? shard.slotState(slot);
+      return {
+        ...emptyStepArgs,
+        slot,
+        change,
+        keys,
+        checksum: sum,
+        logTimeMs: migration?.logTimeMs ?? 0,
+      };
     });
-    const { differing = [] } = await this.proposeAtSource(spec, 'handover', terms);
+    const { mismatchedSlots: differing = [] } = await this.proposeAtSource(spec, 'handover', terms);
     if (differing.length > 0) await this.reportCopyMismatch(spec, differing);
     return true;
   }
@@ -412,7 +423,7 @@ export class MigrationDriver {
       'a freeze took too long: the source serves the slot again',
     );
     const peer = shard.slotState(frozen[0] ?? (0 as Slot)).migration?.peer ?? 0;
-    await shard.step({ kind: 'thaw', id, peer, slots: bareTerms(frozen) });
+    await shard.proposeMigrationStep({ kind: 'thaw', id, peer, slots: toEmptyStepArgs(frozen) });
     this.freezes.cancel();
     this.copy.resetRounds();
     return true;
@@ -426,11 +437,11 @@ export class MigrationDriver {
     const states = slots.map((slot) => ({ slot, ...shard.slotState(slot) }));
     // Another node, which heard it of the target, told the map, which may be gone by now.
     if (states.every(({ slot, epoch }) => spec.getMapEpoch(slot) >= epoch)) {
-      await this.proposeAtSource(spec, 'collect', bareTerms(slots));
+      await this.proposeAtSource(spec, 'collect', toEmptyStepArgs(slots));
       return true;
     }
-    const terms = states.map(({ slot, change, epoch }): SlotTerms => ({
-      ...noTerms,
+    const terms = states.map(({ slot, change, epoch }): SlotStepArgs => ({
+      ...emptyStepArgs,
       slot,
       change,
       epoch,
@@ -453,7 +464,7 @@ export class MigrationDriver {
       nowMs,
     };
     if (spec.goal !== 'settle') await this.proposeMetaCommand({ kind: 'moveSlots', ...report });
-    await this.proposeAtSource(spec, 'collect', bareTerms(slots));
+    await this.proposeAtSource(spec, 'collect', toEmptyStepArgs(slots));
     this.freezes.markReported();
     await this.yieldToClients();
     this.recordProgress();
@@ -475,20 +486,20 @@ export class MigrationDriver {
     const { shard, id, clock } = this.options;
     const here = [...slotsOf(spec.slots)];
     const unfinished = here.filter((slot) => {
-      const { ownership, ended } = shard.slotState(slot);
+      const { ownership, lastEndedMigration: ended } = shard.slotState(slot);
       return ended < id && ownership !== SlotOwnership.absent;
     });
     for (const some of splitIntoSteps(unfinished))
-      await this.proposeAtSource(spec, 'endExport', bareTerms(some));
+      await this.proposeAtSource(spec, 'endExport', toEmptyStepArgs(some));
     this.freezes.cancel();
     // A handover that was under way in the log came first: it counts.
     if (this.slotsIn(SlotOwnership.handedOver).length > 0) return true;
     const leftAtSource = here.filter((slot) => {
-      const { ownership, ended, migration } = shard.slotState(slot);
+      const { ownership, lastEndedMigration: ended, migration } = shard.slotState(slot);
       return ended >= id && ownership === SlotOwnership.owned && migration?.id !== id;
     });
     for (const some of splitIntoSteps(leftAtSource))
-      await this.proposeAtTarget(spec, [this.buildStep('endImport', bareTerms(some))], some);
+      await this.proposeAtTarget(spec, [this.buildStep('endImport', toEmptyStepArgs(some))], some);
     if (spec.goal === 'drop')
       await this.proposeMetaCommand({
         kind: 'endMigration',
@@ -516,16 +527,16 @@ export class MigrationDriver {
 
   // ---- steps
 
-  private buildStep(kind: SlotStepKind, slots: readonly SlotTerms[]): MigrationStep {
+  private buildStep(kind: SlotStepKind, slots: readonly SlotStepArgs[]): MigrationStep {
     return { kind, id: this.options.id, peer: this.sourceId, slots };
   }
 
   private proposeAtSource(
     { target: peer }: MigrationSpec,
     kind: SlotStepKind,
-    slots: readonly SlotTerms[],
-  ): ReturnType<SourceShard['step']> {
-    return this.options.shard.step({ kind, id: this.options.id, peer, slots });
+    slots: readonly SlotStepArgs[],
+  ): ReturnType<SourceShard['proposeMigrationStep']> {
+    return this.options.shard.proposeMigrationStep({ kind, id: this.options.id, peer, slots });
   }
 
   private async proposeAtTarget(

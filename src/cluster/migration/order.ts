@@ -15,9 +15,9 @@ export type SourceShard = Pick<
   | 'operations'
   | 'slotState'
   | 'slotsInMigration'
-  | 'scanPart'
-  | 'changesPart'
-  | 'step'
+  | 'exportScanPart'
+  | 'exportChangesPart'
+  | 'proposeMigrationStep'
 >;
 
 /** What the source needs of the target: steps in its log, and the slots' states behind them. */

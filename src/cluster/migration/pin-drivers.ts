@@ -13,7 +13,10 @@ import type { Slot } from '../../slots/slot.js';
 import type { Shard } from '../../shard/shard.js';
 import { isServing, SlotOwnership } from '../../shard/migration/slot-state.js';
 
-export type PinnedShard = Pick<Shard, 'id' | 'isLeader' | 'slotState' | 'pinStep' | 'carriedPart'>;
+export type PinnedShard = Pick<
+  Shard,
+  'id' | 'isLeader' | 'slotState' | 'proposePinStep' | 'readPinTransferPart'
+>;
 
 export interface PinDriversOptions {
   readonly clock: Clock;
@@ -95,10 +98,10 @@ export class PinDrivers {
   private async fillPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot, migration: id } = pin;
     const { key, isPrefix } = toPinRule(pin);
-    await shard.pinStep({ kind: 'pin', pin: slot, id, key, isPrefix });
+    await shard.proposePinStep({ kind: 'pin', pin: slot, id, key, isPrefix });
     await this.moveKeys(pin, shard, hashSlotOfPin(pin));
-    await shard.pinStep({ kind: 'pinned', pin: slot, id });
-    if (shard.slotState(slot).ended < id) return;
+    await shard.proposePinStep({ kind: 'pinned', pin: slot, id });
+    if (shard.slotState(slot).lastEndedMigration < id) return;
     const nowMs = Math.floor(this.options.clock.wallMs());
     await this.options.proposeMetaCommand({ kind: 'pinFilled', slot, nowMs });
   }
@@ -106,9 +109,9 @@ export class PinDrivers {
   private async drainPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot } = pin;
     const hashSlot = hashSlotOfPin(pin);
-    await shard.pinStep({ kind: 'unpin', pin: slot, home: hashSlot });
+    await shard.proposePinStep({ kind: 'unpin', pin: slot, hashSlot });
     await this.moveKeys(pin, shard, slot);
-    await shard.pinStep({ kind: 'unpinned', pin: slot, home: hashSlot });
+    await shard.proposePinStep({ kind: 'unpinned', pin: slot, hashSlot });
     const hashSlotState = shard.slotState(hashSlot);
     const isBack =
       isServing(hashSlotState) && hashSlotState.pins.every((each) => each.slot !== slot);
@@ -129,8 +132,20 @@ export class PinDrivers {
       if (isFinished || !shard.isLeader || this.closed) return;
       // The slot may change meanwhile, or another leader be faster: a piece counts only where the one
       // before has ended, in this very instance, and names keys whose records are taken at apply.
-      const part = await shard.carriedPart(from, toPinRule(pin), migration.cursor, entryLimits);
-      await shard.pinStep({ kind: 'carry', pin: slot, home: hashSlot, isBack, instance, ...part });
+      const part = await shard.readPinTransferPart(
+        from,
+        toPinRule(pin),
+        migration.cursor,
+        entryLimits,
+      );
+      await shard.proposePinStep({
+        kind: 'carry',
+        pin: slot,
+        hashSlot,
+        isUnpinning: isBack,
+        instance,
+        ...part,
+      });
     }
   }
 }

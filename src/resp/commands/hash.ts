@@ -25,7 +25,7 @@ async function setFields(
 ): Promise<number> {
   if (fields.length % 2 === 1)
     throw new CommandError(`ERR wrong number of arguments for '${name}' command`);
-  const hash = keys.open(key, 'hash');
+  const hash = keys.getOrCreate(key, 'hash');
   let added = 0;
   for (let at = 0; at < fields.length; at += 2)
     if (await hash.set(fields[at] ?? none, fields[at + 1] ?? none)) added++;
@@ -36,7 +36,7 @@ async function hsetnx(
   [key = none, field = none, value = none]: readonly Buffer[],
   keys: Keyspace,
 ): Promise<Reply> {
-  const hash = keys.open(key, 'hash');
+  const hash = keys.getOrCreate(key, 'hash');
   if ((await hash.get(field)) !== undefined) return integer(0);
   await hash.set(field, value);
   return integer(1);
@@ -54,7 +54,7 @@ async function hincrby(
   keys: Keyspace,
 ): Promise<Reply> {
   const added = longIn(increment);
-  const hash = keys.open(key, 'hash');
+  const hash = keys.getOrCreate(key, 'hash');
   const old = (await hash.get(field)) ?? Buffer.from('0');
   const sum = longIn(old, 'ERR hash value is not an integer') + added;
   if (!isLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
@@ -69,7 +69,7 @@ async function hincrbyfloat(
   const added = LongDouble.parse(String(increment));
   if (added === undefined) throw new CommandError(notFloat);
   if (!added.isFinite) throw new CommandError('ERR value is NaN or Infinity');
-  const hash = keys.open(key, 'hash');
+  const hash = keys.getOrCreate(key, 'hash');
   const old = LongDouble.parse(String((await hash.get(field)) ?? 0));
   if (old === undefined) throw new CommandError('ERR hash value is not a float');
   const sum = old.plus(added);
@@ -91,7 +91,7 @@ async function hrandfield(
   keys: Keyspace,
 ): Promise<Reply> {
   const { random } = keys;
-  if (word === undefined) return bulkOrNil((await hashOf(keys, key).any(random()))?.[0]);
+  if (word === undefined) return bulkOrNil((await hashOf(keys, key).pickRandom(random()))?.[0]);
   const count = integerIn(word);
   const withValues = upper(options[0]) === 'WITHVALUES';
   if (options.length > (withValues ? 1 : 0)) throw new CommandError(syntaxError);
@@ -101,7 +101,7 @@ async function hrandfield(
     size,
     byteLength,
     nameOf: ([name]: Field) => name,
-    one: (chance: number) => hash.any(chance),
+    one: (chance: number) => hash.pickRandom(chance),
     all: () => hash.entries(),
   };
   const fields = await randomChoice(source, count, random);

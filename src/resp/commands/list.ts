@@ -110,7 +110,7 @@ async function move(
 ): Promise<Reply> {
   const list = keys.find(source, 'list');
   if (list === undefined) return nil;
-  const other = keys.open(target, 'list');
+  const other = keys.getOrCreate(target, 'list');
   const moved = await pop(list, from, 1);
   await push(other, to, moved);
   return bulk(moved[0] ?? none);
@@ -285,7 +285,7 @@ async function ltrim([key = none, first, last]: readonly Buffer[], keys: Keyspac
 
 function createPushHandler(end: End): SlotHandler {
   return async ([key = none, ...elements], keys) =>
-    integer(await push(keys.open(key, 'list'), end, elements));
+    integer(await push(keys.getOrCreate(key, 'list'), end, elements));
 }
 
 /** Creates the handler of LPUSHX or RPUSHX, which push only onto an existing list. */

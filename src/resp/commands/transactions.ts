@@ -14,7 +14,7 @@ const discard: NodeHandler = (_, { caller }) => caller.transaction.discard();
 
 /** Returns the revision of each key. EXEC repeats this command to find out whether a watched key has changed. */
 const watch: SlotHandler = (keys, keyspace) =>
-  array(keys.map((key) => integer(keyspace.revisionOf(key))));
+  array(keys.map((key) => integer(keyspace.getRevision(key))));
 
 const unwatch: NodeHandler = (_, { caller }) => {
   caller.transaction.unwatch();

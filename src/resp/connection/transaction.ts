@@ -6,7 +6,7 @@
  * the reply is another one by then, a key has changed, and nothing is carried out. A key without a value has no last
  * change, so WATCH also takes the position of the slot, and EXEC asks whether the key had a value since (rule D67).
  */
-import { nameOf } from '../../shard/values/packed.js';
+import { toMapKey } from '../../shard/values/packed.js';
 import { refusalOf } from '../execution/permissions.js';
 import {
   keysOf,
@@ -137,7 +137,7 @@ export class Transaction implements TransactionState {
   private watch({ command, words: asked }: Step): TransactionDecision {
     if (this.steps !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
-    const words = asked.filter((word, at) => at === 0 || !this.watched.has(nameOf(word)));
+    const words = asked.filter((word, at) => at === 0 || !this.watched.has(toMapKey(word)));
     // A client that never ends its transactions must not fill the memory.
     if (words.length === 1 && asked.length > 1) return { kind: 'reply', reply: ok };
     const count = this.watches.reduce((sum, each) => sum + each.words.length - 1, 0);
@@ -159,7 +159,7 @@ export class Transaction implements TransactionState {
       watch.reply = encodeReply(reply, context.caller.version);
       watch.position = position;
       if (this.watches.includes(watch))
-        for (const key of words.slice(1)) this.watched.add(nameOf(key));
+        for (const key of words.slice(1)) this.watched.add(toMapKey(key));
       return ok;
     };
     return {

@@ -2,7 +2,7 @@
  * Commands that wait for a value, for example BLPOP. The leader of the slot keeps them in their order, for a few
  * seconds at a time: so they find the slot again when another node leads it.
  */
-import { isPassing } from '../../router/dispatch.js';
+import { isTransientError } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 import { timeoutIn } from '../protocol/arguments.js';
 import type { Argv, BlockingSpec, CommandContext } from '../command.js';
@@ -44,7 +44,7 @@ export async function waitForReply(
       const failure = toKvError(problem);
       if (isUnblocked() && failure.outcome === 'notApplied') break;
       // The leader has let it go: the next one is asked.
-      if (hasFailed || !isPassing(failure)) throw problem;
+      if (hasFailed || !isTransientError(failure)) throw problem;
       hasFailed = true;
     }
   }

@@ -45,17 +45,18 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
         return;
       }
       const asked = workRequest(slotWork, limits);
-      const [key] = asked.work.keys;
+      const [key] = asked.job.keys;
       if (key === undefined) throw invalid('the commands name no key: each must have one');
-      for (const each of asked.work.keys) checkKey(each, limits);
+      for (const each of asked.job.keys) checkKey(each, limits);
       const { mapVersion = 0 } = request.header ?? {};
-      const destination = dispatch.destinationOf(key);
+      const destination = dispatch.findDestination(key);
       const terms = { call, redirect: false, mapVersion, wantPositions: false, destination };
       const forget = waitId && ending && waits.add(waitId, ending, call);
-      dispatch.perform({ ...asked, ...terms }, (error, replies) => {
+      dispatch.execute({ ...asked, ...terms }, (error, replies) => {
         forget?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
-        if (replies === undefined) done(error && dispatch.explain(error, destination), undefined);
+        if (replies === undefined)
+          done(error && dispatch.addOwnerHint(error, destination), undefined);
         else {
           const encoded = replies.map((reply) => encodeReply(reply, slotWork.version));
           done(undefined, rpc.command.reply.encode({ header, replies: encoded }));

@@ -5,7 +5,7 @@
  * (rule D66). Cancelling the call instead would lose an element that is already on its way back.
  */
 import type { CallContext } from '../../router/unary.js';
-import { nameOf } from '../../shard/values/packed.js';
+import { toMapKey } from '../../shard/values/packed.js';
 
 /** Requests to end a wait that is not here: it has been answered, or it comes later on another connection. */
 const unmatchedMax = 10_000;
@@ -26,19 +26,19 @@ export class ForwardedWaits {
       if (!wait.call.ended) break;
       this.running.delete(name);
     }
-    const name = nameOf(id);
+    const name = toMapKey(id);
     if (this.unmatched.delete(name)) controller.abort();
     this.running.set(name, { controller, call });
     return () => this.running.delete(name);
   }
 
   end(id: Uint8Array): void {
-    const controller = this.running.get(nameOf(id))?.controller;
+    const controller = this.running.get(toMapKey(id))?.controller;
     if (controller !== undefined) {
       controller.abort();
       return;
     }
-    this.unmatched.add(nameOf(id));
+    this.unmatched.add(toMapKey(id));
     const [oldest] = this.unmatched;
     if (this.unmatched.size > unmatchedMax && oldest !== undefined) this.unmatched.delete(oldest);
   }

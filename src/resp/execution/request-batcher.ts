@@ -4,7 +4,7 @@
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
-import { isMisrouting } from '../../router/dispatch.js';
+import { isRoutingError } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 
 export interface TurnRequestsOptions<Q, A> {
@@ -82,5 +82,5 @@ export class TurnRequests<Q, A> {
 
 /** Its slot has moved, or the values are too large for one reply: alone a request finds its way. */
 function goesAlone(error: KvError): boolean {
-  return error.outcome === 'notApplied' && (isMisrouting(error) || error.code === 'KV_TOO_LARGE');
+  return error.outcome === 'notApplied' && (isRoutingError(error) || error.code === 'KV_TOO_LARGE');
 }

@@ -4,9 +4,9 @@ import type { CommandRequest } from '../../../proto/messages.js';
 import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
-import { overLimit } from '../../router/convert.js';
-import type { Onward, OnwardTerms } from '../../router/forwarded-request.js';
-import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
+import { overLimitError } from '../../router/convert.js';
+import type { ForwardedRequest, ForwardingContext } from '../../router/forwarded-request.js';
+import { WrongTypeError, type Keyspace } from '../../shard/values/keyspace.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
@@ -72,27 +72,31 @@ export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
   const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   return {
-    work: {
+    job: {
       keys,
-      act: async (keyspace) => {
+      execute: async (keyspace) => {
         const replies = await actAll(steps, keyspace, slotWork, limits.largeReplyBytesMax);
-        checkSize('size of a value in bytes', keyspace.longestString(), limits.valueBytesMax);
+        checkSize(
+          'size of a value in bytes',
+          keyspace.findLongestStringBytes(),
+          limits.valueBytesMax,
+        );
         return slotWork.wantPosition === true
           ? [...replies, ...positionOf(keys, keyspace)]
           : replies;
       },
       isExclusive: slotWork.watchedAt?.some((position) => position !== '') === true,
-      patience: slotWork.wait && patienceOf(steps, slotWork.wait),
+      blocking: slotWork.wait && patienceOf(steps, slotWork.wait),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
-    grows: steps.some(({ command }) => command.needsDiskSpace),
-    onward: (terms) => onward({ ...slotWork, commands }, terms),
+    growsData: steps.some(({ command }) => command.needsDiskSpace),
+    buildForwarded: (terms) => onward({ ...slotWork, commands }, terms),
   };
 }
 
 function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
   const { position } = keyspace;
-  const hasAbsent = keys.some((key) => keyspace.revisionOf(key) === 0);
+  const hasAbsent = keys.some((key) => keyspace.getRevision(key) === 0);
   return hasAbsent && position !== undefined ? [bulk(position)] : [];
 }
 
@@ -100,12 +104,12 @@ function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply
 function cameAndWent({ command, words }: Step, keyspace: Keyspace, position = ''): boolean {
   if (position === '') return false;
   return keysOf(command, words).some(
-    (key) => keyspace.revisionOf(key) === 0 && keyspace.hadValueSince(position, key),
+    (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
   );
 }
 
 function checkSize(what: string, size: number, limit: number): void {
-  if (size > limit) throw overLimit(what, size, limit);
+  if (size > limit) throw overLimitError(what, size, limit);
 }
 
 function stepOf(words: Argv): Step {
@@ -118,12 +122,12 @@ function stepOf(words: Argv): Step {
   });
 }
 
-function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['work']['patience'] {
+function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['job']['blocking'] {
   const { blocking } = step?.command ?? {};
   if (step === undefined || blocking === undefined) return undefined;
   const keys = keysOf(step.command, step.words).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
-  return { ...wait, keys, type: blocking.type, isEmpty };
+  return { ...wait, timeoutMs: wait.ms, keys, type: blocking.type, isEmpty };
 }
 
 async function actAll(
@@ -162,7 +166,7 @@ async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply>
     return await command.execute(words.slice(1), keyspace);
   } catch (problem) {
     // Such a command has changed nothing, and the others stand.
-    if (problem instanceof CommandError || problem instanceof WrongType)
+    if (problem instanceof CommandError || problem instanceof WrongTypeError)
       return error(problem.message);
     throw problem;
   }
@@ -170,17 +174,17 @@ async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply>
 
 function onward(
   { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotWork,
-  { mapVersion, onMapVersion }: OnwardTerms,
-): Onward<readonly Reply[]> {
+  { mapVersion, onMapVersion }: ForwardingContext,
+): ForwardedRequest<readonly Reply[]> {
   const signal = wait?.signal;
   const waitId = signal === undefined ? noId : randomBytes(waitIdBytes);
   return {
     path: rpc.command.path,
     blocking: signal && {
       signal,
-      endRequest: () => rpc.command.request.encode({ endWaitId: waitId }),
+      encodeUnblockRequest: () => rpc.command.request.encode({ endWaitId: waitId }),
     },
-    request: () =>
+    encodeRequest: () =>
       rpc.command.request.encode({
         header: { mapVersion },
         commands: commands.map((words) => ({ words: [...words] })),
@@ -190,7 +194,7 @@ function onward(
         wantPosition,
         ...(wait === undefined ? {} : { waitMs: wait.ms, waitedMs: wait.waitedMs, waitId }),
       }),
-    result: (bytes) => {
+    decodeReply: (bytes) => {
       const { header, replies = [] } = rpc.command.reply.decode(bytes);
       onMapVersion(header?.mapVersion);
       return replies.map((encoded) => ({ kind: 'encoded', bytes: encoded }));

@@ -7,12 +7,12 @@ import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import { checkKey } from '../../router/convert.js';
-import type { Deadlines, Expiring } from '../../router/deadlines.js';
-import type { Asked, Dispatch, Routed, WorkRequest } from '../../router/dispatch.js';
+import type { Deadlines, DeadlineWaiter } from '../../router/deadlines.js';
+import type { RequestContext, Dispatch, RoutedRequest, JobRequest } from '../../router/dispatch.js';
 import type { WriteOutcome } from '../../router/outcomes.js';
 import type { CallContext } from '../../router/unary.js';
 import type { KeyValue, WriteOperation } from '../../shard/apply/command.js';
-import type { ScanPage, ValueRoom } from '../../shard/shard.js';
+import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { Keyspace } from '../../shard/values/keyspace.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
@@ -35,7 +35,10 @@ export interface KeyPageRequest {
   readonly lengthMax: number;
 }
 
-export type WorkParts = Pick<WorkRequest<readonly Reply[]>, 'work' | 'isRead' | 'grows' | 'onward'>;
+export type WorkParts = Pick<
+  JobRequest<readonly Reply[]>,
+  'job' | 'isRead' | 'growsData' | 'buildForwarded'
+>;
 
 /** How long this node looks for the leader of a slot: longer than an election, and shorter than client libraries wait. */
 export const patienceMs = 1500;
@@ -52,7 +55,7 @@ export class Store {
   constructor(options: StoreOptions) {
     this.options = options;
     const { dispatch, atEndOfTick } = options;
-    const ownerOf = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
+    const ownerOf = (key: Uint8Array): unknown => dispatch.getOwnerIdentity(dispatch.findSlot(key));
     this.reads = new TurnRequests({
       ownerOf,
       atEndOfTick,
@@ -76,7 +79,7 @@ export class Store {
   }
 
   slotOf(key: Uint8Array): Slot {
-    return this.options.dispatch.slotOf(key);
+    return this.options.dispatch.findSlot(key);
   }
 
   /** Reads the value of a key. Throws KvError for a bad key; else calls `done` once, never synchronously. */
@@ -99,7 +102,7 @@ export class Store {
       const level = { kind: 'linearizable' } as const;
       dispatch.read(Object.assign(this.terms(call, keys), { keys, level }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
-        else done(keys.map((_, n) => result.refused.get(n) ?? result.values[n]));
+        else done(keys.map((_, n) => result.keyErrors.get(n) ?? result.values[n]));
       });
     });
   }
@@ -118,11 +121,11 @@ export class Store {
     });
   }
 
-  private terms(call: CallContext, keys: readonly Uint8Array[]): Routed {
+  private terms(call: CallContext, keys: readonly Uint8Array[]): RoutedRequest {
     const { dispatch } = this.options;
-    const destination = dispatch.destinationOf(keys[0] ?? noKey);
+    const destination = dispatch.findDestination(keys[0] ?? noKey);
     // A spread with more fields behind it gives each object a shape of its own, which slows all that reads it.
-    return Object.assign(terms(call, dispatch), { destination, severalSlots: keys.length > 1 });
+    return Object.assign(terms(call, dispatch), { destination, spansSlots: keys.length > 1 });
   }
 
   /** One page of keys, without their values. `slot`: of this slot alone. Rejects with KvError. */
@@ -153,20 +156,20 @@ export class Store {
    */
   perform(asked: WorkParts): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, act, patience } = asked.work;
+    const { keys, execute: act, blocking: patience } = asked.job;
     const [first] = keys;
     if (first === undefined)
       return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
     for (const key of keys) checkKey(key, limits);
-    const destination = dispatch.destinationOf(first);
+    const destination = dispatch.findDestination(first);
     return this.wait<readonly Reply[]>((call, done, fail) => {
       // Who waits for a value has time for a longer election, too.
-      const asks = terms(call, dispatch, patience?.ms);
-      dispatch.perform(Object.assign(asks, asked, { destination }), (error, result) => {
+      const asks = terms(call, dispatch, patience?.timeoutMs);
+      dispatch.execute(Object.assign(asks, asked, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
         else done(result);
       });
-    }, patience?.ms);
+    }, patience?.timeoutMs);
   }
 
   private wait<T>(
@@ -177,10 +180,10 @@ export class Store {
     return new Promise((resolve, reject) => {
       const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + patienceMs;
       const call = new Wait(deadlineMs, reject);
-      deadlines.enter(call);
+      deadlines.add(call);
       const end = (): void => {
         call.ended = true;
-        deadlines.leave(call);
+        deadlines.remove(call);
       };
       begin(
         call,
@@ -203,16 +206,16 @@ function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | Kv
 }
 
 /** A Redis client keeps no token; this node finds the leader for it, and takes large replies of others. */
-function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): Asked {
+function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): RequestContext {
   const mapVersion = dispatch.mapVersion();
-  return { call, redirect: false, mapVersion, wantPositions: false, patienceMs: waitMs };
+  return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
 }
 
-class Wait implements CallContext, Expiring {
+class Wait implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   mayHaveApplied = false;
   ended = false;
-  room?: ValueRoom;
+  replyBudget?: ReplyBudget;
   readonly deadlineMs: number;
   private readonly reject: (error: KvError) => void;
 

@@ -1,6 +1,6 @@
 /** Errors of the service as Redis clients know them: by the first word. */
 import type { KvError } from '../../errors.js';
-import { WrongType } from '../../shard/values/keyspace.js';
+import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 
 /** The client has gone, and does not see it. */
@@ -15,7 +15,7 @@ export function errorReply(problem: KvError, isRead: boolean): Reply {
     case 'KV_OUT_OF_RANGE':
       return error('ERR increment or decrement would overflow');
     case 'KV_WRONG_TYPE':
-      return error(new WrongType().message);
+      return error(new WrongTypeError().message);
     case 'KV_UNAUTHENTICATED':
       return error('NOAUTH Authentication required.');
     case 'KV_FORBIDDEN':

@@ -2,7 +2,7 @@
  * Messages from PUBLISH to the clients that listen at the moment, each at most once. Nothing is stored. The clients of this
  * node get them at once, those of other nodes a moment later.
  */
-import { nameOf } from '../../shard/values/packed.js';
+import { toMapKey } from '../../shard/values/packed.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 
@@ -43,7 +43,7 @@ export class Messages {
 
   add(audience: Audience, name: Buffer, listener: Listener): void {
     const groups = this.groups[audience];
-    const key = nameOf(name);
+    const key = toMapKey(name);
     let group = groups.get(key);
     if (group === undefined) {
       const glob = audience === 'pattern' ? new Glob(name) : undefined;
@@ -54,9 +54,9 @@ export class Messages {
   }
 
   remove(audience: Audience, name: Buffer, listener: Listener): void {
-    const group = this.groups[audience].get(nameOf(name));
+    const group = this.groups[audience].get(toMapKey(name));
     group?.listeners.delete(listener);
-    if (group?.listeners.size === 0) this.groups[audience].delete(nameOf(name));
+    if (group?.listeners.size === 0) this.groups[audience].delete(toMapKey(name));
   }
 
   /** Returns how many clients of this node have got it. */
@@ -67,7 +67,7 @@ export class Messages {
 
   deliver({ channel, payload, isSharded }: Message): number {
     const kind = isSharded ? 'smessage' : 'message';
-    const own = this.groups[isSharded ? 'shard' : 'channel'].get(nameOf(channel));
+    const own = this.groups[isSharded ? 'shard' : 'channel'].get(toMapKey(channel));
     const content = [channel, payload].map(bulk);
     let count = tellAll(own, [bulk(kind), ...content]);
     if (isSharded) return count;
@@ -83,7 +83,7 @@ export class Messages {
   }
 
   countOf(audience: Audience, name: Buffer): number {
-    return this.groups[audience].get(nameOf(name))?.listeners.size ?? 0;
+    return this.groups[audience].get(toMapKey(name))?.listeners.size ?? 0;
   }
 }
 

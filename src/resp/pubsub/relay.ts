@@ -1,7 +1,7 @@
 /** Brings messages to the other nodes: to each in their order, and never twice. A node that cannot be reached misses them. */
 import { MiB } from '../../bytes.js';
 import type { Clock } from '../../observe/clock.js';
-import type { NodeCalls } from '../../router/forwarder.js';
+import type { RpcForwarder } from '../../router/forwarder.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Message } from './broker.js';
 
@@ -14,7 +14,7 @@ const callBytesMax = MiB;
 const callMsMax = 5000;
 
 export interface RelayOptions {
-  readonly calls: NodeCalls;
+  readonly calls: RpcForwarder;
   readonly clock: Clock;
   /** Client addresses of the other nodes. */
   readonly addresses: () => readonly string[];

@@ -1,5 +1,5 @@
 /** What one client listens to. */
-import { nameOf } from '../../shard/values/packed.js';
+import { toMapKey } from '../../shard/values/packed.js';
 import { bulk, integer, nil, type Reply } from '../protocol/reply.js';
 import { audiences, type Audience, type Listener, type Messages } from './broker.js';
 
@@ -35,7 +35,7 @@ export class Listening {
 
   begin(audience: Audience, name: Buffer): Reply {
     this.messages.add(audience, name, this.listener);
-    this.names[audience].set(nameOf(name), name);
+    this.names[audience].set(toMapKey(name), name);
     return this.confirmation('subscribe', audience, name);
   }
 
@@ -45,7 +45,7 @@ export class Listening {
     if (ended.length === 0) return [this.confirmation('unsubscribe', audience, undefined)];
     return ended.map((name) => {
       this.messages.remove(audience, name, this.listener);
-      this.names[audience].delete(nameOf(name));
+      this.names[audience].delete(toMapKey(name));
       return this.confirmation('unsubscribe', audience, name);
     });
   }

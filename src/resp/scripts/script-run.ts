@@ -1,5 +1,5 @@
 /** A run of a script: what it calls works on the values of the keys that it was given. */
-import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
+import { WrongTypeError, type Keyspace } from '../../shard/values/keyspace.js';
 import { CommandError, keysOf, matchesArity, type Command } from '../command.js';
 import { doubleText, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { LuaValue } from './lua-values.js';
@@ -49,7 +49,7 @@ class ScriptHost {
       const reply = name === 'setresp' ? this.setVersion(values[0]) : await this.call(values);
       return luaReply(reply, this.version);
     } catch (problem) {
-      if (!(problem instanceof CommandError || problem instanceof WrongType)) throw problem;
+      if (!(problem instanceof CommandError || problem instanceof WrongTypeError)) throw problem;
       return luaReply(error(problem.message), this.version);
     }
   }

@@ -4,15 +4,19 @@
  */
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
-import { hasPinBetween } from './apply-pin.js';
+import { hasPinInTransfer } from './apply-pin.js';
 import type {
   ChunkPart,
   MigrationStep,
-  MovedRecord,
-  SlotTerms,
+  MigrationRecord,
+  SlotStepArgs,
 } from '../migration/migration-step.js';
-import { SlotOwnership, type EditedSlot, type SlotMigration } from '../migration/slot-state.js';
-import { changeOf, dueOf, isNewRecord } from './record-change.js';
+import {
+  SlotOwnership,
+  type MutableSlotState,
+  type SlotMigration,
+} from '../migration/slot-state.js';
+import { readChangeNumber, readExpiryEntry, needsLevel4 } from './record-change.js';
 import type { WorkingState } from './working-state.js';
 
 /** One slot of one step: what it is, and the part of its state that says so. */
@@ -24,21 +28,21 @@ interface StepTarget {
 }
 
 /** Slots whose copy differs from the original (only of a handover). */
-export function applyStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
+export function applyMigrationStep(state: WorkingState, step: MigrationStep): readonly Slot[] {
   const { id, peer } = step;
   if (step.kind === 'chunk') {
-    for (const part of step.parts) takePart({ state, slot: part.slot, id, peer }, part);
+    for (const part of step.parts) importPart({ state, slot: part.slot, id, peer }, part);
     return [];
   }
-  const apply = appliers[step.kind];
+  const apply = stepHandlers[step.kind];
   return step.slots
-    .filter((terms) => apply({ state, slot: terms.slot, id, peer }, terms) === 'differs')
+    .filter((args) => apply({ state, slot: args.slot, id, peer }, args) === 'differs')
     .map(({ slot }) => slot);
 }
 
-type Apply = (on: StepTarget, terms: SlotTerms) => 'differs' | undefined;
+type StepHandler = (target: StepTarget, args: SlotStepArgs) => 'differs' | undefined;
 
-const appliers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, Apply>> = {
+const stepHandlers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, StepHandler>> = {
   exportBegin,
   freeze,
   thaw,
@@ -52,62 +56,62 @@ const appliers: Readonly<Record<Exclude<MigrationStep['kind'], 'chunk'>, Apply>>
 };
 
 /** The slot, if it is in one of these states and in this very migration. */
-function stateIn(
+function editIfInMigration(
   { state, slot, id }: StepTarget,
   ...ownerships: readonly SlotOwnership[]
-): { readonly slot: EditedSlot; readonly migration: SlotMigration } | undefined {
+): { readonly slot: MutableSlotState; readonly migration: SlotMigration } | undefined {
   const { ownership, migration } = state.slot(slot);
   if (!ownerships.includes(ownership) || migration?.id !== id) return undefined;
   return { slot: state.edit(slot), migration };
 }
 
 /** Not in any migration, and none as late as this one has ended here. */
-function stateBefore(
+function editIfNotStarted(
   { state, slot, id }: StepTarget,
   ownership: SlotOwnership,
-): EditedSlot | undefined {
+): MutableSlotState | undefined {
   const now = state.slot(slot);
-  return now.ownership === ownership && now.ended < id ? state.edit(slot) : undefined;
+  return now.ownership === ownership && now.lastEndedMigration < id ? state.edit(slot) : undefined;
 }
 
 // ---- at the source
 
-function exportBegin(on: StepTarget): undefined {
+function exportBegin(target: StepTarget): undefined {
   // From here on its pins stay as they are: the target is told them once.
-  if (hasPinBetween(on.state, on.state.slot(on.slot))) return;
-  const slot = stateBefore(on, SlotOwnership.owned);
+  if (hasPinInTransfer(target.state, target.state.slot(target.slot))) return;
+  const slot = editIfNotStarted(target, SlotOwnership.owned);
   if (slot === undefined) return;
   slot.ownership = SlotOwnership.exporting;
-  slot.migration = migrationAt(on, slot.change);
+  slot.migration = createMigrationState(target, slot.change);
 }
 
-function freeze(on: StepTarget): undefined {
-  const found = stateIn(on, SlotOwnership.exporting);
+function freeze(target: StepTarget): undefined {
+  const found = editIfInMigration(target, SlotOwnership.exporting);
   if (found === undefined) return;
   const { slot, migration } = found;
   slot.ownership = SlotOwnership.frozen;
-  slot.migration = { ...migration, logTimeMs: on.state.logTimeMs };
+  slot.migration = { ...migration, logTimeMs: target.state.logTimeMs };
 }
 
-function thaw(on: StepTarget): undefined {
-  const found = stateIn(on, SlotOwnership.frozen);
+function thaw(target: StepTarget): undefined {
+  const found = editIfInMigration(target, SlotOwnership.frozen);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.exporting;
-  lookAtExpiry(on, found.slot);
+  recheckExpiry(target, found.slot);
 }
 
 /** The one decision of a migration: from here on only the target can serve. */
-function handover(on: StepTarget, terms: SlotTerms): 'differs' | undefined {
-  const found = stateIn(on, SlotOwnership.frozen);
+function handover(target: StepTarget, args: SlotStepArgs): 'differs' | undefined {
+  const found = editIfInMigration(target, SlotOwnership.frozen);
   // A report of another freeze says nothing of this one, also when nothing has changed between the two:
   // what has expired meanwhile would be seen again. Nor does one from before the target was ready.
   const { logTimeMs } = found?.migration ?? {};
-  if (found?.slot.change !== terms.change || logTimeMs !== terms.logTimeMs) return undefined;
+  if (found?.slot.change !== args.change || logTimeMs !== args.logTimeMs) return undefined;
   const { slot, migration } = found;
-  slot.ended = on.id;
-  if (slot.keys !== terms.keys || slot.sum !== terms.sum) {
-    on.state.forgetChanges(on.slot, migration);
-    stayHere(on, slot);
+  slot.lastEndedMigration = target.id;
+  if (slot.keys !== args.keys || slot.checksum !== args.checksum) {
+    target.state.dropChangeIndex(target.slot, migration);
+    resumeOwnership(target, slot);
     return 'differs';
   }
   // Its data and change index go when the target serves: requests wait now.
@@ -117,47 +121,50 @@ function handover(on: StepTarget, terms: SlotTerms): 'differs' | undefined {
 }
 
 /** Also before the export has begun: then it never does. */
-function endExport(on: StepTarget): undefined {
-  const found = stateIn(on, SlotOwnership.exporting, SlotOwnership.frozen);
+function endExport(target: StepTarget): undefined {
+  const found = editIfInMigration(target, SlotOwnership.exporting, SlotOwnership.frozen);
   if (found === undefined) {
-    endUnbegun(on);
+    endUnstartedMigration(target);
     return;
   }
-  on.state.forgetChanges(on.slot, found.migration);
-  found.slot.ended = on.id;
-  stayHere(on, found.slot);
+  target.state.dropChangeIndex(target.slot, found.migration);
+  found.slot.lastEndedMigration = target.id;
+  resumeOwnership(target, found.slot);
 }
 
 /** Where it has gone stays written down: who asks here is sent there. */
-function collect(on: StepTarget): undefined {
-  const found = stateIn(on, SlotOwnership.handedOver);
+function collect(target: StepTarget): undefined {
+  const found = editIfInMigration(target, SlotOwnership.handedOver);
   if (found === undefined) return;
   found.slot.ownership = SlotOwnership.absent;
-  if (!isPin(on.slot)) found.slot.pins = [];
-  on.state.forgetData(on.slot);
+  if (!isPin(target.slot)) found.slot.pins = [];
+  target.state.dropData(target.slot);
 }
 
-function stayHere(on: StepTarget, slot: EditedSlot): void {
+function resumeOwnership(target: StepTarget, slot: MutableSlotState): void {
   slot.ownership = SlotOwnership.owned;
   slot.migration = undefined;
-  lookAtExpiry(on, slot);
+  recheckExpiry(target, slot);
 }
 
 // ---- at the target
 
-function importBegin(on: StepTarget, { change, pins = [], lastPin = 0 }: SlotTerms): undefined {
-  const slot = stateBefore(on, SlotOwnership.absent);
+function importBegin(
+  target: StepTarget,
+  { change, pins = [], lastPin = 0 }: SlotStepArgs,
+): undefined {
+  const slot = editIfNotStarted(target, SlotOwnership.absent);
   if (slot === undefined) return;
   slot.ownership = SlotOwnership.importing;
-  slot.instance = on.id;
+  slot.instance = target.id;
   slot.change = 0;
   slot.pins = pins;
   slot.lastPin = lastPin;
-  slot.migration = migrationAt(on, change);
+  slot.migration = createMigrationState(target, change);
 }
 
-function takePart(on: StepTarget, { progress, records }: ChunkPart): void {
-  const found = stateIn(on, SlotOwnership.importing, SlotOwnership.ready);
+function importPart(target: StepTarget, { progress, records }: ChunkPart): void {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found === undefined) return;
   const { slot, migration } = found;
   if (progress.kind === 'scan') {
@@ -170,41 +177,45 @@ function takePart(on: StepTarget, { progress, records }: ChunkPart): void {
     slot.migration = { ...migration, through };
     slot.ownership = SlotOwnership.importing;
   }
-  for (const record of records) takeRecord(on, record);
+  for (const record of records) importRecord(target, record);
 }
 
 /** The newer one counts, by change number, whichever comes first (R70, R78). */
-function takeRecord({ state, slot }: StepTarget, { kind, key, change, stored }: MovedRecord): void {
+function importRecord(
+  { state, slot }: StepTarget,
+  { kind, key, change, stored }: MigrationRecord,
+): void {
   const old = state.get(slot, kind, key);
-  const known = old === undefined ? 0 : changeOf(kind, old);
+  const known = old === undefined ? 0 : readChangeNumber(kind, old);
   if (stored === undefined) {
-    if (change > state.tombstone(slot, kind, key)) state.bury(slot, kind, key, change);
+    if (change > state.readTombstone(slot, kind, key))
+      state.writeTombstone(slot, kind, key, change);
     if (old === undefined || known > change) return;
-    forgetDue({ state, slot }, kind, key, old);
+    unscheduleExpiry({ state, slot }, kind, key, old);
     state.remove(slot, kind, key);
     return;
   }
-  if (change <= known || change <= state.tombstone(slot, kind, key)) return;
-  if (old !== undefined) forgetDue({ state, slot }, kind, key, old);
+  if (change <= known || change <= state.readTombstone(slot, kind, key)) return;
+  if (old !== undefined) unscheduleExpiry({ state, slot }, kind, key, old);
   state.put(slot, kind, key, stored);
-  if (isNewRecord(kind, stored)) state.isNew = true;
-  const due = dueOf(kind, key, stored);
-  if (due !== undefined) state.schedule(slot, due);
+  if (needsLevel4(kind, stored)) state.hasLevel4Records = true;
+  const due = readExpiryEntry(kind, key, stored);
+  if (due !== undefined) state.scheduleExpiry(slot, due);
 }
 
-function forgetDue(
+function unscheduleExpiry(
   { state, slot }: Pick<StepTarget, 'state' | 'slot'>,
-  kind: MovedRecord['kind'],
+  kind: MigrationRecord['kind'],
   key: Uint8Array,
   stored: Uint8Array,
 ): void {
-  const due = dueOf(kind, key, stored);
-  if (due !== undefined) state.unschedule(slot, due);
+  const due = readExpiryEntry(kind, key, stored);
+  if (due !== undefined) state.unscheduleExpiry(slot, due);
 }
 
 /** Again when the source has frozen once more; the seal of an earlier freeze comes too late. */
-function seal(on: StepTarget, { change, logTimeMs }: SlotTerms): undefined {
-  const found = stateIn(on, SlotOwnership.importing, SlotOwnership.ready);
+function seal(target: StepTarget, { change, logTimeMs }: SlotStepArgs): undefined {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found?.migration.copied !== true || found.migration.through !== change) return;
   const { slot, migration } = found;
   if (logTimeMs < migration.logTimeMs) return;
@@ -213,31 +224,31 @@ function seal(on: StepTarget, { change, logTimeMs }: SlotTerms): undefined {
   slot.migration = { ...migration, logTimeMs };
 }
 
-function activate(on: StepTarget, { epoch, change }: SlotTerms): undefined {
-  const found = stateIn(on, SlotOwnership.ready);
+function activate(target: StepTarget, { epoch, change }: SlotStepArgs): undefined {
+  const found = editIfInMigration(target, SlotOwnership.ready);
   if (found?.slot.change !== change) return;
   const { slot, migration } = found;
   // What the source hid by its log time must stay hidden here.
-  on.state.logTimeMs = Math.max(on.state.logTimeMs, migration.logTimeMs);
-  if (migration.buried) on.state.forgetTombstones(on.slot);
+  target.state.logTimeMs = Math.max(target.state.logTimeMs, migration.logTimeMs);
+  if (migration.hasTombstones) target.state.dropTombstones(target.slot);
   slot.ownership = SlotOwnership.owned;
   slot.epoch = epoch;
-  slot.ended = on.id;
+  slot.lastEndedMigration = target.id;
   slot.migration = undefined;
-  lookAtExpiry(on, slot);
+  recheckExpiry(target, slot);
 }
 
 /** Also before the import has begun: then it never does. */
-function endImport(on: StepTarget): undefined {
-  const found = stateIn(on, SlotOwnership.importing, SlotOwnership.ready);
+function endImport(target: StepTarget): undefined {
+  const found = editIfInMigration(target, SlotOwnership.importing, SlotOwnership.ready);
   if (found === undefined) {
-    endUnbegun(on);
+    endUnstartedMigration(target);
     return;
   }
   const { slot } = found;
   slot.ownership = SlotOwnership.absent;
-  slot.ended = on.id;
-  on.state.forgetData(on.slot);
+  slot.lastEndedMigration = target.id;
+  target.state.dropData(target.slot);
   slot.migration = undefined;
   slot.pins = [];
 }
@@ -245,12 +256,13 @@ function endImport(on: StepTarget): undefined {
 // ---- at both ends
 
 /** A slot that is in no migration, nor was in a later one. */
-function endUnbegun(on: StepTarget): void {
-  const slot = stateBefore(on, SlotOwnership.owned) ?? stateBefore(on, SlotOwnership.absent);
-  if (slot !== undefined) slot.ended = on.id;
+function endUnstartedMigration(target: StepTarget): void {
+  const slot =
+    editIfNotStarted(target, SlotOwnership.owned) ?? editIfNotStarted(target, SlotOwnership.absent);
+  if (slot !== undefined) slot.lastEndedMigration = target.id;
 }
 
-function migrationAt({ id, peer }: StepTarget, change: number): SlotMigration {
+function createMigrationState({ id, peer }: StepTarget, change: number): SlotMigration {
   return {
     id,
     peer,
@@ -258,12 +270,12 @@ function migrationAt({ id, peer }: StepTarget, change: number): SlotMigration {
     logTimeMs: 0,
     copied: false,
     through: change,
-    buried: false,
+    hasTombstones: false,
     cursor: new Uint8Array(),
   };
 }
 
 /** It serves again, or from now on: what has become due meanwhile is looked for. */
-function lookAtExpiry({ state, slot }: StepTarget, { expiring }: EditedSlot): void {
-  if (expiring) state.due.note(slot, 0);
+function recheckExpiry({ state, slot }: StepTarget, { expiring }: MutableSlotState): void {
+  if (expiring) state.dueTimes.lowerTo(slot, 0);
 }

@@ -9,13 +9,13 @@
 import { KeyKind } from '../../../storage/index.js';
 import { overlap } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { sessionDue } from './expiry-index.js';
-import type { Carry, CarriedRecord, PinStep } from '../migration/pin-step.js';
-import { dueOf } from './record-change.js';
+import { buildSessionExpiry } from './expiry-index.js';
+import type { PinTransfer, TransferredRecord, PinStep } from '../migration/pin-step.js';
+import { readExpiryEntry } from './record-change.js';
 import { mergeSessions } from './sessions.js';
 import {
   absentSlotState,
-  isBetween,
+  isInPinTransfer,
   SlotOwnership,
   type SlotState,
 } from '../migration/slot-state.js';
@@ -25,38 +25,38 @@ import type { WorkingState } from './working-state.js';
 export function applyPinStep(state: WorkingState, step: PinStep): void {
   switch (step.kind) {
     case 'pin':
-      begin(state, step);
+      beginPin(state, step);
       break;
     case 'pinned':
-      serve(state, step);
+      activatePin(state, step);
       break;
     case 'unpin':
-      beginBack(state, step.pin, step.home);
+      beginUnpin(state, step.pin, step.hashSlot);
       break;
     case 'unpinned':
-      end(state, step.pin, step.home);
+      finishUnpin(state, step.pin, step.hashSlot);
       break;
     case 'carry':
-      carry(state, step);
+      transferRecords(state, step);
   }
 }
 
 /** Some keys are between it and its hash slot: then that must not leave the shard. */
-export function hasPinBetween(state: WorkingState, { pins }: SlotState): boolean {
-  return pins.some(({ slot }) => isBetween(state.slot(slot)));
+export function hasPinInTransfer(state: WorkingState, { pins }: SlotState): boolean {
+  return pins.some(({ slot }) => isInPinTransfer(state.slot(slot)));
 }
 
-function begin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): void {
+function beginPin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): void {
   const { pin: slot, id, key, isPrefix } = step;
   const home = slotOf(key);
   const before = state.slot(home);
   if (before.ownership !== SlotOwnership.owned || slot <= before.lastPin) return;
   if (before.pins.some((each) => overlap(each, { slot, key, isPrefix }))) return;
   const change = state.nextChange(home);
-  const hash = state.edit(home);
-  const pin = { slot, key, isPrefix, epoch: hash.epoch, change };
-  hash.pins = [...hash.pins, pin];
-  hash.lastPin = slot;
+  const hashSlotState = state.edit(home);
+  const pin = { slot, key, isPrefix, epoch: hashSlotState.epoch, change };
+  hashSlotState.pins = [...hashSlotState.pins, pin];
+  hashSlotState.lastPin = slot;
   Object.assign(state.edit(slot), {
     ...absentSlotState,
     ownership: SlotOwnership.filling,
@@ -64,46 +64,56 @@ function begin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): vo
     // No revision of its keys is higher, nor will one that it gives be as low (rule D20).
     change,
     pins: [pin],
-    migration: between(id),
+    migration: createTransferState(id),
   });
 }
 
-function serve(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 'pinned' }>): void {
+function activatePin(state: WorkingState, { pin, id }: Extract<PinStep, { kind: 'pinned' }>): void {
   const { ownership, migration, expiring } = state.slot(pin);
   if (ownership !== SlotOwnership.filling || migration?.copied !== true) return;
   const edited = state.edit(pin);
   edited.ownership = SlotOwnership.owned;
   edited.epoch = 1;
-  edited.ended = id;
+  edited.lastEndedMigration = id;
   edited.migration = undefined;
-  if (expiring) state.due.note(pin, 0);
+  if (expiring) state.dueTimes.lowerTo(pin, 0);
 }
 
-function beginBack(state: WorkingState, pin: Slot, home: Slot): void {
+function beginUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const now = state.slot(pin);
-  const hash = state.slot(home);
-  const areHere = now.ownership === SlotOwnership.owned && hash.ownership === SlotOwnership.owned;
-  if (!areHere || !hash.pins.some(({ slot }) => slot === pin)) return;
+  const hashSlotState = state.slot(home);
+  const areBothOwned =
+    now.ownership === SlotOwnership.owned && hashSlotState.ownership === SlotOwnership.owned;
+  if (!areBothOwned || !hashSlotState.pins.some(({ slot }) => slot === pin)) return;
   const edited = state.edit(pin);
   edited.ownership = SlotOwnership.draining;
-  edited.migration = between(now.ended);
+  edited.migration = createTransferState(now.lastEndedMigration);
 }
 
-function end(state: WorkingState, pin: Slot, home: Slot): void {
+function finishUnpin(state: WorkingState, pin: Slot, home: Slot): void {
   const { ownership, migration, change } = state.slot(pin);
   if (ownership !== SlotOwnership.draining || migration?.copied !== true) return;
-  const hash = state.edit(home);
-  hash.pins = hash.pins.filter(({ slot }) => slot !== pin);
+  const hashSlotState = state.edit(home);
+  hashSlotState.pins = hashSlotState.pins.filter(({ slot }) => slot !== pin);
   // Above every revision that the pin has given.
-  hash.change = Math.max(hash.change, change) + 1;
-  state.forgetData(pin);
+  hashSlotState.change = Math.max(hashSlotState.change, change) + 1;
+  state.dropData(pin);
   const edited = state.edit(pin);
   edited.ownership = SlotOwnership.absent;
   edited.migration = undefined;
 }
 
-function carry(state: WorkingState, step: Carry): void {
-  const { pin, home, isBack, instance, after, next, end: copied, records } = step;
+function transferRecords(state: WorkingState, step: PinTransfer): void {
+  const {
+    pin,
+    hashSlot: home,
+    isUnpinning: isBack,
+    instance,
+    after,
+    next,
+    end: copied,
+    records,
+  } = step;
   const { ownership, migration, instance: own } = state.slot(pin);
   const wanted = isBack ? SlotOwnership.draining : SlotOwnership.filling;
   if (ownership !== wanted || migration === undefined || own !== instance) return;
@@ -111,57 +121,58 @@ function carry(state: WorkingState, step: Carry): void {
   if (migration.copied || Buffer.compare(migration.cursor, after) !== 0) return;
   for (const record of records) {
     if (record.kind !== KeyKind.session)
-      move(state, record, isBack ? { from: pin, to: home } : { from: home, to: pin });
+      moveRecord(state, record, isBack ? { from: pin, to: home } : { from: home, to: pin });
     else if (isBack) mergeSession(state, record.key, { pin, home });
     else copySession(state, record.key, { pin, home });
   }
   state.edit(pin).migration = { ...migration, cursor: next, copied };
 }
 
-interface Ends {
+interface PinSlots {
   readonly pin: Slot;
   readonly home: Slot;
 }
 
 /** A value, or an element of one: it keeps its change number. */
-function move(
+function moveRecord(
   state: WorkingState,
-  { kind, key }: CarriedRecord,
+  { kind, key }: TransferredRecord,
   { from, to }: { readonly from: Slot; readonly to: Slot },
 ): void {
   const stored = state.get(from, kind, key);
   // It has expired since it was looked for.
   if (stored === undefined) return;
-  const due = dueOf(kind, key, stored);
-  if (due !== undefined) state.unschedule(from, due);
+  const due = readExpiryEntry(kind, key, stored);
+  if (due !== undefined) state.unscheduleExpiry(from, due);
   state.remove(from, kind, key);
   state.put(to, kind, key, stored);
-  if (due !== undefined) state.schedule(to, due);
+  if (due !== undefined) state.scheduleExpiry(to, due);
 }
 
-function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: Ends): void {
+function copySession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
   const stored = state.get(home, KeyKind.session, clientId);
   if (stored === undefined) return;
   // The hash slot has gone on since the pin began: its numbers are not the pin's, where a later record
   // would look like an older one.
   const record = { ...decodeSessionRecord(stored), change: state.nextChange(pin) };
   state.put(pin, KeyKind.session, clientId, encodeSessionRecord(record));
-  state.schedule(pin, sessionDue(clientId, record.lastNotAfterMs));
+  state.scheduleExpiry(pin, buildSessionExpiry(clientId, record.lastNotAfterMs));
 }
 
-function mergeSession(state: WorkingState, clientId: Uint8Array, { pin, home }: Ends): void {
+function mergeSession(state: WorkingState, clientId: Uint8Array, { pin, home }: PinSlots): void {
   const stored = state.get(pin, KeyKind.session, clientId);
   if (stored === undefined) return;
   const record = decodeSessionRecord(stored);
-  const there = state.get(home, KeyKind.session, clientId);
+  const existing = state.get(home, KeyKind.session, clientId);
   const change = state.nextChange(home);
-  const merged = mergeSessions(record, there && decodeSessionRecord(there), change);
+  const merged = mergeSessions(record, existing && decodeSessionRecord(existing), change);
   state.put(home, KeyKind.session, clientId, encodeSessionRecord(merged));
   // The due time that a record has already is looked at again when it comes (as after any later write).
-  if (there === undefined) state.schedule(home, sessionDue(clientId, merged.lastNotAfterMs));
+  if (existing === undefined)
+    state.scheduleExpiry(home, buildSessionExpiry(clientId, merged.lastNotAfterMs));
 }
 
-function between(id: number): NonNullable<SlotState['migration']> {
+function createTransferState(id: number): NonNullable<SlotState['migration']> {
   return {
     id,
     peer: 0,
@@ -169,7 +180,7 @@ function between(id: number): NonNullable<SlotState['migration']> {
     logTimeMs: 0,
     copied: false,
     through: 0,
-    buried: false,
+    hasTombstones: false,
     cursor: new Uint8Array(),
   };
 }

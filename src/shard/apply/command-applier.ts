@@ -3,71 +3,71 @@
  * nothing else (R41). Rejections are results; a throw is a bug and stops the node.
  */
 import { KeyKind } from '../../../storage/index.js';
-import type { ResultRoom } from '../../group/state-machine.js';
+import type { ResultBudget } from '../../group/state-machine.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { applyPinStep } from './apply-pin.js';
-import { applyStep } from './apply-migration.js';
-import type { Command, DecodedWrite, Due } from './command-codec.js';
-import type { Effect, ElementEffect, Run } from './optimistic-commit.js';
+import { applyMigrationStep } from './apply-migration.js';
+import type { Command, DecodedWrite, DueRecord } from './command-codec.js';
+import type { Mutation, ElementMutation, OptimisticCommit } from './optimistic-commit.js';
 import type {
   CommandResult,
   Compare,
   Condition,
   KeyValue,
-  LeftOut,
+  OmittedResult,
   Operation,
   OperationResult,
-  Refusal,
-  RunResult,
+  RejectionReason,
+  CommitResult,
   Transaction,
   WriteOperation,
   WriteResult,
 } from './command.js';
-import { birthBytes, encodeElement } from '../values/element-codec.js';
-import { sessionDue } from './expiry-index.js';
+import { collectionIdBytes, encodeElement } from '../values/element-codec.js';
+import { buildSessionExpiry } from './expiry-index.js';
 import {
-  fingerprint,
-  forgottenResult,
-  judgeSession,
+  computeFingerprint,
+  summarizeLostResult,
+  classifyWrite,
   rememberResult,
   resultBytesMax,
-  valueBytesOf,
-  wholeResult,
+  countValueBytes,
+  reconstructResult,
 } from './sessions.js';
 import { isServing } from '../migration/slot-state.js';
 import {
-  birthOf,
+  getCollectionId,
   decodeSessionRecord,
   encodeSessionRecord,
   type StoredValue,
 } from './value-codec.js';
-import { nameOf } from '../values/packed.js';
-import { birthsIn, StoredValues, type Births } from './stored-values.js';
+import { toMapKey } from '../values/packed.js';
+import { listCollectionIds, StoredValues, type CollectionIds } from './stored-values.js';
 import type { WorkingState } from './working-state.js';
 import {
-  keysOfWrite,
+  listWriteKeys,
   refused,
-  servedSlot,
-  servedSlotOf,
-  servedSlotOfKeys,
-  slotOfWrite,
+  resolveSlot,
+  resolveWriteSlot,
+  resolveKeysSlot,
+  findHashSlot,
 } from './write-slot.js';
 
 /**
  * Work that names each key before it needs its value, with that of its session, and each element before it changes it.
  * What it named before may be gone by then.
  */
-export type Steps<T> = Generator<Uint8Array | ElementEffect, T, void>;
+export type Steps<T> = Generator<Uint8Array | ElementMutation, T, void>;
 
 /** Whether the caller of a write still has room for a value of so many bytes. */
-type HasRoom = (bytes: number) => boolean;
+type ReserveBytes = (bytes: number) => boolean;
 
 const noBytes = new Uint8Array();
 /** It has 16 bits. */
 const ordinalMax = 65_535;
 const integerPattern = /^-?(0|[1-9]\d{0,15})$/;
 
-export class ApplyRun {
+export class CommandApplier {
   private readonly state: WorkingState;
   private readonly values: StoredValues;
 
@@ -77,21 +77,21 @@ export class ApplyRun {
   }
 
   /** `room`: for the values that the results bring. */
-  *apply(command: Command, room: ResultRoom): Steps<CommandResult> {
+  *apply(command: Command, reserveResult: ResultBudget): Steps<CommandResult> {
     // Log time never goes back, whatever a new leader's clock says (rule D22).
     this.state.logTimeMs = Math.max(this.state.logTimeMs, command.logTimeMs);
     const { logTimeMs } = this.state;
     switch (command.kind) {
       case 'writes': {
         const results: WriteResult[] = [];
-        const hasRoom: HasRoom = (bytes) => room(results.length, bytes);
-        for (const write of command.writes) {
-          const { operation, session } = write;
+        const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
+        for (const applyWrite of command.writes) {
+          const { operation, session } = applyWrite;
           // The most frequent write has one step: generators of its own would take as long as the write.
           if (session === undefined && operation.kind !== 'transaction') {
             yield operation.key;
-            results.push(fitting(this.operate(operation), hasRoom));
-          } else results.push(yield* this.write(write, hasRoom));
+            results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
+          } else results.push(yield* this.applyWrite(applyWrite, reserveBytes));
         }
         return { logTimeMs, results };
       }
@@ -106,78 +106,95 @@ export class ApplyRun {
       case 'hash':
         return { logTimeMs, results: [] };
       case 'journal':
-        this.state.isNew = true;
+        this.state.hasLevel4Records = true;
         this.state.hasJournal = true;
         return { logTimeMs, results: [] };
       case 'found':
         // The first one decides, also when a leader that knew no better proposes it again (D30).
-        this.state.founding ??= command.slots;
+        this.state.initialSlots ??= command.slots;
         return { logTimeMs, results: [] };
       case 'step':
-        return { logTimeMs, results: [], differing: applyStep(this.state, command.step) };
+        return {
+          logTimeMs,
+          results: [],
+          mismatchedSlots: applyMigrationStep(this.state, command.step),
+        };
       case 'pin':
         applyPinStep(this.state, command.step);
         return { logTimeMs, results: [] };
       case 'runs': {
-        this.state.isNew = true;
-        const runs: RunResult[] = [];
-        for (const run of command.runs) runs.push(yield* this.run(run));
-        return { logTimeMs, results: [], runs };
+        this.state.hasLevel4Records = true;
+        const runs: CommitResult[] = [];
+        for (const applyCommit of command.commits) runs.push(yield* this.applyCommit(applyCommit));
+        return { logTimeMs, results: [], commitResults: runs };
       }
     }
   }
 
   // ---- one write
 
-  private operate(operation: WriteOperation): WriteResult {
-    const { slot, refused } = servedSlot(this.state.slotOf(operation.key), this.state);
-    return refused ?? new SlotWrite(this.values, slot).operate(operation);
+  private applyOperation(operation: WriteOperation): WriteResult {
+    const { slot, rejection: refused } = resolveSlot(
+      this.state.findSlot(operation.key),
+      this.state,
+    );
+    return refused ?? new SlotWrite(this.values, slot).applyOperation(operation);
   }
 
-  private *write(write: DecodedWrite, hasRoom: HasRoom): Steps<WriteResult> {
+  private *applyWrite(applyWrite: DecodedWrite, reserveBytes: ReserveBytes): Steps<WriteResult> {
     // Ownership is decided here, at apply, never by a cached map (R75). A routing refusal leaves no
     // session record: the client goes to the owner with the same session.
-    const { slot, refused: misplaced } = servedSlotOf(write, this.state);
-    const { session, operation } = write;
-    const isAcrossPin = misplaced?.refusal === 'tooManySlots' && slotOfWrite(write) === slot;
-    if (misplaced !== undefined && !isAcrossPin) return misplaced;
+    const { slot, rejection: routingRejection } = resolveWriteSlot(applyWrite, this.state);
+    const { session, operation } = applyWrite;
+    const isAcrossPin =
+      routingRejection?.refusal === 'tooManySlots' && findHashSlot(applyWrite) === slot;
+    if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
     // Without a key there is no slot, and it was refused.
-    const [key = noKey] = keysOfWrite(operation);
+    const [key = noKey] = listWriteKeys(operation);
     yield key;
     if (session === undefined)
       return (
-        misplaced ??
-        fitting(yield* new SlotWrite(this.values, slot).run(operation, hasRoom), hasRoom)
+        routingRejection ??
+        omitIfOverBudget(
+          yield* new SlotWrite(this.values, slot).applyWrite(operation, reserveBytes),
+          reserveBytes,
+        )
       );
     const stored = this.state.get(slot, KeyKind.session, session.clientId);
     const record = stored === undefined ? undefined : decodeSessionRecord(stored);
-    const print = fingerprint(write.operationBytes);
-    const verdict = judgeSession(record, session, print, this.state.logTimeMs);
+    const operationFingerprint = computeFingerprint(applyWrite.operationBytes);
+    const verdict = classifyWrite(record, session, operationFingerprint, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
     if (verdict.kind === 'repeated')
-      return wholeResult(write.operation, verdict.result) ?? forgottenResult(verdict.result);
+      return (
+        reconstructResult(applyWrite.operation, verdict.result) ??
+        summarizeLostResult(verdict.result)
+      );
     // Not before its session was asked: it may have been applied before some of its keys were pinned.
-    if (misplaced !== undefined) return misplaced;
+    if (routingRejection !== undefined) return routingRejection;
     const slotWrite = new SlotWrite(this.values, slot);
-    const result = yield* slotWrite.run(operation, hasRoom);
+    const result = yield* slotWrite.applyWrite(operation, reserveBytes);
     yield key;
     const change = slotWrite.ensureChange();
-    const remembered = rememberResult(record, session, print, { result, change });
+    const remembered = rememberResult(record, session, operationFingerprint, { result, change });
     const { clientId } = session;
     this.state.put(slot, KeyKind.session, clientId, encodeSessionRecord(remembered));
     if (record === undefined) this.scheduleSession(slot, clientId, remembered.lastNotAfterMs);
-    return fitting(result, hasRoom);
+    return omitIfOverBudget(result, reserveBytes);
   }
 
   // ---- planned work
 
-  private *run({ read, effects }: Run): Steps<RunResult> {
-    const { slot, refused: misplaced } = servedSlotOfKeys(
+  private *applyCommit({
+    readSet: read,
+    writeSet: effects,
+  }: OptimisticCommit): Steps<CommitResult> {
+    const { slot, rejection: routingRejection } = resolveKeysSlot(
       read.map(({ key }) => key),
       this.state,
     );
-    if (misplaced !== undefined) {
-      const { refusal } = misplaced;
+    if (routingRejection !== undefined) {
+      const { refusal } = routingRejection;
       // Some of its keys were pinned since it was planned.
       return refusal === 'wrongShard' || refusal === 'moving' ? refusal : 'changed';
     }
@@ -187,44 +204,51 @@ export class ApplyRun {
     }
     if (effects.length === 0) return 'applied';
     const revision = this.state.nextChange(slot);
-    const living = birthsIn(effects);
-    for (const [n, effect] of effects.entries()) {
-      if (effect.kind === 'put' || effect.kind === 'take') {
-        yield effect;
-        this.changeElement(slot, effect, revision);
+    const liveCollections = listCollectionIds(effects);
+    for (const [n, mutation] of effects.entries()) {
+      if (mutation.kind === 'put' || mutation.kind === 'take') {
+        yield mutation;
+        this.applyElementMutation(slot, mutation, revision);
         continue;
       }
-      yield effect.key;
-      this.carryOut(slot, effect, { revision, ordinal: Math.min(n, ordinalMax), living });
+      yield mutation.key;
+      this.applyKeyMutation(slot, mutation, {
+        revision,
+        ordinal: Math.min(n, ordinalMax),
+        liveCollections,
+      });
     }
     return 'applied';
   }
 
-  private changeElement(slot: Slot, effect: ElementEffect, change: number): void {
-    const { kind, key } = effect;
+  private applyElementMutation(slot: Slot, mutation: ElementMutation, change: number): void {
+    const { kind, key } = mutation;
     if (kind === 'take') this.state.remove(slot, KeyKind.element, key);
-    else this.state.put(slot, KeyKind.element, key, encodeElement({ ...effect, change }));
+    else this.state.put(slot, KeyKind.element, key, encodeElement({ ...mutation, change }));
   }
 
   /** A key that only gets another expiry has changed, too: a migration tells the newer record by its revision (D20). */
-  private carryOut(
+  private applyKeyMutation(
     slot: Slot,
-    effect: Exclude<Effect, ElementEffect>,
-    { living, ...change }: Pick<StoredValue, 'revision' | 'ordinal'> & { readonly living: Births },
+    mutation: Exclude<Mutation, ElementMutation>,
+    {
+      liveCollections,
+      ...change
+    }: Pick<StoredValue, 'revision' | 'ordinal'> & { readonly liveCollections: CollectionIds },
   ): void {
-    const { key } = effect;
-    if (effect.kind === 'remove') {
-      this.values.removeValue(slot, key, living);
+    const { key } = mutation;
+    if (mutation.kind === 'remove') {
+      this.values.removeValue(slot, key, liveCollections);
       return;
     }
-    const { expiresAtMs } = effect;
-    if (effect.kind === 'store') {
-      const { type, isExpanded, value: bytes } = effect;
+    const { expiresAtMs } = mutation;
+    if (mutation.kind === 'store') {
+      const { type, isExpanded, value: bytes } = mutation;
       this.values.storeValue(
         slot,
         key,
         { ...change, type, isExpanded, bytes, expiresAtMs },
-        living,
+        liveCollections,
       );
       return;
     }
@@ -235,28 +259,29 @@ export class ApplyRun {
   // ---- expiry
 
   /** Judged again: a newer put, or a record with younger entries, stays (rule D22). */
-  private expire(due: Due): void {
+  private expire(due: DueRecord): void {
     const slot = due.slot as Slot;
     if (!isServing(this.state.slot(slot)) || due.dueMs > this.state.logTimeMs) return;
     if (due.kind === 'element') {
-      this.removeDead(slot, KeyKind.element, due.key);
+      this.removeGarbage(slot, KeyKind.element, due.key);
       return;
     }
     const isKey = due.kind === 'key';
-    if (isKey && this.isBetween(slot, due.key)) return;
-    this.state.unschedule(slot, due);
+    if (isKey && this.isInPinTransfer(slot, due.key)) return;
+    this.state.unscheduleExpiry(slot, due);
     if (isKey) this.expireKey(slot, due);
     else if (due.kind === 'session') this.expireSession(slot, due.key);
-    else this.removeDead(slot, KeyKind.garbage, due.key);
+    else this.removeGarbage(slot, KeyKind.garbage, due.key);
   }
 
   /** An element of a collection that is gone, or behind its last one the note that there are some. */
-  private removeDead(
+  private removeGarbage(
     slot: Slot,
     kind: typeof KeyKind.element | typeof KeyKind.garbage,
     key: Uint8Array,
   ): void {
-    if (this.state.get(slot, KeyKind.garbage, key.subarray(0, birthBytes)) === undefined) return;
+    if (this.state.get(slot, KeyKind.garbage, key.subarray(0, collectionIdBytes)) === undefined)
+      return;
     // A number without a change would hold up a migration: the target waits for what came with it.
     if (this.state.get(slot, kind, key) === undefined) return;
     this.state.nextChange(slot);
@@ -267,18 +292,19 @@ export class ApplyRun {
    * A collection is on its way between this slot and a pin, perhaps some of its elements ahead of it: it expires when
    * it is there, and leaves all of them in one place.
    */
-  private isBetween(slot: Slot, key: Uint8Array): boolean {
+  private isInPinTransfer(slot: Slot, key: Uint8Array): boolean {
     return (
-      this.state.slotOf(key) !== slot && birthOf(this.values.readStored(slot, key)) !== undefined
+      this.state.findSlot(key) !== slot &&
+      getCollectionId(this.values.readStored(slot, key)) !== undefined
     );
   }
 
-  private expireKey(slot: Slot, due: Due): void {
+  private expireKey(slot: Slot, due: DueRecord): void {
     const value = this.values.readStored(slot, due.key);
     if (value?.revision !== due.revision || value.expiresAtMs !== due.dueMs) return;
     this.state.nextChange(slot);
     this.state.remove(slot, KeyKind.value, due.key);
-    this.values.leaveElements(slot, value);
+    this.values.markElementsAsGarbage(slot, value);
   }
 
   private expireSession(slot: Slot, clientId: Uint8Array): void {
@@ -294,7 +320,7 @@ export class ApplyRun {
   }
 
   private scheduleSession(slot: Slot, clientId: Uint8Array, lastNotAfterMs: number): void {
-    this.state.schedule(slot, sessionDue(clientId, lastNotAfterMs));
+    this.state.scheduleExpiry(slot, buildSessionExpiry(clientId, lastNotAfterMs));
   }
 }
 
@@ -311,10 +337,13 @@ class SlotWrite {
   }
 
   /** Applies the write; the caller has already named the key of a single operation. */
-  *run(operation: WriteOperation | Transaction, hasRoom: HasRoom): Steps<WriteResult> {
+  *applyWrite(
+    operation: WriteOperation | Transaction,
+    reserveBytes: ReserveBytes,
+  ): Steps<WriteResult> {
     return operation.kind === 'transaction'
-      ? yield* this.transaction(operation, hasRoom)
-      : this.operate(operation);
+      ? yield* this.applyTransaction(operation, reserveBytes)
+      : this.applyOperation(operation);
   }
 
   /** Taken at the first change: a write that changes nothing takes no number. */
@@ -323,50 +352,53 @@ class SlotWrite {
     return this.revision;
   }
 
-  private *transaction(
+  private *applyTransaction(
     { compare, then, else: otherwise }: Transaction,
-    hasRoom: HasRoom,
+    reserveBytes: ReserveBytes,
   ): Steps<WriteResult> {
-    const succeeded = yield* this.allHold(compare);
+    const succeeded = yield* this.evaluateCompares(compare);
     const operations = succeeded ? then : otherwise;
     // All or nothing: what could be refused is refused before anything is written.
-    const refusal = yield* this.refusalOf(operations);
+    const refusal = yield* this.findRejection(operations);
     if (refusal !== undefined) return refused(refusal);
     const results: OperationResult[] = [];
     let valueBytes = 0;
     for (const operation of operations) {
       yield operation.key;
-      const result = operation.kind === 'get' ? this.get(operation.key) : this.operate(operation);
+      const result =
+        operation.kind === 'get' ? this.get(operation.key) : this.applyOperation(operation);
       if (result.kind === 'refused')
         throw new Error(`transaction: ${result.refusal} was not foreseen`);
-      valueBytes += valueBytesOf(result);
+      valueBytes += countValueBytes(result);
       // The session remembers small results in full, even if no client waits for them.
-      results.push(valueBytes > resultBytesMax ? fitting(result, hasRoom) : result);
+      results.push(valueBytes > resultBytesMax ? omitIfOverBudget(result, reserveBytes) : result);
     }
     return { kind: 'transaction', succeeded, results, revision: this.revision };
   }
 
   /** Increments are the only operations that can be refused; several on one key add up. */
-  private *refusalOf(operations: readonly Operation[]): Steps<Refusal | undefined> {
-    const planned = new Map<string, CounterValue | undefined>();
+  private *findRejection(operations: readonly Operation[]): Steps<RejectionReason | undefined> {
+    const pendingValues = new Map<string, CounterValue | undefined>();
     const counters = new Set(
-      operations.filter(({ kind }) => kind === 'increment').map(({ key }) => nameOf(key)),
+      operations.filter(({ kind }) => kind === 'increment').map(({ key }) => toMapKey(key)),
     );
-    const valueOf = (key: Uint8Array): CounterValue | undefined =>
-      planned.has(nameOf(key)) ? planned.get(nameOf(key)) : this.values.read(this.slot, key);
+    const readCounter = (key: Uint8Array): CounterValue | undefined =>
+      pendingValues.has(toMapKey(key))
+        ? pendingValues.get(toMapKey(key))
+        : this.values.read(this.slot, key);
     for (const operation of operations) {
       if (operation.kind === 'get') continue;
       if (operation.kind === 'increment') {
         yield operation.key;
-        const sum = add(valueOf(operation.key), operation.delta);
+        const sum = addToCounter(readCounter(operation.key), operation.delta);
         if (typeof sum !== 'number') return sum;
-        planned.set(nameOf(operation.key), { bytes: Buffer.from(String(sum)) });
+        pendingValues.set(toMapKey(operation.key), { bytes: Buffer.from(String(sum)) });
       } else if (operation.condition.kind === 'none') {
-        planned.set(
-          nameOf(operation.key),
+        pendingValues.set(
+          toMapKey(operation.key),
           operation.kind === 'put' ? { bytes: operation.value } : undefined,
         );
-      } else if (counters.has(nameOf(operation.key))) {
+      } else if (counters.has(toMapKey(operation.key))) {
         // Whether it is written depends on a condition that an increment of the same key would see.
         return 'notInteger';
       }
@@ -374,15 +406,15 @@ class SlotWrite {
     return undefined;
   }
 
-  private *allHold(compares: readonly Compare[]): Steps<boolean> {
+  private *evaluateCompares(compares: readonly Compare[]): Steps<boolean> {
     for (const compare of compares) {
       yield compare.key;
-      if (!this.holds(compare)) return false;
+      if (!this.evaluateCompare(compare)) return false;
     }
     return true;
   }
 
-  private holds(compare: Compare): boolean {
+  private evaluateCompare(compare: Compare): boolean {
     const value = this.values.read(this.slot, compare.key);
     switch (compare.kind) {
       case 'exists':
@@ -400,12 +432,12 @@ class SlotWrite {
 
   private get(key: Uint8Array): OperationResult {
     const value = this.values.read(this.slot, key);
-    return { kind: 'get', kv: value === undefined ? undefined : keyValue(key, value) };
+    return { kind: 'get', kv: value === undefined ? undefined : toKeyValue(key, value) };
   }
 
-  operate(
+  applyOperation(
     operation: WriteOperation,
-  ): OperationResult | { readonly kind: 'refused'; readonly refusal: Refusal } {
+  ): OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason } {
     switch (operation.kind) {
       case 'put':
         return this.put(operation);
@@ -420,7 +452,7 @@ class SlotWrite {
     const { key, value: bytes, ttlMs, condition, returnPrevious } = operation;
     const needsOld = returnPrevious || condition.kind !== 'none';
     const old = needsOld ? this.values.read(this.slot, key) : undefined;
-    const previous = old === undefined ? undefined : keyValue(key, old);
+    const previous = old === undefined ? undefined : toKeyValue(key, old);
     if (!conditionHolds(condition, old)) {
       return { kind: 'put', applied: false, revision: old?.revision ?? 0, previous };
     }
@@ -438,7 +470,7 @@ class SlotWrite {
     const { key, condition, returnPrevious } = operation;
     const old = this.values.read(this.slot, key);
     const existed = old !== undefined;
-    const previous = existed ? keyValue(key, old) : undefined;
+    const previous = existed ? toKeyValue(key, old) : undefined;
     if (!conditionHolds(condition, old)) {
       return { kind: 'delete', applied: false, existed, revision: old?.revision ?? 0, previous };
     }
@@ -458,10 +490,10 @@ class SlotWrite {
 
   private increment(
     operation: Extract<WriteOperation, { kind: 'increment' }>,
-  ): OperationResult | { readonly kind: 'refused'; readonly refusal: Refusal } {
+  ): OperationResult | { readonly kind: 'refused'; readonly refusal: RejectionReason } {
     const { key, delta, ttlMs } = operation;
     const old = this.values.read(this.slot, key);
-    const sum = add(old, delta);
+    const sum = addToCounter(old, delta);
     if (typeof sum !== 'number') return refused(sum);
     const revision = this.ensureChange();
     const bytes = Buffer.from(String(sum));
@@ -482,7 +514,7 @@ class SlotWrite {
 }
 
 /** What callers see of a value: of a collection its type alone. */
-export function keyValue(key: Uint8Array, value: StoredValue): KeyValue {
+export function toKeyValue(key: Uint8Array, value: StoredValue): KeyValue {
   const { type, bytes, revision, expiresAtMs } = value;
   if (type === undefined) return { key, value: bytes, revision, expiresAtMs };
   return { key, value: noBytes, revision, expiresAtMs, type };
@@ -492,10 +524,13 @@ export function keyValue(key: Uint8Array, value: StoredValue): KeyValue {
 const smallBytes = 250;
 
 /** The result, or what stands for it where its value has no room. */
-function fitting<R extends WriteResult>(result: R, hasRoom: HasRoom): R | LeftOut {
+function omitIfOverBudget<R extends WriteResult>(
+  result: R,
+  reserveBytes: ReserveBytes,
+): R | OmittedResult {
   if (result.kind === 'transaction') return result;
-  const bytes = valueBytesOf(result);
-  if (bytes <= smallBytes || hasRoom(bytes)) return result;
+  const bytes = countValueBytes(result);
+  if (bytes <= smallBytes || reserveBytes(bytes)) return result;
   const wasApplied = 'applied' in result && result.applied;
   return {
     kind: 'leftOut',
@@ -517,7 +552,7 @@ function conditionHolds(condition: Condition, old: StoredValue | undefined): boo
 type CounterValue = Pick<StoredValue, 'type' | 'bytes'>;
 
 /** The counter's next value, or why there is none. No value counts as 0. */
-function add(
+function addToCounter(
   counter: CounterValue | undefined,
   delta: number,
 ): number | 'notInteger' | 'outOfRange' | 'wrongType' {

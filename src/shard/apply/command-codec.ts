@@ -33,7 +33,7 @@ import type {
   Write,
   WriteOperation,
 } from './command.js';
-import { decodeRuns, type Run } from './optimistic-commit.js';
+import { decodeCommits, type OptimisticCommit } from './optimistic-commit.js';
 
 const version = 1;
 const commandKind = {
@@ -53,14 +53,14 @@ const compareKind = { exists: 1, revision: 2, value: 3 } as const;
 const noBytes = Buffer.alloc(0);
 const clientIdBytes = 16;
 /** Behind version and kind; then the count of a command of writes. */
-const logTimeAt = 2;
-const countAt = logTimeAt + 8;
+const logTimeOffset = 2;
+const countOffset = logTimeOffset + 8;
 
 /** 4 is kept for leases. */
 export const dueKinds = { key: 1, session: 2, garbage: 3, element: 5 } as const;
 
 /** A record that is due to go: judged again when it is applied. */
-export interface Due {
+export interface DueRecord {
   readonly slot: number;
   readonly dueMs: number;
   /** Elements are not in the expiry index: they go with their collection, which is garbage. */
@@ -83,7 +83,7 @@ export type Command =
       readonly logTimeMs: number;
       readonly writes: readonly DecodedWrite[];
     }
-  | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly Due[] }
+  | { readonly kind: 'expire'; readonly logTimeMs: number; readonly due: readonly DueRecord[] }
   /** Log time alone. Applied by every replica, but not proposed yet: every other command carries it. */
   | { readonly kind: 'time'; readonly logTimeMs: number }
   /** The slots that a shard is born with, at epoch 1. Only the first one counts (rule D30). */
@@ -93,7 +93,11 @@ export type Command =
   | { readonly kind: 'step'; readonly logTimeMs: number; readonly step: MigrationStep }
   | { readonly kind: 'pin'; readonly logTimeMs: number; readonly step: PinStep }
   /** From cluster level 4 on. */
-  | { readonly kind: 'runs'; readonly logTimeMs: number; readonly runs: readonly Run[] }
+  | {
+      readonly kind: 'runs';
+      readonly logTimeMs: number;
+      readonly commits: readonly OptimisticCommit[];
+    }
   /** From cluster level 4 on: later commands may use the slot journal. */
   | { readonly kind: 'journal'; readonly logTimeMs: number };
 
@@ -102,7 +106,7 @@ export class UnknownCommand extends Error {
   override readonly name = 'UnknownCommand';
 }
 
-function begin(kind: number, logTimeMs: number): ByteWriter {
+function beginCommand(kind: number, logTimeMs: number): ByteWriter {
   const writer = new ByteWriter();
   writer.u8(version);
   writer.u8(kind);
@@ -113,13 +117,13 @@ function begin(kind: number, logTimeMs: number): ByteWriter {
 export function encodeWrites(writes: readonly Write[], logTimeMs: number): Uint8Array {
   const encoder = new WritesEncoder();
   encoder.addAll(writes);
-  return encoder.take(logTimeMs);
+  return encoder.finish(logTimeMs);
 }
 
 /** A command of writes that come one by one; its log time is known last. */
 export class WritesEncoder {
   count = 0;
-  private readonly writer = begin(commandKind.writes, 0);
+  private readonly writer = beginCommand(commandKind.writes, 0);
 
   constructor() {
     this.writer.u32(0);
@@ -154,15 +158,15 @@ export class WritesEncoder {
   }
 
   /** Nothing can be added afterwards. */
-  take(logTimeMs: number): Uint8Array {
-    this.writer.patchU64(logTimeAt, logTimeMs);
-    this.writer.patchU32(countAt, this.count);
+  finish(logTimeMs: number): Uint8Array {
+    this.writer.patchU64(logTimeOffset, logTimeMs);
+    this.writer.patchU32(countOffset, this.count);
     return this.writer.take();
   }
 }
 
-export function encodeExpire(due: readonly Due[], logTimeMs: number): Uint8Array {
-  const writer = begin(commandKind.expire, logTimeMs);
+export function encodeExpire(due: readonly DueRecord[], logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.expire, logTimeMs);
   writer.u32(due.length);
   for (const each of due) {
     writer.u16(each.slot);
@@ -175,45 +179,48 @@ export function encodeExpire(due: readonly Due[], logTimeMs: number): Uint8Array
 }
 
 export function encodeTime(logTimeMs: number): Uint8Array {
-  return begin(commandKind.time, logTimeMs).take();
+  return beginCommand(commandKind.time, logTimeMs).take();
 }
 
 export function encodeJournal(logTimeMs: number): Uint8Array {
-  return begin(commandKind.journal, logTimeMs).take();
+  return beginCommand(commandKind.journal, logTimeMs).take();
 }
 
-export function encodeFound(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
-  const writer = begin(commandKind.found, logTimeMs);
+export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
+  const writer = beginCommand(commandKind.found, logTimeMs);
   encodeSpans(writer, slots);
   return writer.take();
 }
 
 export function encodeHash(logTimeMs: number): Uint8Array {
-  return begin(commandKind.hash, logTimeMs).take();
+  return beginCommand(commandKind.hash, logTimeMs).take();
 }
 
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
-  const writer = begin(commandKind.step, logTimeMs);
+  const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
   return writer.take();
 }
 
 export function encodePinCommand(step: PinStep, logTimeMs: number): Uint8Array {
-  const writer = begin(commandKind.pin, logTimeMs);
+  const writer = beginCommand(commandKind.pin, logTimeMs);
   encodePinStep(writer, step);
   return writer.take();
 }
 
-/** `runs`: as `encodeRun` gives them. */
-export function encodeRunsCommand(runs: readonly Uint8Array[], logTimeMs: number): Uint8Array {
-  const writer = begin(commandKind.runs, logTimeMs);
-  writer.u32(runs.length);
-  for (const run of runs) writer.raw(run);
+/** `runs`: as `encodeCommit` gives them. */
+export function encodeCommitsCommand(
+  commits: readonly Uint8Array[],
+  logTimeMs: number,
+): Uint8Array {
+  const writer = beginCommand(commandKind.runs, logTimeMs);
+  writer.u32(commits.length);
+  for (const run of commits) writer.raw(run);
   return writer.take();
 }
 
 /** Without decoding the rest. */
-export function isHash(command: Uint8Array): boolean {
+export function isHashCommand(command: Uint8Array): boolean {
   return command[0] === version && command[1] === commandKind.hash;
 }
 
@@ -267,7 +274,7 @@ function decodeBody(reader: ByteReader, kind: number, logTimeMs: number): Comman
     case commandKind.pin:
       return { kind: 'pin', logTimeMs, step: decodePinStep(reader) };
     case commandKind.runs:
-      return { kind: 'runs', logTimeMs, runs: decodeRuns(reader) };
+      return { kind: 'runs', logTimeMs, commits: decodeCommits(reader) };
     default:
       throw new UnknownCommand(`command kind ${kind}: use a newer program`);
   }
@@ -304,15 +311,15 @@ function decodeSession(reader: ByteReader): Session {
   };
 }
 
-function decodeDue(reader: ByteReader): Due {
+function decodeDue(reader: ByteReader): DueRecord {
   const slot = reader.u16();
   const dueMs = reader.u64();
   const kind = decodeDueKind(reader.u8());
   return { slot, dueMs, kind, revision: reader.u64(), key: reader.sized() };
 }
 
-export function decodeDueKind(code: number): Due['kind'] {
-  const kinds = Object.keys(dueKinds) as Due['kind'][];
+export function decodeDueKind(code: number): DueRecord['kind'] {
+  const kinds = Object.keys(dueKinds) as DueRecord['kind'][];
   const kind = kinds.find((each) => dueKinds[each] === code);
   if (kind === undefined) throw new UnknownCommand(`due kind ${code}: use a newer program`);
   return kind;
@@ -374,10 +381,10 @@ function decodeOperation(
 ): WriteOperation | Transaction | Extract<Operation, { kind: 'get' }> {
   const kind = reader.u8();
   if (kind === operationKind.transaction) return decodeTransaction(reader);
-  return decodeSimple(reader, kind);
+  return decodeSingleOperation(reader, kind);
 }
 
-function decodeSimple(reader: ByteReader, kind: number): Operation {
+function decodeSingleOperation(reader: ByteReader, kind: number): Operation {
   switch (kind) {
     case operationKind.put: {
       return {
@@ -407,12 +414,12 @@ function decodeSimple(reader: ByteReader, kind: number): Operation {
 
 function decodeTransaction(reader: ByteReader): Transaction {
   const compare = reader.list(() => decodeCompare(reader));
-  const then = reader.list(() => decodeSimple(reader, reader.u8()));
+  const then = reader.list(() => decodeSingleOperation(reader, reader.u8()));
   return {
     kind: 'transaction',
     compare,
     then,
-    else: reader.list(() => decodeSimple(reader, reader.u8())),
+    else: reader.list(() => decodeSingleOperation(reader, reader.u8())),
   };
 }
 

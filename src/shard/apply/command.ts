@@ -92,19 +92,19 @@ export type OperationResult =
       readonly previous: KeyValue | undefined;
     }
   | { readonly kind: 'increment'; readonly value: number; readonly revision: number }
-  | LeftOut;
+  | OmittedResult;
 
 /** Stands for a result whose value the caller has no room for, or no caller waits for. Never stored. */
-export interface LeftOut {
+export interface OmittedResult {
   readonly kind: 'leftOut';
-  readonly of: ValueOwner;
+  readonly of: ValueOrigin;
 }
 
 /** What brought a value: a read, a write that was carried out, or one whose condition did not hold. */
-export type ValueOwner = 'read' | 'applied' | 'notApplied';
+export type ValueOrigin = 'read' | 'applied' | 'notApplied';
 
 /** Why apply refused a write; deterministic, and surely without effect unless it says otherwise. */
-export type Refusal =
+export type RejectionReason =
   | 'wrongShard' // the slot is not owned here
   | 'moving' // it is about to change its owner: try again in a moment
   | 'notInteger' // increment of a value that is no decimal integer
@@ -126,15 +126,15 @@ export type WriteResult =
     }
   | {
       readonly kind: 'refused';
-      readonly refusal: Refusal;
+      readonly refusal: RejectionReason;
       /** Pin that a key of the write belongs to; with wrongShard, moving and tooManySlots. */
       readonly pin?: Slot;
       /** Comes with resultForgotten. */
-      readonly remembered?: Remembered;
+      readonly remembered?: ResultSummary;
     };
 
 /** What a session record still says of a write whose values it could not keep. */
-export interface Remembered {
+export interface ResultSummary {
   /** The conditions held: `applied` of a put or delete, `succeeded` of a transaction. */
   readonly succeeded: boolean;
   /** False if the write changed nothing. The `else` branch of a transaction may have. */
@@ -143,14 +143,14 @@ export interface Remembered {
 }
 
 /** What became of a run: `changed`: a key that its work has read is another one by now. */
-export type RunResult = 'applied' | 'changed' | 'wrongShard' | 'moving';
+export type CommitResult = 'applied' | 'changed' | 'wrongShard' | 'moving';
 
 /** What one applied command returns: one result per write, and the log time it was applied at. */
 export interface CommandResult {
   readonly logTimeMs: number;
   readonly results: readonly WriteResult[];
   /** What became of each run. */
-  readonly runs?: readonly RunResult[];
+  readonly commitResults?: readonly CommitResult[];
   /** Slots of a handover whose copy differs from the source. They stay, and the migration fails. */
-  readonly differing?: readonly Slot[];
+  readonly mismatchedSlots?: readonly Slot[];
 }

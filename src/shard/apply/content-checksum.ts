@@ -6,23 +6,23 @@
  * Each record counts with 48 bits of two CRC-32. Sums are modulo 2^48, so they stay exact in a number.
  */
 import { crc32 } from 'node:zlib';
-import { scatter } from '../values/mix-hash.js';
+import { mixHash } from '../values/mix-hash.js';
 
 const modulus = 2 ** 48;
 
 /** Computes the sum of one record. `kind`: KeyKind; `key`: user key or client id; `stored`: engine value. */
-export function recordSum(kind: number, key: Uint8Array, stored: Uint8Array): number {
+export function computeRecordChecksum(kind: number, key: Uint8Array, stored: Uint8Array): number {
   const keyCrc = crc32(key, kind);
   const storedCrc = crc32(stored);
-  const low = scatter(keyCrc ^ scatter(storedCrc + stored.length));
-  const high = scatter(storedCrc ^ scatter(keyCrc + key.length)) & 0xffff;
+  const low = mixHash(keyCrc ^ mixHash(storedCrc + stored.length));
+  const high = mixHash(storedCrc ^ mixHash(keyCrc + key.length)) & 0xffff;
   return high * 2 ** 32 + low;
 }
 
-export function addSum(sum: number, record: number): number {
-  return (sum + record) % modulus;
+export function addChecksum(checksum: number, record: number): number {
+  return (checksum + record) % modulus;
 }
 
-export function subtractSum(sum: number, record: number): number {
-  return (sum - record + modulus) % modulus;
+export function subtractChecksum(checksum: number, record: number): number {
+  return (checksum - record + modulus) % modulus;
 }

@@ -13,25 +13,29 @@ import {
   type SlotInstance,
 } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
-import { decodeDueKind, dueKinds, type Due } from './command-codec.js';
-import type { Garbage } from '../values/element-codec.js';
+import { decodeDueKind, dueKinds, type DueRecord } from './command-codec.js';
+import type { GarbageMarker } from '../values/element-codec.js';
 import type { StoredValue } from './value-codec.js';
 import { u64At } from '../../bytes.js';
 
-const headBytes = 17;
+const headerBytes = 17;
 
-export function expiryKey(prefix: Uint8Array, place: SlotInstance, due: Due): Uint8Array {
-  const name = Buffer.allocUnsafe(headBytes + due.key.length);
+export function encodeExpiryKey(
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  due: DueRecord,
+): Uint8Array {
+  const name = Buffer.allocUnsafe(headerBytes + due.key.length);
   name.writeUInt32BE(Math.floor(due.dueMs / 2 ** 32), 0);
   name.writeUInt32BE(due.dueMs >>> 0, 4);
   name[8] = dueKinds[due.kind];
   name.writeUInt32BE(Math.floor(due.revision / 2 ** 32), 9);
   name.writeUInt32BE(due.revision >>> 0, 13);
-  name.set(due.key, headBytes);
-  return slotKey(prefix, place, KeyKind.expiry, name);
+  name.set(due.key, headerBytes);
+  return slotKey(prefix, slotInstance, KeyKind.expiry, name);
 }
 
-function decodeExpiryKey(key: Uint8Array): Due {
+function decodeExpiryKey(key: Uint8Array): DueRecord {
   const { slot, userKey } = decodeSlotKey(key);
   const name = Buffer.from(userKey.buffer, userKey.byteOffset, userKey.length);
   return {
@@ -39,50 +43,56 @@ function decodeExpiryKey(key: Uint8Array): Due {
     dueMs: name.readUInt32BE(0) * 2 ** 32 + name.readUInt32BE(4),
     kind: decodeDueKind(name[8] ?? 0),
     revision: u64At(name, 9),
-    key: name.subarray(headBytes),
+    key: name.subarray(headerBytes),
   };
 }
 
 /** The place of a value in the expiry index; undefined: it never expires. */
-export function keyDue(
+export function buildKeyExpiry(
   key: Uint8Array,
   { expiresAtMs, revision }: StoredValue,
-): Omit<Due, 'slot'> | undefined {
+): Omit<DueRecord, 'slot'> | undefined {
   return expiresAtMs === 0 ? undefined : { dueMs: expiresAtMs, kind: 'key', revision, key };
 }
 
-export function sessionDue(clientId: Uint8Array, lastNotAfterMs: number): Omit<Due, 'slot'> {
+export function buildSessionExpiry(
+  clientId: Uint8Array,
+  lastNotAfterMs: number,
+): Omit<DueRecord, 'slot'> {
   return { dueMs: lastNotAfterMs + 1, kind: 'session', revision: 0, key: clientId };
 }
 
-export function garbageDue(birth: Uint8Array, { dueMs }: Garbage): Omit<Due, 'slot'> {
-  return { dueMs, kind: 'garbage', revision: 0, key: birth };
+export function buildGarbageExpiry(
+  collectionId: Uint8Array,
+  { dueMs }: GarbageMarker,
+): Omit<DueRecord, 'slot'> {
+  return { dueMs, kind: 'garbage', revision: 0, key: collectionId };
 }
 
 /**
  * The first entries of a slot's index, in order of time. A caller that knows of none before `fromMs` says so: the engine
  * would step over every entry that was deleted since its last compaction.
  */
-export async function firstDue(
+export async function readFirstDue(
   engine: Engine,
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   count: number,
   fromMs = 0,
-): Promise<readonly Due[]> {
+): Promise<readonly DueRecord[]> {
   const from = Buffer.alloc(8);
   from.writeBigUInt64BE(BigInt(fromMs));
-  const view = engine.iterate({
-    start: kindRange(prefix, place, KeyKind.expiry, from).start,
-    end: kindRange(prefix, place, KeyKind.expiry).end,
+  const iterator = engine.iterate({
+    start: kindRange(prefix, slotInstance, KeyKind.expiry, from).start,
+    end: kindRange(prefix, slotInstance, KeyKind.expiry).end,
     pageBytesMax: 1024 * 1024,
     pageLengthMax: count,
     keysOnly: true,
   });
   try {
-    return (await view.next()).map(({ key }) => decodeExpiryKey(key));
+    return (await iterator.next()).map(({ key }) => decodeExpiryKey(key));
   } finally {
-    await view.close();
+    await iterator.close();
   }
 }
 
@@ -94,28 +104,28 @@ export async function firstDue(
 export class DueTimes {
   private readonly times = new Map<Slot, number>();
   /** Told of each time that is earlier than what was known of its slot. */
-  onNoted: (dueMs: number) => void = () => undefined;
+  onEarlierTime: (dueMs: number) => void = () => undefined;
 
-  note(slot: Slot, dueMs: number): void {
+  lowerTo(slot: Slot, dueMs: number): void {
     const known = this.times.get(slot);
     if (known !== undefined && dueMs >= known) return;
     this.times.set(slot, dueMs);
-    this.onNoted(dueMs);
+    this.onEarlierTime(dueMs);
   }
 
-  noteAll(other: DueTimes): void {
-    for (const [slot, dueMs] of other.times) this.note(slot, dueMs);
+  mergeFrom(other: DueTimes): void {
+    for (const [slot, dueMs] of other.times) this.lowerTo(slot, dueMs);
   }
 
   /** Forgets the time of a slot, and returns it. */
-  take(slot: Slot): number {
+  remove(slot: Slot): number {
     const dueMs = this.times.get(slot) ?? 0;
     this.times.delete(slot);
     return dueMs;
   }
 
   /** Slots in which something may be due. */
-  *dueBy(logTimeMs: number): Generator<Slot> {
+  *listSlotsDueBy(logTimeMs: number): Generator<Slot> {
     for (const [slot, dueMs] of this.times) if (dueMs <= logTimeMs) yield slot;
   }
 

@@ -2,50 +2,53 @@
  * Drives the steps of a command, which name the keys that they need. The old values of a whole command may be
  * more than memory holds, and reading them at once would keep the event loop from everything else.
  */
-import type { ResultRoom } from '../../group/state-machine.js';
-import type { ApplyRun, Steps } from './command-applier.js';
+import type { ResultBudget } from '../../group/state-machine.js';
+import type { CommandApplier, Steps } from './command-applier.js';
 import type { Command } from './command-codec.js';
 import type { CommandResult } from './command.js';
 import type { Overlay } from './overlay.js';
-import type { ElementEffect } from './optimistic-commit.js';
-import type { NeededRecords } from './prefetch-planner.js';
+import type { ElementMutation } from './optimistic-commit.js';
+import type { PrefetchPlanner } from './prefetch-planner.js';
 
 interface ApplySources {
-  readonly run: ApplyRun;
+  readonly applier: CommandApplier;
   readonly overlay: Overlay;
-  readonly needed: NeededRecords;
+  readonly prefetch: PrefetchPlanner;
 }
 
 /** Keys that work looks at in one turn of the event loop: some 10 ms. */
-export const keysPerTurn = 2000;
+export const keysPerTick = 2000;
 
 /** Applies a command whose keys are all loaded. A promise only for one with many keys. */
 export function applyLoaded(
-  run: ApplyRun,
+  applier: CommandApplier,
   command: Command,
-  { room, nextTurn }: { readonly room: ResultRoom; readonly nextTurn: () => Promise<void> },
+  {
+    reserveResult,
+    nextTick,
+  }: { readonly reserveResult: ResultBudget; readonly nextTick: () => Promise<void> },
 ): CommandResult | Promise<CommandResult> {
-  const steps = run.apply(command, room);
-  const result = someSteps(steps);
-  return result ?? manySteps(steps, nextTurn);
+  const steps = applier.apply(command, reserveResult);
+  const result = runStepsForOneTick(steps);
+  return result ?? runRemainingSteps(steps, nextTick);
 }
 
 /** Undefined: there are more. */
-function someSteps(steps: Steps<CommandResult>): CommandResult | undefined {
-  for (let count = 0; count < keysPerTurn; count++) {
+function runStepsForOneTick(steps: Steps<CommandResult>): CommandResult | undefined {
+  for (let count = 0; count < keysPerTick; count++) {
     const step = steps.next();
     if (step.done === true) return step.value;
   }
   return undefined;
 }
 
-async function manySteps(
+async function runRemainingSteps(
   steps: Steps<CommandResult>,
-  nextTurn: () => Promise<void>,
+  nextTick: () => Promise<void>,
 ): Promise<CommandResult> {
   for (;;) {
-    await nextTurn();
-    const result = someSteps(steps);
+    await nextTick();
+    const result = runStepsForOneTick(steps);
     if (result !== undefined) return result;
   }
 }
@@ -54,60 +57,65 @@ async function manySteps(
 export async function applyInParts(
   sources: ApplySources,
   command: Command,
-  room: ResultRoom,
+  reserveResult: ResultBudget,
 ): Promise<CommandResult> {
   const results: CommandResult[] = [];
-  for (const [n, part] of partsOf(command).entries())
-    results.push(await applyPart(sources, part, (_, bytes) => room(n, bytes)));
+  for (const [n, part] of splitCommand(command).entries())
+    results.push(await applyPart(sources, part, (_, bytes) => reserveResult(n, bytes)));
   const [first, ...others] = results;
   if (first === undefined) throw new Error(`a command without parts: ${command.kind}`);
   const all = [first, ...others];
   return {
     ...first,
     results: all.flatMap((each) => each.results),
-    ...(first.runs === undefined ? {} : { runs: all.flatMap((each) => each.runs ?? []) }),
+    ...(first.commitResults === undefined
+      ? {}
+      : { commitResults: all.flatMap((each) => each.commitResults ?? []) }),
   };
 }
 
 async function applyPart(
-  { run, overlay, needed }: ApplySources,
+  { applier: run, overlay, prefetch }: ApplySources,
   part: Command,
-  room: ResultRoom,
+  reserveResult: ResultBudget,
 ): Promise<CommandResult> {
   const load = async (command: Command): Promise<void> => {
-    overlay.release();
-    await overlay.load(needed.of([command]));
+    overlay.evictClean();
+    await overlay.load(prefetch.listRecords([command]));
   };
   if (part.kind !== 'writes' && part.kind !== 'runs') await load(part);
-  const steps = run.apply(part, room);
+  const steps = run.apply(part, reserveResult);
   let step = steps.next();
   while (step.done !== true) {
-    await load(narrowed(part, step.value));
+    await load(narrowToKey(part, step.value));
     step = steps.next();
   }
   return step.value;
 }
 
-function partsOf(command: Command): readonly Command[] {
+function splitCommand(command: Command): readonly Command[] {
   if (command.kind === 'writes' && command.writes.length > 1)
     return command.writes.map((write) => ({ ...command, writes: [write] }));
   if (command.kind === 'expire' && command.due.length > 1)
     return command.due.map((due) => ({ ...command, due: [due] }));
-  if (command.kind === 'runs' && command.runs.length > 1)
-    return command.runs.map((run) => ({ ...command, runs: [run] }));
+  if (command.kind === 'runs' && command.commits.length > 1)
+    return command.commits.map((run) => ({ ...command, runs: [run] }));
   return [command];
 }
 
 /** A command that needs this key, and the session of the write. */
-function narrowed(part: Command, key: Uint8Array | ElementEffect): Command {
+function narrowToKey(part: Command, key: Uint8Array | ElementMutation): Command {
   if (part.kind === 'runs') {
     // The slot of an element is that of the keys that were read.
     if ('kind' in key)
       return {
         ...part,
-        runs: part.runs.map(({ read }) => ({ read: read.slice(0, 1), effects: [key] })),
+        commits: part.commits.map(({ readSet }) => ({
+          readSet: readSet.slice(0, 1),
+          writeSet: [key],
+        })),
       };
-    return { ...part, runs: [{ read: [{ key, revision: 0 }], effects: [] }] };
+    return { ...part, commits: [{ readSet: [{ key, revision: 0 }], writeSet: [] }] };
   }
   if (part.kind !== 'writes' || 'kind' in key) return part;
   const operation = { kind: 'increment', key, delta: 0, ttlMs: 0 } as const;

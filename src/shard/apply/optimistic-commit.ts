@@ -8,9 +8,9 @@
  *                     of an element, whose key is that of its record: put (4) key, type u8, content; take (5) key
  */
 import { ByteWriter, type ByteReader } from '../../bytes.js';
-import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
+import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
 
-export type Effect =
+export type Mutation =
   | {
       readonly kind: 'store';
       readonly key: Uint8Array;
@@ -23,9 +23,9 @@ export type Effect =
     }
   | { readonly kind: 'expiry'; readonly key: Uint8Array; readonly expiresAtMs: number }
   | { readonly kind: 'remove'; readonly key: Uint8Array }
-  | ElementEffect;
+  | ElementMutation;
 
-export type ElementEffect =
+export type ElementMutation =
   | {
       readonly kind: 'put';
       readonly key: Uint8Array;
@@ -34,21 +34,21 @@ export type ElementEffect =
     }
   | { readonly kind: 'take'; readonly key: Uint8Array };
 
-export interface Run {
+export interface OptimisticCommit {
   /** Revision 0: there was no value. */
-  readonly read: readonly { readonly key: Uint8Array; readonly revision: number }[];
+  readonly readSet: readonly { readonly key: Uint8Array; readonly revision: number }[];
   /**
    * Their keys are among those that were read, but for those of elements. Each key comes once, unless it is stored and
    * then removed. Something changes: a migration waits for what comes with a change number.
    */
-  readonly effects: readonly Effect[];
+  readonly writeSet: readonly Mutation[];
 }
 
-const effectKind = { store: 1, expiry: 2, remove: 3, put: 4, take: 5 } as const;
+const mutationCodes = { store: 1, expiry: 2, remove: 3, put: 4, take: 5 } as const;
 const expandedFlag = 128;
 
 /** Throws RangeError for what could not be read again: in the log it would stop every replica. */
-export function encodeRun({ read, effects }: Run): Uint8Array {
+export function encodeCommit({ readSet: read, writeSet: effects }: OptimisticCommit): Uint8Array {
   const writer = new ByteWriter();
   writer.u32(read.length);
   for (const { key, revision } of read) {
@@ -56,66 +56,66 @@ export function encodeRun({ read, effects }: Run): Uint8Array {
     writer.u64(revision);
   }
   writer.u32(effects.length);
-  for (const effect of effects) encodeEffect(writer, effect);
+  for (const mutation of effects) encodeMutation(writer, mutation);
   return writer.take();
 }
 
-function encodeEffect(writer: ByteWriter, effect: Effect): void {
-  writer.u8(effectKind[effect.kind]);
-  writer.sized(effect.key);
-  switch (effect.kind) {
+function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
+  writer.u8(mutationCodes[mutation.kind]);
+  writer.sized(mutation.key);
+  switch (mutation.kind) {
     case 'store':
-      writer.u8(codeOfType(effect.type) + (effect.isExpanded === true ? expandedFlag : 0));
-      writer.u64(readable(effect.expiresAtMs));
-      writer.sized(effect.value);
+      writer.u8(encodeType(mutation.type) + (mutation.isExpanded === true ? expandedFlag : 0));
+      writer.u64(checkExpiry(mutation.expiresAtMs));
+      writer.sized(mutation.value);
       break;
     case 'expiry':
-      writer.u64(readable(effect.expiresAtMs));
+      writer.u64(checkExpiry(mutation.expiresAtMs));
       break;
     case 'put':
-      writer.u8(codeOfType(effect.type));
-      writer.sized(effect.content);
+      writer.u8(encodeType(mutation.type));
+      writer.sized(mutation.content);
       break;
     case 'remove':
     case 'take':
   }
 }
 
-function readable(expiresAtMs: number): number {
+function checkExpiry(expiresAtMs: number): number {
   if (Number.isSafeInteger(expiresAtMs) && expiresAtMs >= 0) return expiresAtMs;
   throw new RangeError(`a key expires at ${expiresAtMs}`);
 }
 
-export function decodeRuns(reader: ByteReader): readonly Run[] {
+export function decodeCommits(reader: ByteReader): readonly OptimisticCommit[] {
   return reader.list(() => ({
-    read: reader.list(() => ({ key: reader.sized(), revision: reader.u64() })),
-    effects: reader.list(() => decodeEffect(reader)),
+    readSet: reader.list(() => ({ key: reader.sized(), revision: reader.u64() })),
+    writeSet: reader.list(() => decodeMutation(reader)),
   }));
 }
 
-function decodeEffect(reader: ByteReader): Effect {
+function decodeMutation(reader: ByteReader): Mutation {
   const kind = reader.u8();
   const key = reader.sized();
   switch (kind) {
-    case effectKind.store: {
+    case mutationCodes.store: {
       const code = reader.u8();
       const isExpanded = code >= expandedFlag;
-      const type = typeOfCode(isExpanded ? code - expandedFlag : code);
+      const type = decodeType(isExpanded ? code - expandedFlag : code);
       return {
         ...{ kind: 'store', key, type, isExpanded },
         ...{ expiresAtMs: reader.u64(), value: reader.sized() },
       };
     }
-    case effectKind.expiry:
+    case mutationCodes.expiry:
       return { kind: 'expiry', key, expiresAtMs: reader.u64() };
-    case effectKind.remove:
+    case mutationCodes.remove:
       return { kind: 'remove', key };
-    case effectKind.put: {
-      const type = typeOfCode(reader.u8());
+    case mutationCodes.put: {
+      const type = decodeType(reader.u8());
       if (type === undefined) throw new RangeError('an element of a string');
       return { kind: 'put', key, type, content: reader.sized() };
     }
-    case effectKind.take:
+    case mutationCodes.take:
       return { kind: 'take', key };
     default:
       throw new RangeError(`effect kind ${kind}: use a newer program`);

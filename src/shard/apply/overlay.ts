@@ -16,47 +16,47 @@ import {
  * Bytes of values read in one turn of the event loop. Reading 1 MiB and taking its sum costs 1 to 5 ms;
  * the thousand keys of a portion may hold a GiB.
  */
-const bytesPerTurn = 1024 * 1024;
+const bytesPerTick = 1024 * 1024;
 
 /** A record of a slot, by the parts of its engine key. */
-export interface RecordName extends SlotInstance {
+export interface RecordId extends SlotInstance {
   readonly kind: KeyKind;
   readonly key: Uint8Array;
 }
 
 /** One record and its value; not to be changed but through `Overlay.set`. */
-export interface Cell {
+export interface CachedRecord {
   readonly value: Uint8Array | undefined;
   /** The value's part of the content sum, if the batch has computed it. */
-  readonly sum: number | undefined;
+  readonly checksum: number | undefined;
   /** False until it is loaded, and after it was released. */
-  readonly isRead: boolean;
+  readonly isLoaded: boolean;
 }
 
-type OwnCell = { -readonly [K in keyof Cell]: Cell[K] } & {
-  readonly name: RecordName;
+type MutableRecord = { -readonly [K in keyof CachedRecord]: CachedRecord[K] } & {
+  readonly name: RecordId;
   readonly engineKey: Uint8Array;
   /** The next cell with the same hash. */
-  readonly next: OwnCell | undefined;
+  readonly next: MutableRecord | undefined;
   isChanged: boolean;
 };
 
 export interface OverlayOptions {
   readonly engine: Engine;
   readonly prefix: Uint8Array;
-  readonly nextTurn: () => Promise<void>;
+  readonly nextTick: () => Promise<void>;
   /** Bytes of old values that `release` leaves. */
   readonly keptBytesMax: number;
 }
 
 export class Overlay {
   /** Cells by the hash of their names: engine keys as strings would cost a fifth of the time of a put. */
-  private readonly cells = new Map<number, OwnCell>();
-  private readonly changed: OwnCell[] = [];
+  private readonly records = new Map<number, MutableRecord>();
+  private readonly changed: MutableRecord[] = [];
   /** Those that were read since the last `release`. */
-  private read: OwnCell[] = [];
+  private read: MutableRecord[] = [];
   private readBytes = 0;
-  private bytesLeft = bytesPerTurn;
+  private bytesLeft = bytesPerTick;
   private readonly options: OverlayOptions;
 
   constructor(options: OverlayOptions) {
@@ -64,76 +64,76 @@ export class Overlay {
   }
 
   /** Reads these records. Others get their turn whenever as much was read as one turn may. */
-  async load(names: readonly RecordName[]): Promise<void> {
-    let isWhole = false;
-    while (!isWhole) {
+  async load(names: readonly RecordId[]): Promise<void> {
+    let isComplete = false;
+    while (!isComplete) {
       if (this.bytesLeft <= 0) {
-        await this.options.nextTurn();
-        this.bytesLeft = bytesPerTurn;
+        await this.options.nextTick();
+        this.bytesLeft = bytesPerTick;
       }
-      isWhole = await this.loadSome(names);
+      isComplete = await this.loadSome(names);
     }
   }
 
   /** One look at these records, at each once: clients like to write the same ones. False: some are left. */
-  async loadSome(names: readonly RecordName[]): Promise<boolean> {
-    const cells = this.takeUnread(names);
-    if (cells.length === 0) return true;
-    const wanted = cells.map(({ engineKey }) => engineKey);
+  async loadSome(names: readonly RecordId[]): Promise<boolean> {
+    const records = this.claimUnloaded(names);
+    if (records.length === 0) return true;
+    const wanted = records.map(({ engineKey }) => engineKey);
     const values = await this.options.engine.getManyWithinBytes(
       wanted,
       Math.max(1, this.bytesLeft),
     );
-    let isWhole = true;
+    let isComplete = true;
     let n = 0;
-    for (const cell of cells) {
+    for (const record of records) {
       const value = values[n++];
       if (value === null) {
-        cell.isRead = false;
-        isWhole = false;
+        record.isLoaded = false;
+        isComplete = false;
         continue;
       }
-      cell.value = value;
+      record.value = value;
       this.bytesLeft -= value?.length ?? 0;
       this.readBytes += value?.length ?? 0;
-      this.read.push(cell);
+      this.read.push(record);
     }
-    return isWhole;
+    return isComplete;
   }
 
   /** Lets go of old values that were only read, once they are many: what needs them loads them again. */
-  release(): void {
+  evictClean(): void {
     if (this.readBytes < this.options.keptBytesMax) return;
-    for (const cell of this.read) {
-      if (cell.isChanged) continue;
-      cell.value = undefined;
-      cell.isRead = false;
+    for (const record of this.read) {
+      if (record.isChanged) continue;
+      record.value = undefined;
+      record.isLoaded = false;
     }
     this.read = [];
     this.readBytes = 0;
   }
 
   /** Throws for a record that was not loaded: the batch did not say that it needs it. */
-  find(name: RecordName): Cell {
-    const cell = this.cellOf(name);
-    if (!cell.isRead) throw new RangeError('overlay: a key was not loaded before it was read');
-    return cell;
+  find(name: RecordId): CachedRecord {
+    const record = this.getOrCreateRecord(name);
+    if (!record.isLoaded) throw new RangeError('overlay: a key was not loaded before it was read');
+    return record;
   }
 
   /** `cell`: from `find`. */
-  set(cell: Cell, value: Uint8Array | undefined, sum?: number): void {
+  set(record: CachedRecord, value: Uint8Array | undefined, checksum?: number): void {
     // Every cell is one of this class.
-    const own = cell as OwnCell;
+    const own = record as MutableRecord;
     if (!own.isChanged) this.changed.push(own);
     own.value = value;
-    own.sum = sum;
-    own.isRead = true;
+    own.checksum = checksum;
+    own.isLoaded = true;
     own.isChanged = true;
   }
 
   /** Writes a record that need not have been loaded. */
-  put(name: RecordName, value: Uint8Array): void {
-    this.set(this.cellOf(name), value);
+  put(name: RecordId, value: Uint8Array): void {
+    this.set(this.getOrCreateRecord(name), value);
   }
 
   writeTo(batch: EngineBatch): void {
@@ -145,39 +145,39 @@ export class Overlay {
     }
   }
 
-  private cellOf(name: RecordName): OwnCell {
+  private getOrCreateRecord(name: RecordId): MutableRecord {
     const hash = hashKey(name.key) ^ name.slot;
-    const next = this.cells.get(hash);
-    for (let cell = next; cell !== undefined; cell = cell.next)
-      if (isSame(cell.name, name)) return cell;
+    const next = this.records.get(hash);
+    for (let record = next; record !== undefined; record = record.next)
+      if (isSameRecordId(record.name, name)) return record;
     const engineKey = slotKey(this.options.prefix, name, name.kind, name.key);
-    const cell = {
+    const record = {
       name,
       engineKey,
       next,
       value: undefined,
-      sum: undefined,
-      isRead: false,
+      checksum: undefined,
+      isLoaded: false,
       isChanged: false,
     };
-    this.cells.set(hash, cell);
-    return cell;
+    this.records.set(hash, record);
+    return record;
   }
 
   /** Returns the cells that are to be read, marked as if they were. */
-  private takeUnread(names: readonly RecordName[]): readonly OwnCell[] {
-    const unread: OwnCell[] = [];
+  private claimUnloaded(names: readonly RecordId[]): readonly MutableRecord[] {
+    const unread: MutableRecord[] = [];
     for (const name of names) {
-      const cell = this.cellOf(name);
-      if (cell.isRead) continue;
-      cell.isRead = true;
-      unread.push(cell);
+      const record = this.getOrCreateRecord(name);
+      if (record.isLoaded) continue;
+      record.isLoaded = true;
+      unread.push(record);
     }
     return unread;
   }
 }
 
-function isSame(a: RecordName, b: RecordName): boolean {
+function isSameRecordId(a: RecordId, b: RecordId): boolean {
   if (a.slot !== b.slot || a.instance !== b.instance || a.kind !== b.kind) return false;
   return a.key === b.key || (a.key.length === b.key.length && hasKeyAt(a.key, 0, b.key));
 }

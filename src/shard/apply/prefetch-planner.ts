@@ -3,43 +3,43 @@ import { KeyKind } from '../../../storage/index.js';
 import { isPin } from '../../slots/pins.js';
 import { noKey, slotOf, type Slot } from '../../slots/slot.js';
 import type { RecordKind } from '../migration/change-index.js';
-import { slotOfKey, type SlotStates } from '../migration/slot-lookup.js';
-import { birthBytes } from '../values/element-codec.js';
-import { keysOfWrite } from './write-slot.js';
+import { findSlotOfKey, type SlotStates } from '../migration/slot-lookup.js';
+import { collectionIdBytes } from '../values/element-codec.js';
+import { listWriteKeys } from './write-slot.js';
 import type { Command } from './command-codec.js';
 import type { Write } from './command.js';
-import type { RecordName } from './overlay.js';
-import type { Run } from './optimistic-commit.js';
-import { tombstoneOf } from './working-state.js';
+import type { RecordId } from './overlay.js';
+import type { OptimisticCommit } from './optimistic-commit.js';
+import { getTombstoneId } from './working-state.js';
 
-const kindsOfDue = {
+const keyKindByDueKind = {
   key: KeyKind.value,
   session: KeyKind.session,
   garbage: KeyKind.garbage,
   element: KeyKind.element,
 } as const;
 
-export class NeededRecords {
+export class PrefetchPlanner {
   /** The states before the batch. */
   private readonly states: SlotStates;
   /** Instances that the batch may begin, by slot; undefined: it has no step of a migration or pin. */
   private readonly instances: Map<Slot, number[]> | undefined;
-  private readonly freshPins: FreshPin[] = [];
-  private names: RecordName[] = [];
+  private readonly newPins: NewPin[] = [];
+  private names: RecordId[] = [];
 
   constructor(states: SlotStates, batch: readonly Command[]) {
     this.states = states;
     for (const command of batch) {
       if (command.kind !== 'pin' && command.kind !== 'step') continue;
       this.instances ??= new Map();
-      for (const [slot, instance] of instancesBegun(command))
+      for (const [slot, instance] of listNewInstances(command))
         this.instances.set(slot, [...(this.instances.get(slot) ?? []), instance]);
-      this.freshPins.push(...pinsBegun(command));
+      this.newPins.push(...listNewPins(command));
     }
   }
 
   /** `commands`: the batch, or parts of it. */
-  of(commands: readonly Command[]): readonly RecordName[] {
+  listRecords(commands: readonly Command[]): readonly RecordId[] {
     this.names = [];
     for (const command of commands) this.addCommand(command);
     return this.names;
@@ -49,18 +49,18 @@ export class NeededRecords {
     if (command.kind === 'writes') {
       for (const write of command.writes) this.addWrite(write);
     } else if (command.kind === 'runs') {
-      for (const run of command.runs) this.addRun(run);
+      for (const commit of command.commits) this.addCommit(commit);
     } else if (command.kind === 'pin' && command.step.kind === 'carry') {
-      const { pin, home, instance, records } = command.step;
+      const { pin, hashSlot: home, instance, records } = command.step;
       for (const { kind, key } of records) {
         this.add(home, kind, key);
         this.names.push({ slot: pin, instance, kind, key });
       }
     } else if (command.kind === 'expire') {
       for (const { slot, kind, key } of command.due) {
-        this.add(slot as Slot, kindsOfDue[kind], key);
+        this.add(slot as Slot, keyKindByDueKind[kind], key);
         if (kind === 'element')
-          this.add(slot as Slot, KeyKind.garbage, key.subarray(0, birthBytes));
+          this.add(slot as Slot, KeyKind.garbage, key.subarray(0, collectionIdBytes));
       }
     } else if (command.kind === 'step' && command.step.kind === 'chunk') {
       const { id: instance, parts } = command.step;
@@ -68,60 +68,62 @@ export class NeededRecords {
         for (const { kind, key } of records)
           this.names.push(
             { slot, instance, kind, key },
-            tombstoneOf({ slot, instance }, kind, key),
+            getTombstoneId({ slot, instance }, kind, key),
           );
     }
   }
 
   private addWrite({ operation, session }: Write): void {
-    const keys = keysOfWrite(operation);
+    const keys = listWriteKeys(operation);
     for (const key of keys)
-      for (const slot of this.slotsOf(key)) {
+      for (const slot of this.listCandidateSlots(key)) {
         this.add(slot, KeyKind.value, key);
         if (session !== undefined && key === keys[0])
           this.add(slot, KeyKind.session, session.clientId);
       }
   }
 
-  private addRun({ read, effects }: Run): void {
+  private addCommit({ readSet: read, writeSet: effects }: OptimisticCommit): void {
     for (const { key } of read)
-      for (const slot of this.slotsOf(key)) this.add(slot, KeyKind.value, key);
+      for (const slot of this.listCandidateSlots(key)) this.add(slot, KeyKind.value, key);
     const elements = effects.filter(({ kind }) => kind === 'put' || kind === 'take');
     if (elements.length === 0) return;
     const first = read[0]?.key ?? noKey;
     // There may be thousands, and a hash slot has up to thousands of pins.
     const arePinsFixed = this.instances === undefined;
-    for (const slot of arePinsFixed ? [slotOfKey(this.states, first)] : this.slotsOf(first))
+    for (const slot of arePinsFixed
+      ? [findSlotOfKey(this.states, first)]
+      : this.listCandidateSlots(first))
       for (const { key } of elements) this.add(slot, KeyKind.element, key);
   }
 
   private add(slot: Slot, kind: RecordKind, key: Uint8Array): void {
     this.names.push({ slot, instance: this.states.slotState(slot).instance, kind, key });
     // A slot that comes in this very batch is read and written in it under its new instance.
-    const coming = this.instances?.get(slot);
-    if (coming !== undefined)
-      for (const instance of coming) this.names.push({ slot, instance, kind, key });
+    const incoming = this.instances?.get(slot);
+    if (incoming !== undefined)
+      for (const instance of incoming) this.names.push({ slot, instance, kind, key });
   }
 
   /** Lists where a key may be when its command is applied: its hash slot, and the pins of that which are here or may come. */
-  private slotsOf(key: Uint8Array): readonly Slot[] {
+  private listCandidateSlots(key: Uint8Array): readonly Slot[] {
     const home = slotOf(key);
-    const known = this.states.pinsOf(home);
-    if (known.length === 0 && this.freshPins.length === 0) return [home];
-    const coming = this.freshPins.filter(
+    const known = this.states.listPins(home);
+    if (known.length === 0 && this.newPins.length === 0) return [home];
+    const incoming = this.newPins.filter(
       (pin) => slotOf(pin.key) === home && !known.includes(pin.slot),
     );
-    return [home, ...known, ...coming.map(({ slot }) => slot)];
+    return [home, ...known, ...incoming.map(({ slot }) => slot)];
   }
 }
 
-interface FreshPin {
+interface NewPin {
   readonly slot: Slot;
   readonly key: Uint8Array;
 }
 
 /** Slots of which a command may make a new instance here. */
-function instancesBegun(command: Command): readonly (readonly [Slot, number])[] {
+function listNewInstances(command: Command): readonly (readonly [Slot, number])[] {
   if (command.kind === 'pin')
     return command.step.kind === 'pin' ? [[command.step.pin, command.step.id]] : [];
   if (command.kind !== 'step' || command.step.kind !== 'importBegin') return [];
@@ -130,7 +132,7 @@ function instancesBegun(command: Command): readonly (readonly [Slot, number])[] 
 }
 
 /** Pins that a command may bring here. */
-function pinsBegun(command: Command): readonly FreshPin[] {
+function listNewPins(command: Command): readonly NewPin[] {
   if (command.kind === 'pin')
     return command.step.kind === 'pin' ? [{ slot: command.step.pin, key: command.step.key }] : [];
   if (command.kind !== 'step' || command.step.kind !== 'importBegin') return [];

@@ -1,13 +1,13 @@
 /** What the records that travel with a slot have in common: the change that wrote them, and when they are due. */
 import { KeyKind } from '../../../storage/index.js';
 import type { RecordKind } from '../migration/change-index.js';
-import type { Due } from './command-codec.js';
+import type { DueRecord } from './command-codec.js';
 import { decodeElement, decodeGarbage } from '../values/element-codec.js';
-import { garbageDue, keyDue, sessionDue } from './expiry-index.js';
+import { buildGarbageExpiry, buildKeyExpiry, buildSessionExpiry } from './expiry-index.js';
 import { decodeSessionRecord, decodeValue } from './value-codec.js';
 
 /** The change that wrote a record. Throws as decoding does. */
-export function changeOf(kind: RecordKind, stored: Uint8Array): number {
+export function readChangeNumber(kind: RecordKind, stored: Uint8Array): number {
   switch (kind) {
     case KeyKind.value:
       return decodeValue(stored).revision;
@@ -21,25 +21,25 @@ export function changeOf(kind: RecordKind, stored: Uint8Array): number {
 }
 
 /** A program below cluster level 4 cannot read it, or takes it for litter. */
-export function isNewRecord(kind: RecordKind, stored: Uint8Array): boolean {
+export function needsLevel4(kind: RecordKind, stored: Uint8Array): boolean {
   if (kind === KeyKind.value) return decodeValue(stored).type !== undefined;
   return kind !== KeyKind.session;
 }
 
 /** Its place in the expiry index; undefined: it has none. */
-export function dueOf(
+export function readExpiryEntry(
   kind: RecordKind,
   key: Uint8Array,
   stored: Uint8Array,
-): Omit<Due, 'slot'> | undefined {
+): Omit<DueRecord, 'slot'> | undefined {
   switch (kind) {
     case KeyKind.value:
-      return keyDue(key, decodeValue(stored));
+      return buildKeyExpiry(key, decodeValue(stored));
     case KeyKind.session:
-      return sessionDue(key, decodeSessionRecord(stored).lastNotAfterMs);
+      return buildSessionExpiry(key, decodeSessionRecord(stored).lastNotAfterMs);
     case KeyKind.element:
       return undefined;
     case KeyKind.garbage:
-      return garbageDue(key, decodeGarbage(stored));
+      return buildGarbageExpiry(key, decodeGarbage(stored));
   }
 }

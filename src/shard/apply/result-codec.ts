@@ -1,11 +1,11 @@
 /** Results of writes as bytes, for session records: a repetition gets the very same answer. */
 import { ByteReader, ByteWriter } from '../../bytes.js';
-import type { KeyValue, OperationResult, Refusal, WriteResult } from './command.js';
-import { codeOfType, collectionType, typeOfCode } from '../values/collection-type.js';
+import type { KeyValue, OperationResult, RejectionReason, WriteResult } from './command.js';
+import { encodeType, parseCollectionType, decodeType } from '../values/collection-type.js';
 
 const kinds = { get: 1, put: 2, delete: 3, increment: 4, transaction: 5, refused: 6 } as const;
 /** Those that may be remembered: a repetition that is refused leaves no record. */
-const refusals: readonly Refusal[] = [
+const rejectionCodes: readonly RejectionReason[] = [
   'wrongShard',
   'notInteger',
   'outOfRange',
@@ -19,11 +19,11 @@ const refusals: readonly Refusal[] = [
 
 export function encodeResult(result: WriteResult): Uint8Array {
   const writer = new ByteWriter();
-  write(writer, result);
+  writeResult(writer, result);
   return writer.take();
 }
 
-function write(writer: ByteWriter, result: WriteResult): void {
+function writeResult(writer: ByteWriter, result: WriteResult): void {
   if (result.kind === 'leftOut') throw new TypeError('a result without its value cannot be stored');
   writer.u8(kinds[result.kind]);
   switch (result.kind) {
@@ -49,17 +49,17 @@ function write(writer: ByteWriter, result: WriteResult): void {
       writer.bool(result.succeeded);
       writer.u64(result.revision);
       writer.u32(result.results.length);
-      for (const each of result.results) write(writer, each);
+      for (const each of result.results) writeResult(writer, each);
       break;
     case 'refused':
-      writer.u8(refusals.indexOf(result.refusal));
+      writer.u8(rejectionCodes.indexOf(result.refusal));
       break;
   }
 }
 
 function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
   // 0: none, 1: a string, then the codes of collections.
-  writer.u8(kv === undefined ? 0 : codeOfType(kv.type ? collectionType(kv.type) : undefined));
+  writer.u8(kv === undefined ? 0 : encodeType(kv.type ? parseCollectionType(kv.type) : undefined));
   if (kv === undefined) return;
   writer.sized(kv.key);
   writer.sized(kv.value);
@@ -69,12 +69,12 @@ function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
 
 export function decodeResult(bytes: Uint8Array): WriteResult {
   const reader = new ByteReader(bytes);
-  const result = read(reader);
+  const result = readResult(reader);
   reader.end('result');
   return result;
 }
 
-function read(reader: ByteReader): WriteResult {
+function readResult(reader: ByteReader): WriteResult {
   const kind = reader.u8();
   if (kind === kinds.transaction) {
     const [succeeded, revision] = [reader.bool(), reader.u64()];
@@ -86,7 +86,7 @@ function read(reader: ByteReader): WriteResult {
     };
   }
   if (kind === kinds.refused) {
-    const refusal = refusals[reader.u8()];
+    const refusal = rejectionCodes[reader.u8()];
     if (refusal === undefined) throw new RangeError('unknown refusal in a session record');
     return { kind: 'refused', refusal };
   }
@@ -122,7 +122,7 @@ function readOperation(reader: ByteReader, kind: number): OperationResult {
 function readKv(reader: ByteReader): KeyValue | undefined {
   const code = reader.u8();
   if (code === 0) return undefined;
-  const type = typeOfCode(code);
+  const type = decodeType(code);
   return {
     ...(type === undefined ? {} : { type }),
     key: reader.sized(),

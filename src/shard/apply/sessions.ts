@@ -1,12 +1,19 @@
 /** Exactly-once (rule D21): is this write new, a repetition, or too late to tell? */
 import { crc32 } from 'node:zlib';
-import type { Operation, Refusal, Session, Transaction, Write, WriteResult } from './command.js';
+import type {
+  Operation,
+  RejectionReason,
+  Session,
+  Transaction,
+  Write,
+  WriteResult,
+} from './command.js';
 import { decodeResult, encodeResult } from './result-codec.js';
 import type { SessionEntry, SessionRecord } from './value-codec.js';
 
 /** Finished writes remembered of one client in one slot; beyond it the oldest are forgotten. */
 const entriesMax = 1024;
-/** A larger result is remembered without the values it carries, which a repetition is told (`wholeResult`). */
+/** A larger result is remembered without the values it carries, which a repetition is told (`reconstructResult`). */
 export const resultBytesMax = 4096;
 /** Entries below the floor dropped in one apply. */
 const trimMax = 256;
@@ -16,24 +23,24 @@ export interface Fingerprint {
   readonly length: number;
 }
 
-export function fingerprint(operationBytes: Uint8Array): Fingerprint {
+export function computeFingerprint(operationBytes: Uint8Array): Fingerprint {
   return { hash: crc32(operationBytes), length: operationBytes.length };
 }
 
 export type SessionVerdict =
   | { readonly kind: 'new' }
   | { readonly kind: 'repeated'; readonly result: WriteResult }
-  | { readonly kind: 'refused'; readonly refusal: Refusal };
+  | { readonly kind: 'refused'; readonly refusal: RejectionReason };
 
-export function judgeSession(
+export function classifyWrite(
   record: SessionRecord | undefined,
   session: Session,
-  print: Fingerprint,
+  fingerprint: Fingerprint,
   logTimeMs: number,
 ): SessionVerdict {
   const entry = record?.entries.find(({ sequence }) => sequence === session.sequence);
   if (entry !== undefined) {
-    if (entry.hash !== print.hash || entry.length !== print.length)
+    if (entry.hash !== fingerprint.hash || entry.length !== fingerprint.length)
       return { kind: 'refused', refusal: 'sessionMismatch' };
     return { kind: 'repeated', result: decodeResult(entry.result) };
   }
@@ -48,26 +55,26 @@ export function judgeSession(
 export function rememberResult(
   record: SessionRecord | undefined,
   session: Session,
-  print: Fingerprint,
+  fingerprint: Fingerprint,
   { result, change }: { readonly result: WriteResult; readonly change: number },
 ): SessionRecord {
   const floor = Math.max(record?.floor ?? 0, session.firstUnacknowledged);
-  const entries = trimmed(record?.entries ?? [], floor);
-  const isLarge = valueBytesOf(result) > resultBytesMax;
+  const entries = dropAcknowledged(record?.entries ?? [], floor);
+  const isLarge = countValueBytes(result) > resultBytesMax;
   const encoded = encodeResult(isLarge ? withoutValues(result) : result);
   entries.push({
     sequence: session.sequence,
-    hash: print.hash,
-    length: print.length,
+    hash: fingerprint.hash,
+    length: fingerprint.length,
     notAfterMs: session.notAfterMs,
     result: encoded.length <= resultBytesMax ? encoded : encodeResult(withoutValues(result)),
   });
   const lastNotAfterMs = Math.max(record?.lastNotAfterMs ?? 0, session.notAfterMs);
-  return bounded({ change, floor, lastNotAfterMs, entries });
+  return enforceEntryLimit({ change, floor, lastNotAfterMs, entries });
 }
 
 /** The floor rises over what is pushed out: a repetition of it is refused, never applied again. */
-function bounded(record: SessionRecord): SessionRecord {
+function enforceEntryLimit(record: SessionRecord): SessionRecord {
   const excess = Math.max(0, record.entries.length - entriesMax);
   if (excess === 0 && record.floor <= Number.MAX_SAFE_INTEGER) return record;
   const forgotten = record.entries
@@ -94,10 +101,10 @@ export function mergeSessions(
     .filter(({ sequence }) => sequence >= floor)
     .toSorted((one, other) => one.sequence - other.sequence);
   const lastNotAfterMs = Math.max(a.lastNotAfterMs, b?.lastNotAfterMs ?? 0);
-  return bounded({ change, floor, lastNotAfterMs, entries });
+  return enforceEntryLimit({ change, floor, lastNotAfterMs, entries });
 }
 
-function trimmed(entries: readonly SessionEntry[], floor: number): SessionEntry[] {
+function dropAcknowledged(entries: readonly SessionEntry[], floor: number): SessionEntry[] {
   let left = trimMax;
   return entries.filter(({ sequence }) => sequence >= floor || left-- <= 0);
 }
@@ -106,17 +113,17 @@ function trimmed(entries: readonly SessionEntry[], floor: number): SessionEntry[
  * The first answer, from what is remembered of it; undefined where that does not say all of it. A result
  * without its values reads as if there had been none.
  */
-export function wholeResult(
+export function reconstructResult(
   operation: Write['operation'],
   result: WriteResult,
 ): WriteResult | undefined {
   if (operation.kind === 'transaction' && result.kind === 'transaction')
-    return wholeTransaction(operation, result);
-  return saysAll(operation, result) ? result : undefined;
+    return reconstructTransaction(operation, result);
+  return isResultComplete(operation, result) ? result : undefined;
 }
 
-/** Answers a repetition that `wholeResult` cannot answer. It still tells whether the conditions held (D62). */
-export function forgottenResult(result: WriteResult): WriteResult {
+/** Answers a repetition that `reconstructResult` cannot answer. It still tells whether the conditions held (D62). */
+export function summarizeLostResult(result: WriteResult): WriteResult {
   const refusal = { kind: 'refused', refusal: 'resultForgotten' } as const;
   if (result.kind === 'transaction') {
     const { succeeded, revision } = result;
@@ -132,7 +139,7 @@ export function forgottenResult(result: WriteResult): WriteResult {
 }
 
 /** Large ones are remembered without their results, and those of plain puts are known without. */
-function wholeTransaction(
+function reconstructTransaction(
   operation: Transaction,
   result: Extract<WriteResult, { kind: 'transaction' }>,
 ): WriteResult | undefined {
@@ -152,24 +159,24 @@ function isPlainPut(operation: Operation): boolean {
 }
 
 /** Whether a put without a condition has found a value cannot be told: then it does not. */
-function saysAll(operation: Write['operation'], result: WriteResult): boolean {
+function isResultComplete(operation: Write['operation'], result: WriteResult): boolean {
   if (result.kind !== 'put' && result.kind !== 'delete') return true;
   const { applied, previous } = result;
   const showsPrevious = !applied || ('returnPrevious' in operation && operation.returnPrevious);
   if (!showsPrevious || previous !== undefined) return true;
   if (result.kind === 'delete') return !result.existed;
-  return applied ? wantsAbsent(operation) : result.revision === 0;
+  return applied ? requiresAbsence(operation) : result.revision === 0;
 }
 
 /** A put that is applied only where there is no value. */
-function wantsAbsent(operation: Write['operation']): boolean {
+function requiresAbsence(operation: Write['operation']): boolean {
   if (operation.kind !== 'put') return false;
   const { condition } = operation;
   return condition.kind === 'absent' || (condition.kind === 'revision' && condition.revision === 0);
 }
 
 /** Bytes of the values that a result carries. */
-export function valueBytesOf(result: WriteResult): number {
+export function countValueBytes(result: WriteResult): number {
   switch (result.kind) {
     case 'put':
     case 'delete':
@@ -177,7 +184,7 @@ export function valueBytesOf(result: WriteResult): number {
     case 'get':
       return result.kv?.value.length ?? 0;
     case 'transaction':
-      return result.results.reduce((bytes, each) => bytes + valueBytesOf(each), 0);
+      return result.results.reduce((bytes, each) => bytes + countValueBytes(each), 0);
     case 'leftOut':
       return Infinity;
     case 'increment':

@@ -13,29 +13,29 @@ import {
   type KeyRange,
 } from '../../../storage/index.js';
 import { ByteReader, ByteWriter } from '../../bytes.js';
-import type { Applied, Leadership, ResultRoom, StateMachine } from '../../group/state-machine.js';
+import type { Applied, Leadership, ResultBudget, StateMachine } from '../../group/state-machine.js';
 import type { Clock } from '../../observe/clock.js';
 import { timeSlice } from '../../observe/time-slice.js';
 import { isPin, type Segment } from '../../slots/pins.js';
 import { slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
-import { ApplyRun } from './command-applier.js';
-import { decodeCommand, decodeSpans, encodeSpans, isHash } from './command-codec.js';
+import { CommandApplier } from './command-applier.js';
+import { decodeCommand, decodeSpans, encodeSpans, isHashCommand } from './command-codec.js';
 import type { CommandResult } from './command.js';
-import { DueTimes, firstDue } from './expiry-index.js';
-import { applyInParts, applyLoaded, keysPerTurn } from './incremental-apply.js';
-import { clearLitter } from '../migration/orphaned-data.js';
-import { NeededRecords } from './prefetch-planner.js';
-import { Overlay, type RecordName } from './overlay.js';
-import { slotOfKey, segmentOf, type SlotStates } from '../migration/slot-lookup.js';
+import { DueTimes, readFirstDue } from './expiry-index.js';
+import { applyInParts, applyLoaded, keysPerTick } from './incremental-apply.js';
+import { clearOrphanedData } from '../migration/orphaned-data.js';
+import { PrefetchPlanner } from './prefetch-planner.js';
+import { Overlay, type RecordId } from './overlay.js';
+import { findSlotOfKey, findSegment, type SlotStates } from '../migration/slot-lookup.js';
 import {
-  copyOfState,
+  copySlotState,
   isServing,
   SlotOwnership,
-  takeCounts,
+  tryUpdateCounters,
   type SlotState,
 } from '../migration/slot-state.js';
-import { initialState, WorkingState, type Visible } from './working-state.js';
+import { getInitialState, WorkingState, type ShardSummary } from './working-state.js';
 import { RecentRemovals } from './recent-removals.js';
 import { SlotJournal } from './slot-journal.js';
 import { SlotTable } from '../../slots/slot-table.js';
@@ -54,34 +54,39 @@ const stoppedClock: MachineClock = {
 /** For a caller whom nothing else waits for. */
 const noWait = (): Promise<void> => Promise.resolve();
 
-const roomForAll: ResultRoom = () => true;
+const unlimitedBudget: ResultBudget = () => true;
 
 const noPins: readonly Slot[] = [];
-const nothing: Visible = { logTimeMs: 0, keys: 0, isNew: false, hasJournal: false };
+const emptySummary: ShardSummary = {
+  logTimeMs: 0,
+  keys: 0,
+  hasLevel4Records: false,
+  hasJournal: false,
+};
 /** 2: there are records from cluster level 4 on; 3: also a slot journal. */
 const summaryVersions = [1, 2, 3] as const;
-const foundingVersion = 1;
-const foundingName = 'founding';
+const bootstrapVersion = 1;
+const bootstrapKeyName = 'founding';
 
 export class ShardMachine implements StateMachine<CommandResult> {
   readonly range: KeyRange;
   readonly prefix: Uint8Array;
   readonly engine: Engine;
   readonly atEndOfTick: Clock['atEndOfTick'];
-  readonly due = new DueTimes();
+  readonly dueTimes = new DueTimes();
   removals = new RecentRemovals();
   /** The states without a copy, for the path of each request. Writes change their counts in place; all else gives a new state. */
   readonly live: SlotStates & SlotFinder = {
-    slotState: (slot) => this.slots.get(slot) ?? initialState(this.founding, slot),
-    pinsOf: (home) => this.pinsOf(home),
-    slotOf: (key) => this.slotOf(key),
+    slotState: (slot) => this.slots.get(slot) ?? getInitialState(this.initialSlots, slot),
+    listPins: (home) => this.listPins(home),
+    findSlot: (key) => this.findSlot(key),
   };
   /** Told when leadership comes and goes. */
   onLeading: (leadership: Leadership) => void = () => undefined;
   /** Told of each slot whose ownership or epoch has changed; of all after the state was read anew. */
   onOwnership: (slot: Slot, state: SlotState) => void = () => undefined;
   /** Told behind that, once for all slots of a batch. */
-  onMoves: () => void = () => undefined;
+  onSlotsMoved: () => void = () => undefined;
   /** Told after each batch, and after the state was read anew. */
   onLogTime: (logTimeMs: number) => void = () => undefined;
   /** Old values held while a command is applied: its writes need their session again, which has up to 4 MiB. */
@@ -89,18 +94,18 @@ export class ShardMachine implements StateMachine<CommandResult> {
   private readonly clock: MachineClock;
   private readonly summaryKey: Uint8Array;
   private journal: SlotJournal;
-  private visible: Visible = nothing;
+  private summary: ShardSummary = emptySummary;
   /** The slots the shard was born with; what is told of a slot since is in `slots`. */
-  protected founding: readonly SlotSpan[] | undefined;
+  protected initialSlots: readonly SlotSpan[] | undefined;
   private readonly slots = new SlotTable<SlotState>();
   /** Those that are on their way somewhere, from here or to here. */
-  private readonly moving = new Set<Slot>();
+  private readonly migratingSlots = new Set<Slot>();
   /** By hash slot: pins that are here, or were. */
   private readonly pins = new Map<Slot, readonly Slot[]>();
   /** The state of the batch that is being written, and the slots it changed. */
   private working: WorkingState | undefined;
   /** How often the state was read anew from the engine: at start, and with every snapshot. */
-  loads = 0;
+  loadCount = 0;
 
   /** `clock` only gives others their turn between pieces of long work: no result depends on it. */
   constructor(engine: Engine, prefix: Uint8Array, clock = stoppedClock) {
@@ -114,33 +119,33 @@ export class ShardMachine implements StateMachine<CommandResult> {
   }
 
   get logTimeMs(): number {
-    return this.visible.logTimeMs;
+    return this.summary.logTimeMs;
   }
 
   get hasJournal(): boolean {
-    return this.visible.hasJournal;
+    return this.summary.hasJournal;
   }
 
   get keys(): number {
-    return this.visible.keys;
+    return this.summary.keys;
   }
 
   /** The state of a slot as readers may see it now. Later writes do not change the result. */
   slotState(slot: Slot): SlotState {
-    return copyOfState(this.live.slotState(slot));
+    return copySlotState(this.live.slotState(slot));
   }
 
-  pinsOf(home: Slot): readonly Slot[] {
+  listPins(home: Slot): readonly Slot[] {
     return this.pins.get(home) ?? noPins;
   }
 
   /** The hash slot of a key, or the pin that it belongs to. */
-  slotOf(key: Uint8Array): Slot {
-    return slotOfKey(this.live, key);
+  findSlot(key: Uint8Array): Slot {
+    return findSlotOfKey(this.live, key);
   }
 
-  segmentOf(home: Slot, from: Uint8Array): Segment {
-    return segmentOf(this.live, home, from);
+  findSegment(home: Slot, from: Uint8Array): Segment {
+    return findSegment(this.live, home, from);
   }
 
   /** Includes the batch that is being written: the engine may show its data before readers learn of it. */
@@ -150,25 +155,26 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   /** It has been told which slots it begins with. */
   get isInitialized(): boolean {
-    return this.founding !== undefined;
+    return this.initialSlots !== undefined;
   }
 
   /** Hash slots of which this shard is the owner. */
   get ownedSlots(): number {
     let owned = 0;
-    for (const { first, last } of this.founding ?? []) owned += last - first + 1;
+    for (const { first, last } of this.initialSlots ?? []) owned += last - first + 1;
     for (const [slot, state] of this.slots)
       if (slot < slotCount)
-        owned += Number(isServing(state)) - Number(isServing(initialState(this.founding, slot)));
+        owned +=
+          Number(isServing(state)) - Number(isServing(getInitialState(this.initialSlots, slot)));
     return owned;
   }
 
   /** Number of the hash slots that it was born with, and of which nothing was ever said. */
   get untouchedSlots(): number {
     let untouched = 0;
-    for (const { first, last } of this.founding ?? []) untouched += last - first + 1;
+    for (const { first, last } of this.initialSlots ?? []) untouched += last - first + 1;
     for (const [slot] of this.slots)
-      if (slot < slotCount && isServing(initialState(this.founding, slot))) untouched--;
+      if (slot < slotCount && isServing(getInitialState(this.initialSlots, slot))) untouched--;
     return untouched;
   }
 
@@ -179,37 +185,37 @@ export class ShardMachine implements StateMachine<CommandResult> {
 
   /** What is known now of each slot of which something was ever said. */
   knownSlots(): ReadonlyMap<Slot, SlotState> {
-    return new Map(Array.from(this.slots, ([slot, state]) => [slot, copyOfState(state)]));
+    return new Map(Array.from(this.slots, ([slot, state]) => [slot, copySlotState(state)]));
   }
 
   /** Slots that are in a migration now, as source or target. */
   get slotsInMigration(): ReadonlySet<Slot> {
-    return this.moving;
+    return this.migratingSlots;
   }
 
   async load(): Promise<void> {
-    this.loads++;
+    this.loadCount++;
     this.slots.clear();
-    this.moving.clear();
+    this.migratingSlots.clear();
     this.pins.clear();
-    this.due.clear();
-    const [summary, founding] = await this.engine.getMany([
+    this.dueTimes.clear();
+    const [summary, initialSlots] = await this.engine.getMany([
       this.summaryKey,
-      stateMachineKey(this.prefix, foundingName),
+      stateMachineKey(this.prefix, bootstrapKeyName),
     ]);
-    this.founding = founding === undefined ? undefined : decodeFounding(founding);
-    this.visible = summary === undefined ? nothing : decodeSummary(summary);
+    this.initialSlots = initialSlots === undefined ? undefined : decodeInitialSlots(initialSlots);
+    this.summary = summary === undefined ? emptySummary : decodeSummary(summary);
     this.onLogTime(this.logTimeMs);
     this.journal = new SlotJournal(this.prefix);
     const pause = timeSlice(this.clock);
     const states = await this.journal.load(this.engine, pause);
     this.removals = new RecentRemovals(states);
-    for (const [slot, state] of states) this.keepState(slot, state);
-    await clearLitter(this, states, pause);
+    for (const [slot, state] of states) this.storeState(slot, state);
+    await clearOrphanedData(this, states, pause);
     for (const [slot, { expiring, instance }] of this.slots) {
       if (!expiring) continue;
-      const [first] = await firstDue(this.engine, this.prefix, { slot, instance }, 1);
-      if (first !== undefined) this.due.note(slot, first.dueMs);
+      const [first] = await readFirstDue(this.engine, this.prefix, { slot, instance }, 1);
+      if (first !== undefined) this.dueTimes.lowerTo(slot, first.dueMs);
       await pause();
     }
     for (const [slot, state] of states) this.onOwnership(slot, state);
@@ -218,82 +224,93 @@ export class ShardMachine implements StateMachine<CommandResult> {
   async apply(
     entries: readonly Entry[],
     batch: EngineBatch,
-    nextTurn = noWait,
-    roomOf: (command: Entry) => ResultRoom = () => roomForAll,
+    nextTick = noWait,
+    getResultBudget: (command: Entry) => ResultBudget = () => unlimitedBudget,
   ): Promise<Applied<CommandResult>> {
     const commands = entries.map((entry) => decodeCommand(entry.data));
-    const { engine, prefix, visible, founding } = this;
-    const overlay = new Overlay({ engine, prefix, nextTurn, keptBytesMax: this.oldBytesMax });
-    const needed = new NeededRecords(this.live, commands);
-    const isLoaded = await loadPieces(overlay, needed.of(commands), nextTurn);
+    const { engine, prefix, summary, initialSlots } = this;
+    const overlay = new Overlay({ engine, prefix, nextTick, keptBytesMax: this.oldBytesMax });
+    const needed = new PrefetchPlanner(this.live, commands);
+    const isLoaded = await prefetchRecords(overlay, needed.listRecords(commands), nextTick);
     const before = (slot: Slot): SlotState | undefined => this.slots.get(slot);
-    const pinsBefore = (home: Slot): readonly Slot[] => this.pinsOf(home);
+    const pinsBefore = (home: Slot): readonly Slot[] => this.listPins(home);
     const state = new WorkingState({
       prefix,
       overlay,
       batch,
-      visible,
-      founding,
-      before,
-      pinsBefore,
+      summary,
+      initialSlots,
+      getStateBefore: before,
+      getPinsBefore: pinsBefore,
       removals: this.removals,
     });
-    const run = new ApplyRun(state);
+    const run = new CommandApplier(state);
     const results: CommandResult[] = [];
-    const rooms = entries.map(roomOf);
+    const budgets = entries.map(getResultBudget);
     for (const [n, command] of commands.entries()) {
-      const room = rooms[n] ?? roomForAll;
+      const room = budgets[n] ?? unlimitedBudget;
       if (isLoaded) {
-        const result = applyLoaded(run, command, { room, nextTurn });
+        const result = applyLoaded(run, command, { reserveResult: room, nextTick });
         results.push(result instanceof Promise ? await result : result);
-      } else results.push(await applyInParts({ run, overlay, needed }, command, room));
+      } else
+        results.push(
+          await applyInParts({ applier: run, overlay, prefetch: needed }, command, room),
+        );
       this.journal.add(state.takeEdited(), state, batch);
     }
     overlay.writeTo(batch);
     this.journal.writeTo(batch);
     if (commands.length > 0) batch.put(this.summaryKey, encodeSummary(state));
-    if (state.founding !== undefined && state.founding !== founding)
-      batch.put(stateMachineKey(prefix, foundingName), encodeFounding(state.founding));
+    if (state.initialSlots !== undefined && state.initialSlots !== initialSlots)
+      batch.put(stateMachineKey(prefix, bootstrapKeyName), encodeInitialSlots(state.initialSlots));
     this.working = state;
-    return { results, clears: state.clears() };
+    return { results, clears: state.listRangesToClear() };
   }
 
   /** The batch is in the engine: what readers see moves on, in one step with the data (D23). */
-  written(): void {
+  onWritten(): void {
     if (this.working === undefined) return;
-    const { logTimeMs, keys, isNew, hasJournal, founding, changed, due } = this.working;
+    const {
+      logTimeMs,
+      keys,
+      hasLevel4Records: isNew,
+      hasJournal,
+      initialSlots,
+      changed,
+      dueTimes,
+    } = this.working;
     this.working = undefined;
-    this.visible = { logTimeMs, keys, isNew, hasJournal };
+    this.summary = { logTimeMs, keys, hasLevel4Records: isNew, hasJournal };
     this.onLogTime(logTimeMs);
-    this.founding = founding;
+    this.initialSlots = initialSlots;
     let hasMoved = false;
     for (const [slot, state] of changed) {
       const known = this.slots.get(slot);
-      if (known !== undefined && takeCounts(known, state)) continue;
+      if (known !== undefined && tryUpdateCounters(known, state)) continue;
       const { ownership, epoch } = this.slotState(slot);
-      this.keepState(slot, state);
+      this.storeState(slot, state);
       if (state.ownership === ownership && state.epoch === epoch) continue;
       this.onOwnership(slot, state);
       hasMoved = true;
     }
-    if (hasMoved) this.onMoves();
-    this.due.noteAll(due);
+    if (hasMoved) this.onSlotsMoved();
+    this.dueTimes.mergeFrom(dueTimes);
   }
 
-  private keepState(slot: Slot, state: SlotState): void {
+  private storeState(slot: Slot, state: SlotState): void {
     this.slots.set(slot, state);
     const { ownership } = state;
     const settled = ownership === SlotOwnership.owned || ownership === SlotOwnership.absent;
-    if (settled) this.moving.delete(slot);
-    else this.moving.add(slot);
+    if (settled) this.migratingSlots.delete(slot);
+    else this.migratingSlots.add(slot);
     const own = isPin(slot) ? state.pins[0] : undefined;
     const home = own && slotOf(own.key);
-    if (home !== undefined && !this.pinsOf(home).includes(slot))
-      this.pins.set(home, [...this.pinsOf(home), slot]);
+    if (home !== undefined && !this.listPins(home).includes(slot))
+      this.pins.set(home, [...this.listPins(home), slot]);
   }
 
-  asksForHash(command: Uint8Array): boolean {
-    return isHash(command);
+  isHashRequest(command: Uint8Array): boolean {
+    return isHashCommand(command);
   }
 
   onLeadership(leadership: Leadership): void {
@@ -311,21 +328,26 @@ export class ShardMachine implements StateMachine<CommandResult> {
 }
 
 /** One look at each of these keys, and at some in each turn of the event loop. False: some are left. */
-async function loadPieces(
+async function prefetchRecords(
   overlay: Overlay,
-  keys: readonly RecordName[],
-  nextTurn: () => Promise<void>,
+  keys: readonly RecordId[],
+  nextTick: () => Promise<void>,
 ): Promise<boolean> {
-  if (keys.length <= keysPerTurn) return overlay.loadSome(keys);
-  for (let at = 0; at < keys.length; at += keysPerTurn) {
-    if (!(await overlay.loadSome(keys.slice(at, at + keysPerTurn)))) return false;
-    await nextTurn();
+  if (keys.length <= keysPerTick) return overlay.loadSome(keys);
+  for (let at = 0; at < keys.length; at += keysPerTick) {
+    if (!(await overlay.loadSome(keys.slice(at, at + keysPerTick)))) return false;
+    await nextTick();
   }
   return true;
 }
 
 /** Layout: version u8, log time u64, keys u64. */
-function encodeSummary({ logTimeMs, keys, isNew, hasJournal }: Visible): Uint8Array {
+function encodeSummary({
+  logTimeMs,
+  keys,
+  hasLevel4Records: isNew,
+  hasJournal,
+}: ShardSummary): Uint8Array {
   const writer = new ByteWriter();
   writer.u8(summaryVersions[hasJournal ? 2 : isNew ? 1 : 0]);
   writer.u64(logTimeMs);
@@ -333,13 +355,13 @@ function encodeSummary({ logTimeMs, keys, isNew, hasJournal }: Visible): Uint8Ar
   return writer.take();
 }
 
-function decodeSummary(stored: Uint8Array): Visible {
+function decodeSummary(stored: Uint8Array): ShardSummary {
   const reader = new ByteReader(stored);
   const version = reader.u8();
   if (!summaryVersions.some((each) => each === version))
     throw new RangeError(`shard summary of version ${version}`);
   return {
-    isNew: version > 1,
+    hasLevel4Records: version > 1,
     hasJournal: version > 2,
     logTimeMs: reader.u64(),
     keys: reader.u64(),
@@ -347,16 +369,16 @@ function decodeSummary(stored: Uint8Array): Visible {
 }
 
 /** Layout: version u8, spans. */
-function encodeFounding(slots: readonly SlotSpan[]): Uint8Array {
+function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
   const writer = new ByteWriter();
-  writer.u8(foundingVersion);
+  writer.u8(bootstrapVersion);
   encodeSpans(writer, slots);
   return writer.take();
 }
 
-function decodeFounding(stored: Uint8Array): readonly SlotSpan[] {
+function decodeInitialSlots(stored: Uint8Array): readonly SlotSpan[] {
   const reader = new ByteReader(stored);
   const version = reader.u8();
-  if (version !== foundingVersion) throw new RangeError(`shard founding of version ${version}`);
+  if (version !== bootstrapVersion) throw new RangeError(`shard founding of version ${version}`);
   return decodeSpans(reader);
 }

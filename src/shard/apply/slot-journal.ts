@@ -28,7 +28,7 @@ import { SlotTable } from '../../slots/slot-table.js';
 
 const version = 1;
 /** States are kept forever (D30), so they lie outside of their slots' ranges, which a late clear may delete. */
-const [ownName, journalName] = ['slot/', 'journal/'];
+const [slotKeyPrefix, journalKeyPrefix] = ['slot/', 'journal/'];
 
 // These numbers decide stored bytes: another value needs another command (D16).
 /** A command with fewer slots writes their own records, unless the journal has one of them. */
@@ -39,7 +39,7 @@ const recordsMax = 4096;
 const bytesMax = 4 * MiB;
 
 /** Size of most states with their slot. */
-const usualBytes = 62;
+const typicalStateBytes = 62;
 
 interface JournalRecord {
   readonly number: number;
@@ -48,7 +48,7 @@ interface JournalRecord {
 }
 
 /** The states of a batch right after one of its commands. */
-interface CommandEnd extends Pick<SlotStates, 'slotState'> {
+interface StatesAfterCommand extends Pick<SlotStates, 'slotState'> {
   readonly hasJournal: boolean;
 }
 
@@ -59,7 +59,7 @@ export class SlotJournal {
   /** The number of the record with the newest state of each slot. */
   private readonly newest = new SlotTable<number>();
   /** Own records that the current batch writes, each once. */
-  private readonly own = new Map<Slot, Uint8Array>();
+  private readonly pendingSlotRecords = new Map<Slot, Uint8Array>();
   private states = 0;
   private bytes = 0;
 
@@ -68,15 +68,15 @@ export class SlotJournal {
   }
 
   /** Reads the state of every slot that has one. Only for a new journal. */
-  async load(engine: Engine, nextTurn: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
+  async load(engine: Engine, nextTick: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
-    await readNumbered(engine, stateMachineKey(this.prefix, ownName), nextTurn, (slot, stored) => {
+    await readNumbered(engine, stateMachineKey(this.prefix, slotKeyPrefix), nextTick, (slot, stored) => {
       states.set(anySlot(slot), decodeSlotState(stored));
     });
     await readNumbered(
       engine,
-      stateMachineKey(this.prefix, journalName),
-      nextTurn,
+      stateMachineKey(this.prefix, journalKeyPrefix),
+      nextTick,
       (number, stored) => {
         this.append({ number, slots: readStates(stored, states), bytes: stored.length });
       },
@@ -85,30 +85,31 @@ export class SlotJournal {
   }
 
   /** Stores the states of the slots that one command has changed. */
-  add(slots: readonly Slot[], end: CommandEnd, batch: EngineBatch): void {
-    const isMany = end.hasJournal && slots.length >= slotsMin;
-    if (!isMany && !slots.some((slot) => this.newest.get(slot) !== undefined)) {
-      for (const slot of slots) this.own.set(slot, encodeSlotState(end.slotState(slot)));
+  add(slots: readonly Slot[], end: StatesAfterCommand, batch: EngineBatch): void {
+    const usesJournal = end.hasJournal && slots.length >= slotsMin;
+    if (!usesJournal && !slots.some((slot) => this.newest.get(slot) !== undefined)) {
+      for (const slot of slots)
+        this.pendingSlotRecords.set(slot, encodeSlotState(end.slotState(slot)));
       return;
     }
     const number = (this.records.at(-1)?.number ?? 0) + 1;
     const stored = encodeStates(slots, end);
-    batch.put(this.keyOf(number), stored);
+    batch.put(this.encodeJournalKey(number), stored);
     this.append({ number, slots, bytes: stored.length });
     // The journal shrinks little by little: to fold all slots at once would block the event loop.
     const bytesMin = this.bytes - 2 * stored.length;
-    while (this.isLong && this.bytes > bytesMin) this.foldOldest(end, batch);
+    while (this.isOverLimit && this.bytes > bytesMin) this.compactOldest(end, batch);
   }
 
   /** Ends a batch. */
   writeTo(batch: EngineBatch): void {
-    if (this.own.size === 0) return;
-    for (const [slot, stored] of this.own)
-      batch.put(stateMachineKey(this.prefix, `${ownName}${slot}`), stored);
-    this.own.clear();
+    if (this.pendingSlotRecords.size === 0) return;
+    for (const [slot, stored] of this.pendingSlotRecords)
+      batch.put(stateMachineKey(this.prefix, `${slotKeyPrefix}${slot}`), stored);
+    this.pendingSlotRecords.clear();
   }
 
-  private get isLong(): boolean {
+  private get isOverLimit(): boolean {
     return (
       this.states > statesPerSlot * this.newest.size ||
       this.records.length > recordsMax ||
@@ -123,26 +124,26 @@ export class SlotJournal {
     for (const slot of record.slots) this.newest.set(slot, record.number);
   }
 
-  private foldOldest(end: CommandEnd, batch: EngineBatch): void {
+  private compactOldest(end: StatesAfterCommand, batch: EngineBatch): void {
     const record = this.records.shift();
     if (record === undefined) throw new Error(`an empty slot journal counts ${this.states} states`);
     this.states -= record.slots.length;
     this.bytes -= record.bytes;
-    batch.delete(this.keyOf(record.number));
+    batch.delete(this.encodeJournalKey(record.number));
     for (const slot of record.slots) {
       if (this.newest.get(slot) !== record.number) continue;
       this.newest.set(slot, undefined);
-      this.own.set(slot, encodeSlotState(end.slotState(slot)));
+      this.pendingSlotRecords.set(slot, encodeSlotState(end.slotState(slot)));
     }
   }
 
-  private keyOf(number: number): Uint8Array {
-    return stateMachineKey(this.prefix, `${journalName}${String(number).padStart(16, '0')}`);
+  private encodeJournalKey(number: number): Uint8Array {
+    return stateMachineKey(this.prefix, `${journalKeyPrefix}${String(number).padStart(16, '0')}`);
   }
 }
 
-function encodeStates(slots: readonly Slot[], end: CommandEnd): Uint8Array {
-  const writer = new ByteWriter(1 + slots.length * usualBytes);
+function encodeStates(slots: readonly Slot[], end: StatesAfterCommand): Uint8Array {
+  const writer = new ByteWriter(1 + slots.length * typicalStateBytes);
   writer.u8(version);
   for (const slot of slots) {
     writer.u16(slot);
@@ -170,15 +171,15 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
 async function readNumbered(
   engine: Engine,
   start: Uint8Array,
-  nextTurn: () => Promise<void>,
-  take: (number: number, stored: Uint8Array) => void,
+  nextTick: () => Promise<void>,
+  onRecord: (number: number, stored: Uint8Array) => void,
 ): Promise<void> {
   const pages = engine.iterate({ start, end: prefixUpperBound(start), pageBytesMax: 256 * KiB });
   try {
     for (let page = await pages.next(), n = 0; page.length > 0; page = await pages.next(), n++) {
-      if (n > 0) await nextTurn();
+      if (n > 0) await nextTick();
       for (const { key, value } of page)
-        take(Number(asBuffer(key).toString('latin1', start.length)), value);
+        onRecord(Number(asBuffer(key).toString('latin1', start.length)), value);
     }
   } finally {
     await pages.close();

@@ -1,15 +1,15 @@
 /** Values as a batch of commands reads and writes them, with all that hangs on them: expiry index, elements. */
 import { KeyKind } from '../../../storage/index.js';
 import type { Slot } from '../../slots/slot.js';
-import { nameOf } from '../values/packed.js';
-import { birthBytes, encodeGarbage } from '../values/element-codec.js';
-import { garbageDue, keyDue } from './expiry-index.js';
-import type { Effect } from './optimistic-commit.js';
+import { toMapKey } from '../values/packed.js';
+import { collectionIdBytes, encodeGarbage } from '../values/element-codec.js';
+import { buildGarbageExpiry, buildKeyExpiry } from './expiry-index.js';
+import type { Mutation } from './optimistic-commit.js';
 import {
-  birthOf,
+  getCollectionId,
   decodeValue,
   encodeValue,
-  isLastingString,
+  isStringWithoutExpiry,
   type StoredValue,
 } from './value-codec.js';
 import type { WorkingState } from './working-state.js';
@@ -53,49 +53,60 @@ export class StoredValues {
   }
 
   /** `living`: collections that are still there afterwards, perhaps under another key. */
-  storeValue(slot: Slot, key: Uint8Array, value: StoredValue, living = noBirths): void {
-    const birth = birthOf(value);
-    this.forgetOld(slot, key, birth === undefined ? living : new Set([...living, nameOf(birth)]));
+  storeValue(
+    slot: Slot,
+    key: Uint8Array,
+    value: StoredValue,
+    liveCollections = noCollectionIds,
+  ): void {
+    const collectionId = getCollectionId(value);
+    this.releaseOldValue(
+      slot,
+      key,
+      collectionId === undefined
+        ? liveCollections
+        : new Set([...liveCollections, toMapKey(collectionId)]),
+    );
     this.state.put(slot, KeyKind.value, key, encodeValue(value));
-    const due = keyDue(key, value);
-    if (due !== undefined) this.state.schedule(slot, due);
+    const due = buildKeyExpiry(key, value);
+    if (due !== undefined) this.state.scheduleExpiry(slot, due);
   }
 
-  removeValue(slot: Slot, key: Uint8Array, living = noBirths): void {
-    this.forgetOld(slot, key, living);
+  removeValue(slot: Slot, key: Uint8Array, liveCollections = noCollectionIds): void {
+    this.releaseOldValue(slot, key, liveCollections);
     this.state.remove(slot, KeyKind.value, key);
   }
 
   /** The old value's place in the expiry index goes with it, also when it has expired meanwhile. */
-  private forgetOld(slot: Slot, key: Uint8Array, living: Births): void {
+  private releaseOldValue(slot: Slot, key: Uint8Array, liveCollections: CollectionIds): void {
     const stored = this.state.get(slot, KeyKind.value, key);
-    if (stored === undefined || isLastingString(stored)) return;
+    if (stored === undefined || isStringWithoutExpiry(stored)) return;
     const old = decodeValue(stored);
-    const due = keyDue(key, old);
-    if (due !== undefined) this.state.unschedule(slot, due);
-    this.leaveElements(slot, old, living);
+    const due = buildKeyExpiry(key, old);
+    if (due !== undefined) this.state.unscheduleExpiry(slot, due);
+    this.markElementsAsGarbage(slot, old, liveCollections);
   }
 
   /** There may be millions: they are removed later, a few at a time, as if they had expired now. */
-  leaveElements(slot: Slot, old: StoredValue, living = noBirths): void {
-    const birth = birthOf(old);
-    if (birth === undefined || living.has(nameOf(birth))) return;
+  markElementsAsGarbage(slot: Slot, old: StoredValue, liveCollections = noCollectionIds): void {
+    const collectionId = getCollectionId(old);
+    if (collectionId === undefined || liveCollections.has(toMapKey(collectionId))) return;
     const garbage = { change: this.currentChange(slot), dueMs: this.state.logTimeMs };
-    this.state.add(slot, KeyKind.garbage, birth, encodeGarbage(garbage));
-    this.state.schedule(slot, garbageDue(birth, garbage));
+    this.state.add(slot, KeyKind.garbage, collectionId, encodeGarbage(garbage));
+    this.state.scheduleExpiry(slot, buildGarbageExpiry(collectionId, garbage));
   }
 }
 
 /** Names of collections whose elements have records of their own. */
-export type Births = ReadonlySet<string>;
-const noBirths: Births = new Set();
+export type CollectionIds = ReadonlySet<string>;
+const noCollectionIds: CollectionIds = new Set();
 
-export function birthsIn(effects: readonly Effect[]): Births {
-  const births = new Set<string>();
-  for (const effect of effects)
-    if (effect.kind === 'store' && effect.isExpanded === true)
-      births.add(nameOf(effect.value.subarray(0, birthBytes)));
-  return births;
+export function listCollectionIds(writeSet: readonly Mutation[]): CollectionIds {
+  const collectionIds = new Set<string>();
+  for (const mutation of writeSet)
+    if (mutation.kind === 'store' && mutation.isExpanded === true)
+      collectionIds.add(toMapKey(mutation.value.subarray(0, collectionIdBytes)));
+  return collectionIds;
 }
 
 export function isExpired(value: { readonly expiresAtMs: number }, logTimeMs: number): boolean {

@@ -11,16 +11,16 @@
  */
 import { allocateScratch } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, u64At } from '../../bytes.js';
-import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
-import { birthBytes } from '../values/element-codec.js';
+import { encodeType, decodeType, type CollectionType } from '../values/collection-type.js';
+import { collectionIdBytes } from '../values/element-codec.js';
 
 const version = 1;
 /** 2: with the number of its last change. */
 const sessionVersion = 2;
 const [packedForm, expandedForm] = [1, 2];
-export const valueHeadBytes = 24;
-const expiryAt = 16;
-const stringCode = codeOfType(undefined);
+export const valueHeaderBytes = 24;
+const expiryOffset = 16;
+const stringCode = encodeType(undefined);
 
 export interface StoredValue {
   /** Undefined: a string. */
@@ -33,58 +33,58 @@ export interface StoredValue {
   readonly bytes: Uint8Array;
 }
 
-function check(found: number, known: number, what: string): void {
+function checkVersion(found: number, known: number, recordName: string): void {
   if (found !== known)
-    throw new RangeError(`${what} of version ${found}, this program knows ${known}`);
+    throw new RangeError(`${recordName} of version ${found}, this program knows ${known}`);
 }
 
 export function encodeValue(value: StoredValue): Uint8Array {
-  const headBytes = valueHeadBytes + (value.type === undefined ? 0 : 1);
-  const bytes = allocateScratch(headBytes + value.bytes.length);
+  const headerBytes = valueHeaderBytes + (value.type === undefined ? 0 : 1);
+  const bytes = allocateScratch(headerBytes + value.bytes.length);
   bytes[0] = version;
-  bytes[1] = codeOfType(value.type);
+  bytes[1] = encodeType(value.type);
   if (value.type !== undefined)
-    bytes[valueHeadBytes] = value.isExpanded === true ? expandedForm : packedForm;
+    bytes[valueHeaderBytes] = value.isExpanded === true ? expandedForm : packedForm;
   bytes.writeUInt32BE(0, 2);
   bytes.writeUInt32BE(Math.floor(value.revision / 2 ** 32), 6);
   bytes.writeUInt32BE(value.revision >>> 0, 10);
   bytes.writeUInt16BE(value.ordinal, 14);
   bytes.writeUInt32BE(Math.floor(value.expiresAtMs / 2 ** 32), 16);
   bytes.writeUInt32BE(value.expiresAtMs >>> 0, 20);
-  bytes.set(value.bytes, headBytes);
+  bytes.set(value.bytes, headerBytes);
   return bytes;
 }
 
 /** The bytes of the result alias `stored`. */
 export function decodeValue(stored: Uint8Array): StoredValue {
   const bytes = asBuffer(stored);
-  check(bytes[0] ?? 0, version, 'value');
-  if (bytes.length < valueHeadBytes)
-    throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeadBytes}`);
+  checkVersion(bytes[0] ?? 0, version, 'value');
+  if (bytes.length < valueHeaderBytes)
+    throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeaderBytes}`);
   const value = {
     revision: u64At(bytes, 6),
     ordinal: bytes.readUInt16BE(14),
-    expiresAtMs: u64At(bytes, expiryAt),
-    bytes: bytes.subarray(valueHeadBytes),
+    expiresAtMs: u64At(bytes, expiryOffset),
+    bytes: bytes.subarray(valueHeaderBytes),
   };
-  const type = typeOfCode(bytes[1] ?? 0);
+  const type = decodeType(bytes[1] ?? 0);
   if (type === undefined) return value;
   const form = value.bytes[0] ?? 0;
-  if (form !== packedForm) check(form, expandedForm, `form of a ${type}`);
+  if (form !== packedForm) checkVersion(form, expandedForm, `form of a ${type}`);
   const isExpanded = form === expandedForm;
   const { revision, ordinal, expiresAtMs } = value;
   return { revision, ordinal, expiresAtMs, type, isExpanded, bytes: value.bytes.subarray(1) };
 }
 
 /** Tells by its head whether a record is a string without an expiry: no other record depends on such a one. */
-export function isLastingString(stored: Uint8Array): boolean {
-  for (let at = expiryAt; at < valueHeadBytes; at++) if (stored[at] !== 0) return false;
+export function isStringWithoutExpiry(stored: Uint8Array): boolean {
+  for (let at = expiryOffset; at < valueHeaderBytes; at++) if (stored[at] !== 0) return false;
   return stored[0] === version && stored[1] === stringCode;
 }
 
 /** The birth of the collection that a value record stands for, if its elements have records of their own. */
-export function birthOf(value: StoredValue | undefined): Uint8Array | undefined {
-  return value?.isExpanded === true ? value.bytes.subarray(0, birthBytes) : undefined;
+export function getCollectionId(value: StoredValue | undefined): Uint8Array | undefined {
+  return value?.isExpanded === true ? value.bytes.subarray(0, collectionIdBytes) : undefined;
 }
 
 /** One finished write of a client: its repetition is answered from here (rule D21). */
@@ -127,7 +127,7 @@ export function encodeSessionRecord(record: SessionRecord): Uint8Array {
 
 export function decodeSessionRecord(stored: Uint8Array): SessionRecord {
   const reader = new ByteReader(stored);
-  check(reader.u8(), sessionVersion, 'session record');
+  checkVersion(reader.u8(), sessionVersion, 'session record');
   const change = reader.u64();
   const [floor, lastNotAfterMs, count] = [reader.u64(), reader.u64(), reader.u16()];
   const entries: SessionEntry[] = [];

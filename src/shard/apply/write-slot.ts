@@ -2,78 +2,84 @@
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { isMoving, isServing, type SlotState } from '../migration/slot-state.js';
-import type { Refusal, Transaction, Write, WriteOperation, WriteResult } from './command.js';
+import type {
+  RejectionReason,
+  Transaction,
+  Write,
+  WriteOperation,
+  WriteResult,
+} from './command.js';
 
 /** Why a slot is neither read nor written here now; undefined: it is. */
-export function routingRefusal(state: SlotState): 'wrongShard' | 'moving' | undefined {
+export function findRoutingRejection(state: SlotState): 'wrongShard' | 'moving' | undefined {
   if (isServing(state)) return undefined;
   return isMoving(state) ? 'moving' : 'wrongShard';
 }
 
 /** What decides where a write belongs: a shard's state, as readers see it or in the midst of a batch. */
 export interface SlotFinder {
-  slotOf(key: Uint8Array): Slot;
+  findSlot(key: Uint8Array): Slot;
   slotState(slot: Slot): SlotState;
 }
 
-type Refused = Extract<WriteResult, { readonly kind: 'refused' }>;
+type RejectedWrite = Extract<WriteResult, { readonly kind: 'refused' }>;
 
 interface WriteSlot {
   readonly slot: Slot;
-  readonly refused: Refused | undefined;
+  readonly rejection: RejectedWrite | undefined;
 }
 
 /** The one slot of a write that is served here, or why there is none. */
-export function servedSlotOf({ operation }: Write, finder: SlotFinder): WriteSlot {
-  if (operation.kind !== 'transaction') return servedSlot(finder.slotOf(operation.key), finder);
-  return servedSlotOfKeys(keysOfWrite(operation), finder);
+export function resolveWriteSlot({ operation }: Write, finder: SlotFinder): WriteSlot {
+  if (operation.kind !== 'transaction') return resolveSlot(finder.findSlot(operation.key), finder);
+  return resolveKeysSlot(listWriteKeys(operation), finder);
 }
 
-export function servedSlotOfKeys(keys: readonly Uint8Array[], finder: SlotFinder): WriteSlot {
-  const slots = keys.map((key) => finder.slotOf(key));
+export function resolveKeysSlot(keys: readonly Uint8Array[], finder: SlotFinder): WriteSlot {
+  const slots = keys.map((key) => finder.findSlot(key));
   const [slot = 0 as Slot] = slots;
   if (slots.length === 0 || slots.some((each) => each !== slot))
-    return slotOfSeveral(keys, slots, finder);
-  return servedSlot(slot, finder);
+    return rejectCrossSlot(keys, slots, finder);
+  return resolveSlot(slot, finder);
 }
 
-export function servedSlot(slot: Slot, finder: SlotFinder): WriteSlot {
-  const refusal = routingRefusal(finder.slotState(slot));
-  if (refusal === undefined) return { slot, refused: undefined };
-  return { slot, refused: isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal) };
+export function resolveSlot(slot: Slot, finder: SlotFinder): WriteSlot {
+  const refusal = findRoutingRejection(finder.slotState(slot));
+  if (refusal === undefined) return { slot, rejection: undefined };
+  return { slot, rejection: isPin(slot) ? { ...refused(refusal), pin: slot } : refused(refusal) };
 }
 
 /**
  * Refuses a transaction over several slots, and names its hash slot if there is only one. Only the shard that
  * serves the hash slot knows which keys are pinned. Any other shard sends the client there.
  */
-function slotOfSeveral(
+function rejectCrossSlot(
   keys: readonly Uint8Array[],
   slots: readonly Slot[],
   finder: SlotFinder,
 ): WriteSlot {
   const [home, ...others] = keys.map(slotOf);
-  const isOne = home !== undefined && others.every((each) => each === home);
-  const routing = isOne ? routingRefusal(finder.slotState(home)) : undefined;
+  const isOneHashSlot = home !== undefined && others.every((each) => each === home);
+  const routing = isOneHashSlot ? findRoutingRejection(finder.slotState(home)) : undefined;
   const refusal = refused(routing ?? 'tooManySlots');
   const pin = routing === undefined ? slots.find(isPin) : undefined;
   const slot = home ?? (0 as Slot);
-  return { slot, refused: pin === undefined ? refusal : { ...refusal, pin } };
+  return { slot, rejection: pin === undefined ? refusal : { ...refusal, pin } };
 }
 
-export function refused(refusal: Refusal): Refused {
+export function refused(refusal: RejectionReason): RejectedWrite {
   return { kind: 'refused', refusal };
 }
 
 /** The one hash slot of a write; undefined for a transaction over several, or over no key. */
-export function slotOfWrite({ operation }: Write): Slot | undefined {
+export function findHashSlot({ operation }: Write): Slot | undefined {
   if (operation.kind !== 'transaction') return slotOf(operation.key);
-  const [first, ...rest] = keysOfWrite(operation).map(slotOf);
+  const [first, ...rest] = listWriteKeys(operation).map(slotOf);
   return rest.every((slot) => slot === first) ? first : undefined;
 }
 
 /** Every user key a write reads or writes. */
-export function keysOfWrite(operation: WriteOperation | Transaction): readonly Uint8Array[] {
+export function listWriteKeys(operation: WriteOperation | Transaction): readonly Uint8Array[] {
   if (operation.kind !== 'transaction') return [operation.key];
   return [...operation.compare, ...operation.then, ...operation.else].map((each) => each.key);
 }

@@ -7,47 +7,47 @@ import { instanceRange } from '../../../storage/index.js';
 import { MiB } from '../../bytes.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import { isExpired } from '../apply/stored-values.js';
-import type { Effect, Run } from '../apply/optimistic-commit.js';
+import type { Mutation, OptimisticCommit } from '../apply/optimistic-commit.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
 import { decodeValue, type StoredValue } from '../apply/value-codec.js';
-import { checkSize, effectsOf } from './write-set.js';
+import { checkWriteSetSize, buildWriteSet } from './write-set.js';
 import { openHistory } from './slot-history.js';
 import type { ShardTime, TimeScale } from '../time-scale.js';
 import { decodeCollection, openCollection } from '../values/collections.js';
-import { Keyspace, type Held, type SlotHistory } from '../values/keyspace.js';
-import { nameOf } from '../values/packed.js';
+import { Keyspace, type KeyEntry, type SlotHistory } from '../values/keyspace.js';
+import { toMapKey } from '../values/packed.js';
 import { ElementReader, type ElementSource } from '../values/stored-elements.js';
 
 /** Limit for all values that a piece of work reads: more would hold up the event loop and fill the memory. */
 const bytesMax = 40 * MiB;
 
-interface NamedValue {
+interface SnapshotEntry {
   readonly key: Uint8Array;
   /** Undefined: there is none, or it has expired. */
   readonly stored: StoredValue | undefined;
   readonly expired?: StoredValue | undefined;
 }
 
-export class NamedValues {
+export class KeySnapshot {
   /** When expiry was looked at. */
   private readonly now: ShardTime;
   /** The latest expiry that has hidden a value; 0: none has. */
   readonly expiredAtMs: number;
-  private readonly values: readonly NamedValue[];
+  private readonly values: readonly SnapshotEntry[];
   private readonly history: SlotHistory;
   /** Undefined: no collection among them has records for its elements. */
   private readonly source: ElementSource | undefined;
 
   private constructor(
     now: ShardTime,
-    found: readonly NamedValue[],
+    found: readonly SnapshotEntry[],
     history: SlotHistory,
     source?: ElementSource,
   ) {
     this.history = history;
     this.now = now;
     this.source = source;
-    const isHidden = ({ stored }: NamedValue): boolean =>
+    const isHidden = ({ stored }: SnapshotEntry): boolean =>
       stored !== undefined && isExpired(stored, now.logMs);
     this.values = found.map((each) =>
       isHidden(each) ? { key: each.key, stored: undefined, expired: each.stored } : each,
@@ -66,25 +66,30 @@ export class NamedValues {
       keys,
       now,
     }: { readonly slot: Slot; readonly keys: readonly Uint8Array[]; readonly now: ShardTime },
-  ): Promise<NamedValues> {
-    const wanted = [...new Map(keys.map((key) => [nameOf(key), key])).values()];
+  ): Promise<KeySnapshot> {
+    const uniqueKeys = [...new Map(keys.map((key) => [toMapKey(key), key])).values()];
     const state = machine.slotState(slot);
     const history = openHistory(machine, slot, state);
-    const names = wanted.map((key) => machine.valueKey(slot, key, state));
+    const engineKeys = uniqueKeys.map((key) => machine.valueKey(slot, key, state));
     const { engine, prefix, atEndOfTick } = machine;
-    const look = async (): Promise<readonly NamedValue[]> =>
-      (await engine.getManyWithinBytes(names, bytesMax)).map((bytes, n) => {
-        if (bytes === null) throw tooMuch();
-        return { key: wanted[n] ?? noKey, stored: bytes && decodeValue(bytes) };
+    const readEntries = async (): Promise<readonly SnapshotEntry[]> =>
+      (await engine.getManyWithinBytes(engineKeys, bytesMax)).map((bytes, n) => {
+        if (bytes === null) throw valuesTooLargeError();
+        return { key: uniqueKeys[n] ?? noKey, stored: bytes && decodeValue(bytes) };
       });
-    const values = await look();
+    const values = await readEntries();
     if (!values.some(({ stored }) => stored?.isExpanded === true))
-      return new NamedValues(now, values, history);
+      return new KeySnapshot(now, values, history);
     const place = { slot, instance: state.instance };
     const view = engine.openSnapshot(instanceRange(prefix, place));
     try {
       // Once more, in the turn that shows their elements, too.
-      return new NamedValues(now, await look(), history, { view, prefix, place, atEndOfTick });
+      return new KeySnapshot(now, await readEntries(), history, {
+        view,
+        prefix,
+        slotInstance: place,
+        atEndOfTick,
+      });
     } catch (error) {
       view.close();
       throw error;
@@ -97,42 +102,52 @@ export class NamedValues {
   }
 
   /** The values for work that may change them; anew with each call. */
-  keyspace(random: () => number): Keyspace {
+  createKeyspace(random: () => number): Keyspace {
     const reader = this.source && new ElementReader(this.source);
     const { wallMs, scale } = this.now;
     const found = this.values.map(
       ({ key, stored, expired }) =>
-        [key, stored && held(stored, reader, scale), expired?.revision] as const,
+        [key, stored && toKeyEntry(stored, reader, scale), expired?.revision] as const,
     );
-    return new Keyspace({ nowMs: wallMs, found, random, reading: reader, history: this.history });
+    return new Keyspace({
+      nowMs: wallMs,
+      found,
+      random,
+      readBudget: reader,
+      history: this.history,
+    });
   }
 
   /** What the work has done, for the log of a cluster at this level. Throws KvError when it changes too much at once. */
-  runOf(keyspace: Keyspace, level: number): Run {
-    const touched = this.values.filter(({ key }) => keyspace.hasTouched(key));
+  buildCommit(createKeyspace: Keyspace, level: number): OptimisticCommit {
+    const touched = this.values.filter(({ key }) => createKeyspace.hasTouched(key));
     // Apply finds the slot by a key.
-    const named = touched.length > 0 ? touched : this.values.slice(0, 1);
-    const read = named.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
-    const effects = effectsOf(keyspace, level).map((effect) =>
-      withLogExpiry(effect, this.now.scale),
+    const readKeys = touched.length > 0 ? touched : this.values.slice(0, 1);
+    const read = readKeys.map(({ key, stored }) => ({ key, revision: stored?.revision ?? 0 }));
+    const effects = buildWriteSet(createKeyspace, level).map((mutation) =>
+      withLogExpiry(mutation, this.now.scale),
     );
     const expiring = new Set(effects.flatMap(({ kind, key }) => (kind === 'expiry' ? [key] : [])));
     const kept = this.values.filter(({ key }) => expiring.has(key));
-    checkSize(
+    checkWriteSetSize(
       effects,
       kept.reduce((sum, { stored }) => sum + (stored?.bytes.length ?? 0), 0),
     );
-    return { read, effects };
+    return { readSet: read, writeSet: effects };
   }
 }
 
-function withLogExpiry(effect: Effect, scale: TimeScale): Effect {
-  if (effect.kind !== 'store' && effect.kind !== 'expiry') return effect;
-  const expiresAtMs = scale.toLogExpiry(effect.expiresAtMs);
-  return expiresAtMs === effect.expiresAtMs ? effect : { ...effect, expiresAtMs };
+function withLogExpiry(mutation: Mutation, scale: TimeScale): Mutation {
+  if (mutation.kind !== 'store' && mutation.kind !== 'expiry') return mutation;
+  const expiresAtMs = scale.toLogExpiry(mutation.expiresAtMs);
+  return expiresAtMs === mutation.expiresAtMs ? mutation : { ...mutation, expiresAtMs };
 }
 
-function held(stored: StoredValue, reader: ElementReader | undefined, scale: TimeScale): Held {
+function toKeyEntry(
+  stored: StoredValue,
+  reader: ElementReader | undefined,
+  scale: TimeScale,
+): KeyEntry {
   const { type, isExpanded, bytes, revision } = stored;
   const expiresAtMs = scale.toWallExpiry(stored.expiresAtMs);
   if (type === undefined) {
@@ -144,7 +159,7 @@ function held(stored: StoredValue, reader: ElementReader | undefined, scale: Tim
   return { value: openCollection(type, bytes, reader), expiresAtMs, revision };
 }
 
-function tooMuch(): KvError {
+function valuesTooLargeError(): KvError {
   return new KvError(
     `the values of the keys have more than ${bytesMax} bytes: name fewer keys in one command`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: bytesMax },

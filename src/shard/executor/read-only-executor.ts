@@ -1,51 +1,51 @@
 /** Work on the values of one slot that changes nothing: done on any replica, as soon as its state is fresh enough. */
 import { KvError } from '../../errors.js';
 import type { ShardMachine } from '../apply/shard-machine.js';
-import { NamedValues } from './key-snapshot.js';
-import { pause, refusalOfKeys, type Work } from './optimistic-executor.js';
+import { KeySnapshot } from './key-snapshot.js';
+import { yieldIfManyKeys, findRoutingError, type Job } from './optimistic-executor.js';
 import type { ReadGate, ReadLease } from '../read-gate.js';
 import { readError } from '../shard-errors.js';
-import { refusalOf } from '../shard-reads.js';
+import { checkOwnershipAfterRead } from '../shard-reads.js';
 import { TimeScale, type ShardTime } from '../time-scale.js';
 
-export interface PlannedReadsOptions {
+export interface ReadOnlyExecutorOptions {
   readonly machine: ShardMachine;
   readonly gate: ReadGate;
   readonly random: () => number;
   /** Undefined on a replica that does not lead. */
   readonly now: () => ShardTime | undefined;
   /** Logs the time, and resolves when it is applied here. */
-  readonly logTime: () => Promise<void>;
+  readonly commitLogTime: () => Promise<void>;
 }
 
-export class PlannedReads {
-  private readonly options: PlannedReadsOptions;
+export class ReadOnlyExecutor {
+  private readonly options: ReadOnlyExecutorOptions;
 
-  constructor(options: PlannedReadsOptions) {
+  constructor(options: ReadOnlyExecutorOptions) {
     this.options = options;
   }
 
   /** Rejects with KvError, or as `act` does. Work that uses the time gets KV_NOT_LEADER on a follower (rule D72). */
-  async perform<T>({ keys, act }: Work<T>): Promise<T> {
-    const { machine, random, now, logTime } = this.options;
+  async execute<T>({ keys, execute: act }: Job<T>): Promise<T> {
+    const { machine, random, now, commitLogTime } = this.options;
     for (;;) {
-      await pause(machine, keys);
+      await yieldIfManyKeys(machine, keys);
       const lease = await this.whenReadable();
       const time = now();
-      const values = await this.read(keys, lease, time ?? appliedTime(machine));
+      const values = await this.readSnapshot(keys, lease, time ?? getAppliedTime(machine));
       // Another leader, whose clock is behind, must not show again what is hidden here (rule D22).
       try {
-        await pause(machine, keys);
+        await yieldIfManyKeys(machine, keys);
         if (values.expiredAtMs <= machine.logTimeMs) {
-          const keyspace = values.keyspace(random);
+          const keyspace = values.createKeyspace(random);
           const result = await act(keyspace);
-          if (time === undefined && keyspace.hasUsedTime) throw needsLeader();
+          if (time === undefined && keyspace.hasUsedTime) throw needsLeaderError();
           return result;
         }
       } finally {
         values.close();
       }
-      await logTime();
+      await commitLogTime();
     }
   }
 
@@ -59,35 +59,37 @@ export class PlannedReads {
     });
   }
 
-  private async read(
+  private async readSnapshot(
     keys: readonly Uint8Array[],
     lease: ReadLease,
     now: ShardTime,
-  ): Promise<NamedValues> {
+  ): Promise<KeySnapshot> {
     const { machine, gate } = this.options;
-    const refusal = refusalOfKeys(machine, keys);
-    if (refusal !== undefined) throw refusal;
-    const slot = machine.slotOf(keys[0] ?? new Uint8Array());
+    const routingError = findRoutingError(machine, keys);
+    if (routingError !== undefined) throw routingError;
+    const slot = machine.findSlot(keys[0] ?? new Uint8Array());
     const state = machine.live.slotState(slot);
-    const { loads } = machine;
-    const values = await NamedValues.read(machine, { slot, keys, now });
+    const { loadCount: loads } = machine;
+    const values = await KeySnapshot.read(machine, { slot, keys, now });
     // The slot may have left meanwhile, and keys may have been pinned (D23).
-    const moved = keys.map((key) => refusalOf(machine, { key, slot, state })).find(Boolean);
-    const problem = gate.replacedSince(loads)
+    const movedError = keys
+      .map((key) => checkOwnershipAfterRead(machine, { key, slot, state }))
+      .find(Boolean);
+    const error = gate.wasReplacedSince(loads)
       ? readError('restoring')
-      : (moved ?? (lease?.holds() === false ? readError('leaseLost') : undefined));
-    if (problem === undefined) return values;
+      : (movedError ?? (lease?.isLeaseValid() === false ? readError('leaseLost') : undefined));
+    if (error === undefined) return values;
     values.close();
-    throw problem;
+    throw error;
   }
 }
 
 /** The time of the last entry tells a follower which keys have expired, but it does not advance while the shard is idle. */
-function appliedTime({ logTimeMs }: ShardMachine): ShardTime {
+function getAppliedTime({ logTimeMs }: ShardMachine): ShardTime {
   return { wallMs: logTimeMs, logMs: logTimeMs, scale: TimeScale.identity };
 }
 
-function needsLeader(): KvError {
+function needsLeaderError(): KvError {
   return new KvError('only the leader of the shard knows its time: try again', {
     code: 'KV_NOT_LEADER',
     outcome: 'notApplied',

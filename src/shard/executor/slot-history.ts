@@ -13,13 +13,13 @@ export function openHistory(
   { epoch, lastPin, change }: SlotState,
 ): SlotHistory {
   // After a migration or a pin, the key may have been written in a place whose removals are not known here.
-  const place = (): string => `${slot}:${epoch}:${lastPin}`;
+  const describeLocation = (): string => `${slot}:${epoch}:${lastPin}`;
   return {
-    position: () => `${place()}@${change}`,
+    position: () => `${describeLocation()}@${change}`,
     hadValueSince: (position, key, storedRevision) => {
-      const [placeThen, changeThen] = position.split('@');
+      const [watchedLocation, watchedChange] = position.split('@');
       const revision = Math.max(storedRevision, removals.findRevision(slot, key));
-      return placeThen !== place() || revision > Number(changeThen);
+      return watchedLocation !== describeLocation() || revision > Number(watchedChange);
     },
   };
 }

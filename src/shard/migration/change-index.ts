@@ -19,7 +19,7 @@ const recordKinds = [KeyKind.value, KeyKind.session, KeyKind.element, KeyKind.ga
 export type RecordKind = (typeof recordKinds)[number];
 
 /** Throws RangeError for another kind. */
-export function recordKind(code: number): RecordKind {
+export function parseRecordKind(code: number): RecordKind {
   const kind = recordKinds.find((each) => each === code);
   if (kind === undefined) throw new RangeError(`records of kind ${code} do not travel`);
   return kind;
@@ -33,19 +33,19 @@ export interface IndexedChange {
   readonly key: Uint8Array;
 }
 
-const headBytes = 17;
+const headerBytes = 17;
 
-export function changeKey(
+export function encodeChangeKey(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   { migration, change, kind, key }: IndexedChange,
 ): Uint8Array {
-  const name = Buffer.allocUnsafe(headBytes + key.length);
+  const name = Buffer.allocUnsafe(headerBytes + key.length);
   name.writeBigUInt64BE(BigInt(migration), 0);
   name.writeBigUInt64BE(BigInt(change), 8);
   name[16] = kind;
-  name.set(key, headBytes);
-  return slotKey(prefix, place, KeyKind.change, name);
+  name.set(key, headerBytes);
+  return slotKey(prefix, slotInstance, KeyKind.change, name);
 }
 
 export function decodeChangeKey(bytes: Uint8Array): IndexedChange {
@@ -54,27 +54,31 @@ export function decodeChangeKey(bytes: Uint8Array): IndexedChange {
   return {
     migration: Number(name.readBigUInt64BE(0)),
     change: Number(name.readBigUInt64BE(8)),
-    kind: recordKind(name[16] ?? 0),
-    key: name.subarray(headBytes),
+    kind: parseRecordKind(name[16] ?? 0),
+    key: name.subarray(headerBytes),
   };
 }
 
 /** All entries of a migration. */
-export function changesOf(prefix: Uint8Array, place: SlotInstance, migration: number): KeyRange {
+export function getChangeRange(
+  prefix: Uint8Array,
+  slotInstance: SlotInstance,
+  migration: number,
+): KeyRange {
   const name = Buffer.alloc(8);
   name.writeBigUInt64BE(BigInt(migration));
-  return kindRange(prefix, place, KeyKind.change, name);
+  return kindRange(prefix, slotInstance, KeyKind.change, name);
 }
 
 /** The entries of a migration behind a change. */
-export function changesAfter(
+export function getChangeRangeAfter(
   prefix: Uint8Array,
-  place: SlotInstance,
+  slotInstance: SlotInstance,
   { migration, change }: Pick<IndexedChange, 'migration' | 'change'>,
 ): KeyRange {
   const name = Buffer.alloc(16);
   name.writeBigUInt64BE(BigInt(migration), 0);
   name.writeBigUInt64BE(BigInt(change + 1), 8);
-  const { start } = kindRange(prefix, place, KeyKind.change, name);
-  return { start, end: changesOf(prefix, place, migration).end };
+  const { start } = kindRange(prefix, slotInstance, KeyKind.change, name);
+  return { start, end: getChangeRange(prefix, slotInstance, migration).end };
 }

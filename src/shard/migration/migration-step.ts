@@ -12,16 +12,16 @@
  */
 import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
-import { recordKind, type RecordKind } from './change-index.js';
+import { parseRecordKind, type RecordKind } from './change-index.js';
 import { decodePins, encodePins, type SlotPin } from './slot-state.js';
 
 /** What a step says of a slot; a number that a step does not need is 0. */
-export interface SlotTerms {
+export interface SlotStepArgs {
   readonly slot: Slot;
   readonly epoch: number;
   readonly change: number;
   readonly keys: number;
-  readonly sum: number;
+  readonly checksum: number;
   readonly logTimeMs: number;
   /** Pins of an imported hash slot, as in the source's state, where they do not change during the export. */
   readonly pins?: readonly SlotPin[];
@@ -29,7 +29,7 @@ export interface SlotTerms {
 }
 
 /** One record on its way; without `stored` it was removed. */
-export interface MovedRecord {
+export interface MigrationRecord {
   readonly kind: RecordKind;
   readonly key: Uint8Array;
   /** The change that made it so. */
@@ -49,7 +49,7 @@ export interface ChunkPart {
         readonly end: boolean;
       }
     | { readonly kind: 'changes'; readonly after: number; readonly through: number };
-  readonly records: readonly MovedRecord[];
+  readonly records: readonly MigrationRecord[];
 }
 
 const stepCodes = {
@@ -89,7 +89,7 @@ export type MigrationStep =
       readonly id: number;
       /** The shard at the other end. */
       readonly peer: number;
-      readonly slots: readonly SlotTerms[];
+      readonly slots: readonly SlotStepArgs[];
     }
   | {
       readonly kind: 'chunk';
@@ -113,21 +113,21 @@ const kindsByCode = new Map(
 );
 const removedFlag = 128;
 
-export const noTerms: Omit<SlotTerms, 'slot'> = {
+export const emptyStepArgs: Omit<SlotStepArgs, 'slot'> = {
   epoch: 0,
   change: 0,
   keys: 0,
-  sum: 0,
+  checksum: 0,
   logTimeMs: 0,
 };
 
 /** Slots of a step that has nothing else to say of them. */
-export function bareTerms(slots: Iterable<Slot>): readonly SlotTerms[] {
-  return Array.from(slots, (slot) => ({ slot, ...noTerms }));
+export function toEmptyStepArgs(slots: Iterable<Slot>): readonly SlotStepArgs[] {
+  return Array.from(slots, (slot) => ({ slot, ...emptyStepArgs }));
 }
 
 /** Keys and values that they bring. */
-export function bytesOfParts(parts: readonly ChunkPart[]): number {
+export function countPartBytes(parts: readonly ChunkPart[]): number {
   let bytes = 0;
   for (const { records } of parts)
     for (const { key, stored } of records) bytes += key.length + (stored?.length ?? 0);
@@ -145,20 +145,20 @@ export function encodeStep(writer: ByteWriter, step: MigrationStep): void {
     return;
   }
   writer.u32(step.slots.length);
-  for (const terms of step.slots) {
-    writer.u16(terms.slot);
-    writer.u64(terms.epoch);
-    writer.u64(terms.change);
-    writer.u64(terms.keys);
-    writer.u64(terms.sum);
-    writer.u64(terms.logTimeMs);
+  for (const args of step.slots) {
+    writer.u16(args.slot);
+    writer.u64(args.epoch);
+    writer.u64(args.change);
+    writer.u64(args.keys);
+    writer.u64(args.checksum);
+    writer.u64(args.logTimeMs);
     if (!withPins) continue;
-    writer.u16(terms.lastPin ?? 0);
-    encodePins(writer, terms.pins ?? []);
+    writer.u16(args.lastPin ?? 0);
+    encodePins(writer, args.pins ?? []);
   }
 }
 
-function hasPins({ pins = [], lastPin = 0 }: SlotTerms): boolean {
+function hasPins({ pins = [], lastPin = 0 }: SlotStepArgs): boolean {
   return pins.length > 0 || lastPin > 0;
 }
 
@@ -171,19 +171,19 @@ export function decodeStep(reader: ByteReader): MigrationStep {
   const withPins = code === importPinsCode;
   const kind = withPins ? 'importBegin' : kindsByCode.get(code);
   if (kind === undefined) throw new RangeError(`migration step ${code}: use a newer program`);
-  return { kind, id, peer, slots: reader.list(() => decodeTerms(reader, withPins)) };
+  return { kind, id, peer, slots: reader.list(() => decodeStepArgs(reader, withPins)) };
 }
 
-function decodeTerms(reader: ByteReader, withPins: boolean): SlotTerms {
-  const terms = {
+function decodeStepArgs(reader: ByteReader, withPins: boolean): SlotStepArgs {
+  const args = {
     slot: reader.u16() as Slot,
     epoch: reader.u64(),
     change: reader.u64(),
     keys: reader.u64(),
-    sum: reader.u64(),
+    checksum: reader.u64(),
     logTimeMs: reader.u64(),
   };
-  return withPins ? { ...terms, lastPin: reader.u16(), pins: decodePins(reader) } : terms;
+  return withPins ? { ...args, lastPin: reader.u16(), pins: decodePins(reader) } : args;
 }
 
 function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart): void {
@@ -203,7 +203,10 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
 }
 
 /** Writes a record as a chunk and a backup have it. */
-export function encodeRecord(writer: ByteWriter, { kind, key, change, stored }: MovedRecord): void {
+export function encodeRecord(
+  writer: ByteWriter,
+  { kind, key, change, stored }: MigrationRecord,
+): void {
   writer.u8(stored === undefined ? kind + removedFlag : kind);
   writer.u64(change);
   writer.sized(key);
@@ -234,10 +237,10 @@ function decodeProgress(reader: ByteReader): ChunkPart['progress'] {
 }
 
 /** Throws RangeError for bytes that are no record. The key and the value alias what is read. */
-export function decodeRecord(reader: ByteReader): MovedRecord {
+export function decodeRecord(reader: ByteReader): MigrationRecord {
   const code = reader.u8();
   const removed = code >= removedFlag;
-  const kind = recordKind(removed ? code - removedFlag : code);
+  const kind = parseRecordKind(removed ? code - removedFlag : code);
   const [change, key] = [reader.u64(), reader.sized()];
   return { kind, change, key, stored: removed ? undefined : reader.sized() };
 }

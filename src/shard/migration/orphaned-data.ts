@@ -13,26 +13,31 @@ import {
 } from '../../../storage/index.js';
 import type { Pause } from '../../observe/time-slice.js';
 import type { Slot } from '../../slots/slot.js';
-import { changesOf } from './change-index.js';
+import { getChangeRange } from './change-index.js';
 import { SlotOwnership, type SlotState } from './slot-state.js';
 
 /** Last slot of a pin; the machine's own keys follow. */
 const lastSlot = 0xfffd;
 
-export interface LitteredPlace {
+export interface ReplicaStorage {
   readonly engine: Engine;
   readonly prefix: Uint8Array;
 }
 
-export async function clearLitter(
-  { engine, prefix }: LitteredPlace,
+export async function clearOrphanedData(
+  { engine, prefix }: ReplicaStorage,
   slots: ReadonlyMap<Slot, SlotState>,
   pause: Pause,
 ): Promise<void> {
   const known = [...slots].toSorted(([a], [b]) => a - b);
-  if (known.every(([, { ended, migration }]) => ended === 0 && migration === undefined)) return;
-  for (const gap of gapsBetween(prefix, known)) {
-    if (await holdsAny(engine, gap)) await engine.clear(gap);
+  if (
+    known.every(
+      ([, { lastEndedMigration: ended, migration }]) => ended === 0 && migration === undefined,
+    )
+  )
+    return;
+  for (const gap of listOrphanedRanges(prefix, known)) {
+    if (await hasAnyKey(engine, gap)) await engine.clear(gap);
     await pause();
   }
 }
@@ -41,14 +46,14 @@ export async function clearLitter(
  * Everything of all slots but what is alive: records and indexes of the slots that are here, and what
  * their states need. A slot of which nothing was ever said has nothing either.
  */
-function* gapsBetween(
+function* listOrphanedRanges(
   prefix: Uint8Array,
   slots: readonly (readonly [Slot, SlotState])[],
 ): Generator<KeyRange> {
   let { start } = slotRange(prefix, 0);
   for (const [slot, state] of slots) {
     if (state.ownership === SlotOwnership.absent) continue;
-    for (const alive of aliveRanges(prefix, slot, state)) {
+    for (const alive of listLiveRanges(prefix, slot, state)) {
       if (Buffer.compare(start, alive.start) < 0) yield { start, end: alive.start };
       start = alive.end;
     }
@@ -56,39 +61,45 @@ function* gapsBetween(
   yield { start, end: slotRange(prefix, lastSlot).end };
 }
 
-function aliveRanges(prefix: Uint8Array, slot: Slot, state: SlotState): readonly KeyRange[] {
-  const place = { slot, instance: state.instance };
+function listLiveRanges(prefix: Uint8Array, slot: Slot, state: SlotState): readonly KeyRange[] {
+  const slotInstance = { slot, instance: state.instance };
   const data = {
-    start: instanceRange(prefix, place).start,
-    end: kindRange(prefix, place, KeyKind.garbage).end,
+    start: instanceRange(prefix, slotInstance).start,
+    end: kindRange(prefix, slotInstance, KeyKind.garbage).end,
   };
-  const control = liveControl(prefix, place, state);
-  return control === undefined ? [data] : [data, control];
+  const migrationRange = findMigrationRange(prefix, slotInstance, state);
+  return migrationRange === undefined ? [data] : [data, migrationRange];
 }
 
-function liveControl(
+function findMigrationRange(
   prefix: Uint8Array,
-  place: { readonly slot: Slot; readonly instance: number },
+  slotInstance: { readonly slot: Slot; readonly instance: number },
   { ownership, migration }: SlotState,
 ): KeyRange | undefined {
   switch (ownership) {
     case SlotOwnership.exporting:
     case SlotOwnership.frozen:
     case SlotOwnership.handedOver:
-      return changesOf(prefix, place, migration?.id ?? 0);
+      return getChangeRange(prefix, slotInstance, migration?.id ?? 0);
     case SlotOwnership.importing:
     case SlotOwnership.ready:
-      return kindRange(prefix, place, KeyKind.tombstone);
+      return kindRange(prefix, slotInstance, KeyKind.tombstone);
     default:
       return undefined;
   }
 }
 
-async function holdsAny(engine: Engine, { start, end }: KeyRange): Promise<boolean> {
-  const view = engine.iterate({ start, end, pageBytesMax: 1, pageLengthMax: 1, keysOnly: true });
+async function hasAnyKey(engine: Engine, { start, end }: KeyRange): Promise<boolean> {
+  const iterator = engine.iterate({
+    start,
+    end,
+    pageBytesMax: 1,
+    pageLengthMax: 1,
+    keysOnly: true,
+  });
   try {
-    return (await view.next()).length > 0;
+    return (await iterator.next()).length > 0;
   } finally {
-    await view.close();
+    await iterator.close();
   }
 }

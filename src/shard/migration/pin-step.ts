@@ -12,10 +12,10 @@
  */
 import type { ByteReader, ByteWriter } from '../../bytes.js';
 import type { Slot } from '../../slots/slot.js';
-import { recordKind, type RecordKind } from './change-index.js';
+import { parseRecordKind, type RecordKind } from './change-index.js';
 
 /** A record that goes over; what it holds by then is read when the step is applied. */
-export interface CarriedRecord {
+export interface TransferredRecord {
   readonly kind: RecordKind;
   readonly key: Uint8Array;
 }
@@ -32,25 +32,25 @@ export type PinStep =
   /** All has been carried: the pin serves. */
   | { readonly kind: 'pinned'; readonly pin: Slot; readonly id: number }
   /** The pin serves no more. */
-  | { readonly kind: 'unpin'; readonly pin: Slot; readonly home: Slot }
+  | { readonly kind: 'unpin'; readonly pin: Slot; readonly hashSlot: Slot }
   /** All has been carried back: the hash slot serves these keys again, and the pin is no more. */
-  | { readonly kind: 'unpinned'; readonly pin: Slot; readonly home: Slot }
-  | Carry;
+  | { readonly kind: 'unpinned'; readonly pin: Slot; readonly hashSlot: Slot }
+  | PinTransfer;
 
 /** The next records, from the hash slot to a pin that fills, or back from one that drains. */
-export interface Carry {
+export interface PinTransfer {
   readonly kind: 'carry';
   readonly pin: Slot;
-  readonly home: Slot;
+  readonly hashSlot: Slot;
   /** Out of the pin. */
-  readonly isBack: boolean;
+  readonly isUnpinning: boolean;
   /** Instance of the pin's data. */
   readonly instance: number;
   /** Where the one before has ended (empty: at the beginning), and where this one ends. */
   readonly after: Uint8Array;
   readonly next: Uint8Array;
   readonly end: boolean;
-  readonly records: readonly CarriedRecord[];
+  readonly records: readonly TransferredRecord[];
 }
 
 const codes = { pin: 1, pinned: 2, unpin: 3, unpinned: 4, carry: 5 } as const;
@@ -69,16 +69,16 @@ export function encodePinStep(writer: ByteWriter, step: PinStep): void {
       break;
     case 'unpin':
     case 'unpinned':
-      writer.u16(step.home);
+      writer.u16(step.hashSlot);
       break;
     case 'carry':
-      encodeCarry(writer, step);
+      encodeTransfer(writer, step);
   }
 }
 
-function encodeCarry(writer: ByteWriter, step: Carry): void {
-  writer.u16(step.home);
-  writer.bool(step.isBack);
+function encodeTransfer(writer: ByteWriter, step: PinTransfer): void {
+  writer.u16(step.hashSlot);
+  writer.bool(step.isUnpinning);
   writer.u64(step.instance);
   writer.sized(step.after);
   writer.sized(step.next);
@@ -106,26 +106,26 @@ export function decodePinStep(reader: ByteReader): PinStep {
     case codes.pinned:
       return { kind: 'pinned', pin, id: reader.u64() };
     case codes.unpin:
-      return { kind: 'unpin', pin, home: reader.u16() as Slot };
+      return { kind: 'unpin', pin, hashSlot: reader.u16() as Slot };
     case codes.unpinned:
-      return { kind: 'unpinned', pin, home: reader.u16() as Slot };
+      return { kind: 'unpinned', pin, hashSlot: reader.u16() as Slot };
     case codes.carry:
-      return decodeCarry(reader, pin);
+      return decodeTransfer(reader, pin);
     default:
       throw new RangeError(`pin step ${code}: use a newer program`);
   }
 }
 
-function decodeCarry(reader: ByteReader, pin: Slot): Carry {
+function decodeTransfer(reader: ByteReader, pin: Slot): PinTransfer {
   return {
     kind: 'carry',
     pin,
-    home: reader.u16() as Slot,
-    isBack: reader.bool(),
+    hashSlot: reader.u16() as Slot,
+    isUnpinning: reader.bool(),
     instance: reader.u64(),
     after: Buffer.from(reader.sized()),
     next: Buffer.from(reader.sized()),
     end: reader.bool(),
-    records: reader.list(() => ({ kind: recordKind(reader.u8()), key: reader.sized() })),
+    records: reader.list(() => ({ kind: parseRecordKind(reader.u8()), key: reader.sized() })),
   };
 }

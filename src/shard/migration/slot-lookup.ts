@@ -5,32 +5,34 @@
  */
 import { covers, segmentAt, type PinRule, type Segment } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { goneTo, isServing, SlotOwnership, type SlotState } from './slot-state.js';
+import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-state.js';
 
 export interface SlotStates {
   slotState(slot: Slot): SlotState;
   /** Lists the pins of a hash slot that are or were in this shard. */
-  pinsOf(home: Slot): readonly Slot[];
+  listPins(hashSlot: Slot): readonly Slot[];
 }
 
-const nothing: readonly PinRule[] = [];
+const noRules: readonly PinRule[] = [];
 
-export function slotOfKey(states: SlotStates, key: Uint8Array): Slot {
-  const home = slotOf(key);
-  const rules = rulesOf(states, home);
-  return rules.length === 0 ? home : (rules.find((rule) => covers(rule, key))?.slot ?? home);
+export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
+  const hashSlot = slotOf(key);
+  const rules = listPinRules(states, hashSlot);
+  return rules.length === 0
+    ? hashSlot
+    : (rules.find((rule) => covers(rule, key))?.slot ?? hashSlot);
 }
 
 /** The segment of a hash slot that holds the key `from`, or would. */
-export function segmentOf(states: SlotStates, home: Slot, from: Uint8Array): Segment {
-  return segmentAt(home, rulesOf(states, home), from);
+export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
+  return segmentAt(hashSlot, listPinRules(states, hashSlot), from);
 }
 
-function rulesOf(states: SlotStates, home: Slot): readonly PinRule[] {
-  const state = states.slotState(home);
+function listPinRules(states: SlotStates, hashSlot: Slot): readonly PinRule[] {
+  const state = states.slotState(hashSlot);
   if (isServing(state)) return state.pins;
-  const pins = states.pinsOf(home);
-  if (pins.length === 0 && state.pins.length === 0) return nothing;
+  const pins = states.listPins(hashSlot);
+  if (pins.length === 0 && state.pins.length === 0) return noRules;
   const known = pins.map((pin) => states.slotState(pin));
   const served = known.filter(isServing).flatMap((each) => each.pins);
   // On its way here, or away, it names its pins: others that were here once are dead, or will be.
@@ -38,6 +40,6 @@ function rulesOf(states: SlotStates, home: Slot): readonly PinRule[] {
   const others = known.filter((each) => !isServing(each));
   const here = others.filter(({ ownership }) => ownership !== SlotOwnership.absent);
   // Those that have left are named for their hint alone.
-  const gone = others.filter((each) => !here.includes(each) && goneTo(each) !== undefined);
+  const gone = others.filter((each) => !here.includes(each) && findNewOwner(each) !== undefined);
   return [...served, ...[...here, ...gone].flatMap((each) => each.pins)];
 }

@@ -51,7 +51,7 @@ export interface SlotMigration {
   /** Target: it has every change up to this one, once the scan is at its end. */
   readonly through: number;
   /** Target: it has tombstones. */
-  readonly buried: boolean;
+  readonly hasTombstones: boolean;
   /** Target: where the scan continues; empty: at the beginning. */
   readonly cursor: Uint8Array;
 }
@@ -80,9 +80,9 @@ export interface SlotState {
   /** Size of all records with their keys, as stored. Indexes do not count. */
   readonly bytes: number;
   /** Over all records: equal for equal contents (content-checksum.ts). */
-  readonly sum: number;
+  readonly checksum: number;
   /** The latest migration that ended here, however it ended; 0: none. No command of it counts any more. */
-  readonly ended: number;
+  readonly lastEndedMigration: number;
   /** The migration under way; of a slot that has left, the one that took it. */
   readonly migration: SlotMigration | undefined;
   /** Pins of a hash slot: keys that it does not own. The state of a pin has the pin itself, even if it left. */
@@ -92,7 +92,7 @@ export interface SlotState {
 }
 
 /** A state that its holder may change. */
-export type EditedSlot = { -readonly [K in keyof SlotState]: SlotState[K] };
+export type MutableSlotState = { -readonly [K in keyof SlotState]: SlotState[K] };
 
 /** A slot that this shard never had. */
 export const absentSlotState: SlotState = {
@@ -103,24 +103,24 @@ export const absentSlotState: SlotState = {
   expiring: false,
   keys: 0,
   bytes: 0,
-  sum: 0,
-  ended: 0,
+  checksum: 0,
+  lastEndedMigration: 0,
   migration: undefined,
   lastPin: 0,
   pins: [],
 };
 
 /** A slot that this shard was born with, and that was never written. */
-export const firstSlotState: SlotState = {
+export const bootstrapSlotState: SlotState = {
   ...absentSlotState,
   ownership: SlotOwnership.owned,
   epoch: 1,
 };
 
 /** Copies field by field: a spread takes ten times as long, and gives states of several shapes. */
-export function copyOfState(state: SlotState): SlotState {
-  const { ownership, epoch, instance, change, expiring, keys, bytes, sum } = state;
-  const { ended, migration, pins, lastPin } = state;
+export function copySlotState(state: SlotState): SlotState {
+  const { ownership, epoch, instance, change, expiring, keys, bytes, checksum } = state;
+  const { lastEndedMigration, migration, pins, lastPin } = state;
   return {
     ownership,
     epoch,
@@ -129,8 +129,8 @@ export function copyOfState(state: SlotState): SlotState {
     expiring,
     keys,
     bytes,
-    sum,
-    ended,
+    checksum,
+    lastEndedMigration,
     migration,
     lastPin,
     pins,
@@ -141,21 +141,21 @@ export function copyOfState(state: SlotState): SlotState {
  * Makes `state` equal to `next` if only their counts differ, as after most writes; otherwise returns false. A new state for
  * each write would live long enough to burden the garbage collector.
  */
-export function takeCounts(state: EditedSlot, next: SlotState): boolean {
-  const isAlike =
+export function tryUpdateCounters(state: MutableSlotState, next: SlotState): boolean {
+  const differsOnlyInCounters =
     state.ownership === next.ownership &&
     state.epoch === next.epoch &&
     state.instance === next.instance &&
     state.expiring === next.expiring &&
-    state.ended === next.ended &&
+    state.lastEndedMigration === next.lastEndedMigration &&
     state.migration === next.migration &&
     state.pins === next.pins &&
     state.lastPin === next.lastPin;
-  if (!isAlike) return false;
+  if (!differsOnlyInCounters) return false;
   state.change = next.change;
   state.keys = next.keys;
   state.bytes = next.bytes;
-  state.sum = next.sum;
+  state.checksum = next.checksum;
   return true;
 }
 
@@ -178,19 +178,19 @@ export function isMoving({ ownership }: SlotState): boolean {
   return (
     ownership === SlotOwnership.frozen ||
     ownership === SlotOwnership.ready ||
-    isBetween({ ownership })
+    isInPinTransfer({ ownership })
   );
 }
 
 /** Keys are between a pin and its hash slot: neither serves them. */
-export function isBetween({ ownership }: Pick<SlotState, 'ownership'>): boolean {
+export function isInPinTransfer({ ownership }: Pick<SlotState, 'ownership'>): boolean {
   return ownership === SlotOwnership.filling || ownership === SlotOwnership.draining;
 }
 
 /** Where a slot has gone that was here; undefined: nowhere, or it never was. */
-export function goneTo({ ownership, migration }: SlotState): number | undefined {
-  const left = ownership === SlotOwnership.handedOver || ownership === SlotOwnership.absent;
-  return left ? migration?.peer : undefined;
+export function findNewOwner({ ownership, migration }: SlotState): number | undefined {
+  const hasLeft = ownership === SlotOwnership.handedOver || ownership === SlotOwnership.absent;
+  return hasLeft ? migration?.peer : undefined;
 }
 
 const ownerships = new Set<number>(Object.values(SlotOwnership));
@@ -211,8 +211,8 @@ export function writeSlotState(writer: ByteWriter, state: SlotState): void {
   writer.bool(state.expiring);
   writer.u64(state.keys);
   writer.u64(state.bytes);
-  writer.u64(state.sum);
-  writer.u64(state.ended);
+  writer.u64(state.checksum);
+  writer.u64(state.lastEndedMigration);
   const { migration } = state;
   writer.bool(migration !== undefined);
   if (migration !== undefined) encodeMigration(writer, migration);
@@ -228,7 +228,7 @@ function encodeMigration(writer: ByteWriter, migration: SlotMigration): void {
   writer.u64(migration.logTimeMs);
   writer.bool(migration.copied);
   writer.u64(migration.through);
-  writer.bool(migration.buried);
+  writer.bool(migration.hasTombstones);
   writer.sized(migration.cursor);
 }
 
@@ -277,8 +277,8 @@ export function readSlotState(reader: ByteReader): SlotState {
     expiring: reader.bool(),
     keys: reader.u64(),
     bytes: reader.u64(),
-    sum: reader.u64(),
-    ended: reader.u64(),
+    checksum: reader.u64(),
+    lastEndedMigration: reader.u64(),
     migration: reader.bool() ? decodeMigration(reader) : undefined,
     lastPin: found === version ? reader.u16() : 0,
     pins: found === version ? decodePins(reader) : absentSlotState.pins,
@@ -293,7 +293,7 @@ function decodeMigration(reader: ByteReader): SlotMigration {
     logTimeMs: reader.u64(),
     copied: reader.bool(),
     through: reader.u64(),
-    buried: reader.bool(),
+    hasTombstones: reader.bool(),
     cursor: reader.sized(),
   };
 }

@@ -6,18 +6,18 @@ export type CollectionType = (typeof types)[number];
 const stringCode = 1;
 
 /** Throws RangeError for another name. */
-export function collectionType(name: string): CollectionType {
+export function parseCollectionType(name: string): CollectionType {
   const type = types.find((each) => each === name);
   if (type === undefined) throw new RangeError(`no collection is a ${name}`);
   return type;
 }
 
-export function codeOfType(type: CollectionType | undefined): number {
+export function encodeType(type: CollectionType | undefined): number {
   return type === undefined ? stringCode : stringCode + 1 + types.indexOf(type);
 }
 
 /** Undefined: a string. */
-export function typeOfCode(code: number): CollectionType | undefined {
+export function decodeType(code: number): CollectionType | undefined {
   if (code === stringCode) return undefined;
   const type = types[code - stringCode - 1];
   if (type === undefined) throw new RangeError(`value of type ${code}: use a newer program`);

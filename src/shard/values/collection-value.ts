@@ -17,7 +17,7 @@ export interface CollectionValue {
   /** Number of the first element in a list, where they are numbered; otherwise 0. */
   readonly first: number;
   /** Only a sorted set has it. */
-  findEdges?(): ScoreEdges | undefined;
+  findScoreBounds?(): ScoreBounds | undefined;
   /** Undefined: there are none, and all elements are in memory. */
   readonly stored: StoredElements | undefined;
   /** All elements as one record. Only where none are stored. */
@@ -29,7 +29,11 @@ export interface CollectionValue {
 /** Elements of large collections that change in one piece of work: each costs apply some 30 us. */
 export const changedElementsMax = 10_000;
 
-export function tooMuch(unit: 'bytes' | 'elements', size: number, limit: number): KvError {
+export function writeSetTooLargeError(
+  unit: 'bytes' | 'elements',
+  size: number,
+  limit: number,
+): KvError {
   return new KvError(
     `what changes together has ${size} ${unit}, the limit is ${limit}: change less at once`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit, size },
@@ -43,18 +47,18 @@ export interface ElementChange {
 }
 
 /** What the value record of a collection says whose elements have records of their own. */
-export interface StoredHead {
+export interface CollectionMetadata {
   readonly elements: StoredElements;
   readonly size: number;
   readonly byteLength: number;
   /** Place of a list's first element; otherwise 0. */
   readonly first: number;
   /** Undefined unless the head of a sorted set has them. */
-  readonly edges?: ScoreEdges | undefined;
+  readonly scoreBounds?: ScoreBounds | undefined;
 }
 
 /** The first and the last id in the score index of a sorted set, or prefixes of them. */
-export interface ScoreEdges {
+export interface ScoreBounds {
   readonly first: ElementId;
   readonly last: ElementId;
 }

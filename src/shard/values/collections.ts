@@ -6,8 +6,8 @@
  *
  * Edges are written from cluster level 5 on. An older head gets them when its set next changes.
  */
-import type { ScoreEdges } from './collection-value.js';
-import { birthBytes } from './element-codec.js';
+import type { ScoreBounds } from './collection-value.js';
+import { collectionIdBytes } from './element-codec.js';
 import { HashValue } from './hash-value.js';
 import { ListValue } from './list-value.js';
 import { SetValue } from './set-value.js';
@@ -15,8 +15,8 @@ import { SortedSetValue } from './sorted-set-value.js';
 import { StoredElements, type ElementReader } from './stored-elements.js';
 import type { Collection, CollectionType, CollectionValue, Values } from './value.js';
 
-const headBytes = birthBytes + 24;
-const edgesLevel = 5;
+const metadataBytes = collectionIdBytes + 24;
+const scoreBoundsLevel = 5;
 
 const classes = {
   hash: HashValue,
@@ -35,33 +35,36 @@ export function decodeCollection<T extends CollectionType>(type: T, bytes: Uint8
   return classes[type].decode(bytes) as Values[T];
 }
 
-/** `bytes`: as `encodeHead` has them. */
+/** `bytes`: as `encodeMetadata` has them. */
 export function openCollection(
   type: CollectionType,
   bytes: Uint8Array,
   reader: ElementReader,
 ): Collection {
-  const head = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  const metadata = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
   const [size, byteLength, first] = [0, 8, 16].map((at) =>
-    Number(head.readBigUInt64BE(birthBytes + at)),
+    Number(metadata.readBigUInt64BE(collectionIdBytes + at)),
   );
-  const elements = new StoredElements(reader, head.subarray(0, birthBytes));
+  const elements = new StoredElements(reader, metadata.subarray(0, collectionIdBytes));
   return classes[type].open({
     elements,
     size: size ?? 0,
     byteLength: byteLength ?? 0,
     first: first ?? 0,
-    edges: head.length > headBytes ? decodeEdges(head.subarray(headBytes)) : undefined,
+    scoreBounds:
+      metadata.length > metadataBytes
+        ? decodeScoreBounds(metadata.subarray(metadataBytes))
+        : undefined,
   });
 }
 
-function decodeEdges(bytes: Buffer): ScoreEdges {
+function decodeScoreBounds(bytes: Buffer): ScoreBounds {
   const end = 1 + bytes.readUInt8();
   return { first: bytes.subarray(1, end), last: bytes.subarray(end) };
 }
 
 /** The same collection with all elements in memory. Rejects with KvError if they are too many. */
-export async function inMemory(value: Collection): Promise<Collection> {
+export async function loadIntoMemory(value: Collection): Promise<Collection> {
   if (value.stored === undefined) return value;
   switch (value.type) {
     case 'hash': {
@@ -88,20 +91,24 @@ export async function inMemory(value: Collection): Promise<Collection> {
 }
 
 /** Number of elements of the collection. */
-export function sizeInHead(head: Uint8Array): number {
-  const { buffer, byteOffset, byteLength } = head;
-  return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(birthBytes));
+export function readElementCount(metadata: Uint8Array): number {
+  const { buffer, byteOffset, byteLength } = metadata;
+  return Number(new DataView(buffer, byteOffset, byteLength).getBigUint64(collectionIdBytes));
 }
 
 /** `level` is the cluster level, which decides whether the head of a sorted set gets its edges. */
-export function encodeHead(birth: Uint8Array, collection: CollectionValue, level: number): Buffer {
-  const head = Buffer.alloc(headBytes);
-  head.set(birth);
+export function encodeMetadata(
+  collectionId: Uint8Array,
+  collection: CollectionValue,
+  level: number,
+): Buffer {
+  const metadata = Buffer.alloc(metadataBytes);
+  metadata.set(collectionId);
   const { size, byteLength, first } = collection;
   for (const [n, number] of [size, byteLength, first].entries())
-    head.writeBigUInt64BE(BigInt(number), birthBytes + 8 * n);
-  const edges = level >= edgesLevel ? collection.findEdges?.() : undefined;
+    metadata.writeBigUInt64BE(BigInt(number), collectionIdBytes + 8 * n);
+  const edges = level >= scoreBoundsLevel ? collection.findScoreBounds?.() : undefined;
   return edges
-    ? Buffer.concat([head, Buffer.of(edges.first.length), edges.first, edges.last])
-    : head;
+    ? Buffer.concat([metadata, Buffer.of(edges.first.length), edges.first, edges.last])
+    : metadata;
 }

@@ -1,7 +1,7 @@
 /** A hash: fields with their values. */
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import type { CollectionValue, StoredHead } from './collection-value.js';
+import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 
 export type Field = readonly [name: Buffer, value: Buffer];
 
@@ -11,48 +11,48 @@ export class HashValue extends NamedElements implements CollectionValue {
   static decode(bytes: Uint8Array): HashValue {
     const hash = new HashValue();
     for (const reader = new PackedReader(bytes); !reader.isDone;)
-      hash.put({ name: reader.element(), content: reader.element() });
+      hash.put({ name: reader.readElement(), content: reader.readElement() });
     hash.changes = 0;
     return hash;
   }
 
-  static open(head: StoredHead): HashValue {
-    return new HashValue(head);
+  static open(metadata: CollectionMetadata): HashValue {
+    return new HashValue(metadata);
   }
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { name, content } of this.inMemory()) {
-      writer.element(name);
-      writer.element(content);
+    for (const { name, content } of this.listInMemory()) {
+      writer.writeElement(name);
+      writer.writeElement(content);
     }
-    return writer.take();
+    return writer.finish();
   }
 
   async get(name: Buffer): Promise<Buffer | undefined> {
-    await this.turn();
+    await this.yieldIfDue();
     return this.find(name)?.content;
   }
 
   /** Returns whether the field is new. */
   async set(name: Buffer, value: Buffer): Promise<boolean> {
-    await this.turn();
+    await this.yieldIfDue();
     return this.put({ name, content: value });
   }
 
   /** A field by chance, which is a number from 0 to below 1; undefined: there is none. */
-  async any(chance: number): Promise<Field | undefined> {
-    const field = await this.one(chance);
-    return field && fieldOf(field);
+  async pickRandom(random: number): Promise<Field | undefined> {
+    const field = await this.pickElement(random);
+    return field && toField(field);
   }
 
   async entries(): Promise<readonly Field[]> {
-    return (await this.all()).map(fieldOf);
+    return (await this.listAll()).map(toField);
   }
 
-  protected override bytesOf({ name, content }: NamedElement): number {
+  protected override measureElement({ name, content }: NamedElement): number {
     return packedBytes(name) + packedBytes(content);
   }
 }
 
-const fieldOf = ({ name, content }: NamedElement): Field => [name, content];
+const toField = ({ name, content }: NamedElement): Field => [name, content];

@@ -7,23 +7,23 @@ import {
   changedElementsMax,
   type CollectionValue,
   type ElementChange,
-  type StoredHead,
+  type CollectionMetadata,
 } from './collection-value.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
 import type { ElementId, StoredElements } from './stored-elements.js';
 
 /** Numbers stay exact, however far a list grows at either end. Zeros would make the keys longer. */
-const newFirst = 0x10_80_80_80_80_80_80;
+const initialSequence = 0x10_80_80_80_80_80_80;
 const idBytes = 7;
 const pageLength = 500;
 
 /** Numbers of elements, from the first to before the last. */
-interface Numbers {
+interface SequenceRange {
   readonly from: number;
   readonly to: number;
 }
 
-const none: Numbers = { from: newFirst, to: newFirst };
+const emptyRange: SequenceRange = { from: initialSequence, to: initialSequence };
 
 export class ListValue implements CollectionValue {
   readonly type = 'list';
@@ -31,9 +31,9 @@ export class ListValue implements CollectionValue {
   byteLength = 0;
   stored: StoredElements | undefined;
   /** All that had records when the work began. */
-  private records = none;
+  private storedRange = emptyRange;
   /** Those that still have the same number. What is before and behind them is in memory. */
-  private kept = none;
+  private keptRange = emptyRange;
   private head: Buffer[] = [];
   private tail: Buffer[] = [];
   /** What has taken the place of a kept element, by number. */
@@ -41,50 +41,54 @@ export class ListValue implements CollectionValue {
 
   static decode(bytes: Uint8Array): ListValue {
     const list = new ListValue();
-    for (const reader = new PackedReader(bytes); !reader.isDone;) list.tail.push(reader.element());
+    for (const reader = new PackedReader(bytes); !reader.isDone;)
+      list.tail.push(reader.readElement());
     list.byteLength = bytes.byteLength;
     return list;
   }
 
-  static open({ elements, size, byteLength, first }: StoredHead): ListValue {
+  static open({ elements, size, byteLength, first }: CollectionMetadata): ListValue {
     const list = new ListValue();
     list.stored = elements;
     list.byteLength = byteLength;
-    list.records = list.kept = { from: first, to: first + size };
+    list.storedRange = list.keptRange = { from: first, to: first + size };
     return list;
   }
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const part of [this.head, this.tail]) for (const element of part) writer.element(element);
-    return writer.take();
+    for (const part of [this.head, this.tail])
+      for (const element of part) writer.writeElement(element);
+    return writer.finish();
   }
 
   *elementChanges(): Generator<ElementChange> {
-    const { first, kept, records, head, tail } = this;
-    if (this.removedLength > changedElementsMax) throw tooMany(this.removedLength);
+    const { first, keptRange, storedRange, head, tail } = this;
+    if (this.removedLength > changedElementsMax) throw tooManyElementsError(this.removedLength);
     const end = first + this.size;
-    for (let number = records.from; number < first; number++) yield gone(number);
-    for (let number = end; number < records.to; number++) yield gone(number);
-    for (const [at, content] of head.entries()) yield { id: idOf(first + at), content };
-    for (const [number, content] of this.replaced)
-      if (number >= kept.from && number < kept.to) yield { id: idOf(number), content };
-    for (const [at, content] of tail.entries()) yield { id: idOf(kept.to + at), content };
+    for (let sequence = storedRange.from; sequence < first; sequence++) yield toRemoval(sequence);
+    for (let sequence = end; sequence < storedRange.to; sequence++) yield toRemoval(sequence);
+    for (const [at, content] of head.entries()) yield { id: encodeElementId(first + at), content };
+    for (const [sequence, content] of this.replaced)
+      if (sequence >= keptRange.from && sequence < keptRange.to)
+        yield { id: encodeElementId(sequence), content };
+    for (const [at, content] of tail.entries())
+      yield { id: encodeElementId(keptRange.to + at), content };
   }
 
   get size(): number {
-    return this.head.length + this.kept.to - this.kept.from + this.tail.length;
+    return this.head.length + this.keptRange.to - this.keptRange.from + this.tail.length;
   }
 
   get first(): number {
-    return this.kept.from - this.head.length;
+    return this.keptRange.from - this.head.length;
   }
 
   /** Elements from place `from` to before place `to`; both from 0 up. */
   async slice(from: number, to: number): Promise<readonly Buffer[]> {
-    const { first, kept, head, tail } = this;
-    const [tailFrom, tailTo] = [from, to].map((place) => Math.max(0, first + place - kept.to));
-    const stored = await this.read(this.keptIn(from, to));
+    const { first, keptRange, head, tail } = this;
+    const [tailFrom, tailTo] = [from, to].map((index) => Math.max(0, first + index - keptRange.to));
+    const stored = await this.readRange(this.findKeptRange(from, to));
     return head.slice(from, to).concat(stored, tail.slice(tailFrom, tailTo));
   }
 
@@ -101,11 +105,11 @@ export class ListValue implements CollectionValue {
     const removed =
       length === added.length
         ? await this.replace(at, added)
-        : await this.exchange(at, length, added);
-    this.byteLength += bytesOf(added) - bytesOf(removed);
+        : await this.spliceAtNearerEnd(at, length, added);
+    this.byteLength += sumPackedBytes(added) - sumPackedBytes(removed);
     if (removed.length + added.length > 0) this.changes++;
     if (this.removedLength > changedElementsMax && this.size <= changedElementsMax)
-      await this.keep(0, this.size);
+      await this.detachRange(0, this.size);
     return removed;
   }
 
@@ -114,25 +118,25 @@ export class ListValue implements CollectionValue {
     const length = to - from;
     const removed = this.size - length;
     // To write a few anew costs less than to read all others.
-    const areFew = removed > changedElementsMax || 10 * length < removed;
-    if (areFew && length <= changedElementsMax) return this.keep(from, to);
+    const isRewriteCheaper = removed > changedElementsMax || 10 * length < removed;
+    if (isRewriteCheaper && length <= changedElementsMax) return this.detachRange(from, to);
     await this.splice(to, this.size - to);
     await this.splice(0, from);
   }
 
   private async replace(at: number, added: readonly Buffer[]): Promise<readonly Buffer[]> {
-    const { first, kept, head, tail } = this;
+    const { first, keptRange, head, tail } = this;
     const old = await this.slice(at, at + added.length);
     for (const [n, element] of added.entries()) {
-      const number = first + at + n;
-      if (number < kept.from) head[at + n] = element;
-      else if (number < kept.to) this.replaced.set(number, element);
-      else tail[number - kept.to] = element;
+      const sequence = first + at + n;
+      if (sequence < keptRange.from) head[at + n] = element;
+      else if (sequence < keptRange.to) this.replaced.set(sequence, element);
+      else tail[sequence - keptRange.to] = element;
     }
     return old;
   }
 
-  private async exchange(
+  private async spliceAtNearerEnd(
     at: number,
     length: number,
     added: readonly Buffer[],
@@ -140,59 +144,60 @@ export class ListValue implements CollectionValue {
     const { size, head, tail } = this;
     const isInHead = at < size - at - length;
     const [from, to] = isInHead ? [0, at + length] : [at, size];
-    const changed = lengthOf(this.keptIn(from, to));
-    if (changed > changedElementsMax && size - length > changedElementsMax) throw tooMany(changed);
-    if (isInHead) await this.lengthenHead(to);
-    else await this.lengthenTail(size - from);
-    const [part, place] = isInHead ? [head, at] : [tail, tail.length - (size - at)];
-    const removed = part.splice(place, length);
-    insert(part, place, added);
+    const changed = countRange(this.findKeptRange(from, to));
+    if (changed > changedElementsMax && size - length > changedElementsMax)
+      throw tooManyElementsError(changed);
+    if (isInHead) await this.extendHead(to);
+    else await this.extendTail(size - from);
+    const [part, index] = isInHead ? [head, at] : [tail, tail.length - (size - at)];
+    const removed = part.splice(index, length);
+    insertAll(part, index, added);
     return removed;
   }
 
   /** Brings elements into memory until the head has this length. */
-  private async lengthenHead(length: number): Promise<void> {
-    const { head, tail, kept } = this;
+  private async extendHead(length: number): Promise<void> {
+    const { head, tail, keptRange } = this;
     const missing = await this.slice(head.length, length);
-    const stored = Math.min(missing.length, lengthOf(kept));
-    this.kept = { from: kept.from + stored, to: kept.to };
+    const stored = Math.min(missing.length, countRange(keptRange));
+    this.keptRange = { from: keptRange.from + stored, to: keptRange.to };
     tail.splice(0, missing.length - stored);
-    insert(head, head.length, missing);
+    insertAll(head, head.length, missing);
   }
 
-  private async lengthenTail(length: number): Promise<void> {
-    const { head, tail, kept, size } = this;
+  private async extendTail(length: number): Promise<void> {
+    const { head, tail, keptRange, size } = this;
     const missing = await this.slice(size - length, size - tail.length);
-    const stored = Math.min(missing.length, lengthOf(kept));
-    this.kept = { from: kept.from, to: kept.to - stored };
+    const stored = Math.min(missing.length, countRange(keptRange));
+    this.keptRange = { from: keptRange.from, to: keptRange.to - stored };
     head.length -= missing.length - stored;
-    insert(tail, 0, missing);
+    insertAll(tail, 0, missing);
   }
 
   /** Keeps these elements in memory alone. The records stay behind, and go with their birth. */
-  private async keep(from: number, to: number): Promise<void> {
+  private async detachRange(from: number, to: number): Promise<void> {
     this.tail = [...(await this.slice(from, to))];
     this.head = [];
-    this.records = this.kept = none;
+    this.storedRange = this.keptRange = emptyRange;
     this.replaced.clear();
     this.stored = undefined;
-    this.byteLength = bytesOf(this.tail);
+    this.byteLength = sumPackedBytes(this.tail);
     this.changes++;
   }
 
   /** Records whose numbers the list does not have any more. */
   private get removedLength(): number {
-    const { first, size, records } = this;
-    return Math.max(0, first - records.from) + Math.max(0, records.to - first - size);
+    const { first, size, storedRange } = this;
+    return Math.max(0, first - storedRange.from) + Math.max(0, storedRange.to - first - size);
   }
 
   /** Kept elements among those from place `from` to before place `to`. */
-  private keptIn(from: number, to: number): Numbers {
-    const { first, kept } = this;
-    return { from: Math.max(kept.from, first + from), to: Math.min(kept.to, first + to) };
+  private findKeptRange(from: number, to: number): SequenceRange {
+    const { first, keptRange } = this;
+    return { from: Math.max(keptRange.from, first + from), to: Math.min(keptRange.to, first + to) };
   }
 
-  private async read({ from, to }: Numbers): Promise<readonly Buffer[]> {
+  private async readRange({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
     const elements: Buffer[] = [];
     for (let next = from; next < to; next = from + elements.length) {
       const page = await this.page({ from: next, to });
@@ -202,47 +207,47 @@ export class ListValue implements CollectionValue {
   }
 
   /** The first elements of a range: one at least. */
-  private async page({ from, to }: Numbers): Promise<readonly Buffer[]> {
-    const id = idOf(from);
+  private async page({ from, to }: SequenceRange): Promise<readonly Buffer[]> {
+    const id = encodeElementId(from);
     if (to - from === 1) {
       const content = this.stored?.get(id);
       if (content !== undefined) return [content];
     }
     const lengthMax = Math.min(to - from, pageLength);
-    const page = (await this.stored?.page({ from: id, to: idOf(to), lengthMax })) ?? [];
+    const page = (await this.stored?.page({ from: id, to: encodeElementId(to), lengthMax })) ?? [];
     // Their numbers are in order: if the last one is right, none is missing.
-    if (page.at(-1)?.id.equals(idOf(from + page.length - 1)) !== true)
+    if (page.at(-1)?.id.equals(encodeElementId(from + page.length - 1)) !== true)
       throw new Error(`the list has no record of each element from number ${from} on`);
     return page.map(({ content }) => content);
   }
 }
 
-function lengthOf({ from, to }: Numbers): number {
+function countRange({ from, to }: SequenceRange): number {
   return Math.max(0, to - from);
 }
 
-function bytesOf(elements: readonly Buffer[]): number {
+function sumPackedBytes(elements: readonly Buffer[]): number {
   return elements.reduce((sum, element) => sum + packedBytes(element), 0);
 }
 
 /** In pieces: a call takes no more than some 100,000 arguments. */
-function insert(elements: Buffer[], at: number, added: readonly Buffer[]): void {
+function insertAll(elements: Buffer[], at: number, added: readonly Buffer[]): void {
   for (let done = 0; done < added.length; done += 10_000)
     elements.splice(at + done, 0, ...added.slice(done, done + 10_000));
 }
 
-function idOf(number: number): ElementId {
+function encodeElementId(sequence: number): ElementId {
   const id = Buffer.allocUnsafe(idBytes);
-  id.writeUInt8(Math.floor(number / 2 ** 48));
-  id.writeUIntBE(number % 2 ** 48, 1, 6);
+  id.writeUInt8(Math.floor(sequence / 2 ** 48));
+  id.writeUIntBE(sequence % 2 ** 48, 1, 6);
   return id;
 }
 
-function gone(number: number): ElementChange {
-  return { id: idOf(number), content: undefined };
+function toRemoval(sequence: number): ElementChange {
+  return { id: encodeElementId(sequence), content: undefined };
 }
 
-function tooMany(size: number): KvError {
+function tooManyElementsError(size: number): KvError {
   return new KvError(
     `${size} elements of a list would be moved or removed, the limit is ${changedElementsMax}: remove fewer at once, and insert closer to an end`,
     { code: 'KV_TOO_LARGE', outcome: 'notApplied', limit: changedElementsMax, size },

@@ -3,7 +3,7 @@
 export class PackedWriter {
   private readonly pieces: Uint8Array[] = [];
 
-  element(bytes: Uint8Array): void {
+  writeElement(bytes: Uint8Array): void {
     const length: number[] = [];
     let left = bytes.byteLength;
     for (; left > 127; left = Math.floor(left / 128)) length.push((left % 128) + 128);
@@ -11,20 +11,20 @@ export class PackedWriter {
     this.pieces.push(Buffer.from(length), bytes);
   }
 
-  score(value: number): void {
+  writeScore(value: number): void {
     const bytes = Buffer.allocUnsafe(8);
     bytes.writeDoubleBE(value);
     this.pieces.push(bytes);
   }
 
-  take(): Buffer {
+  finish(): Buffer {
     return Buffer.concat(this.pieces);
   }
 }
 
 /** Throws RangeError for bytes that end in the middle of an element. */
 export class PackedReader {
-  private at = 0;
+  private offset = 0;
   private readonly bytes: Buffer;
 
   constructor(bytes: Uint8Array) {
@@ -32,30 +32,30 @@ export class PackedReader {
   }
 
   get isDone(): boolean {
-    return this.at === this.bytes.byteLength;
+    return this.offset === this.bytes.byteLength;
   }
 
   /** An alias of the bytes that are read. */
-  element(): Buffer {
+  readElement(): Buffer {
     let length = 0;
     for (let factor = 1; ; factor *= 128) {
-      const byte = this.bytes.readUInt8(this.at++);
+      const byte = this.bytes.readUInt8(this.offset++);
       length += (byte % 128) * factor;
       if (byte < 128) break;
     }
-    const end = this.at + length;
+    const end = this.offset + length;
     if (end > this.bytes.byteLength)
       throw new RangeError(
-        `an element of ${length} bytes, ${this.bytes.byteLength - this.at} left`,
+        `an element of ${length} bytes, ${this.bytes.byteLength - this.offset} left`,
       );
-    const element = this.bytes.subarray(this.at, end);
-    this.at = end;
-    return element;
+    const readElement = this.bytes.subarray(this.offset, end);
+    this.offset = end;
+    return readElement;
   }
 
-  score(): number {
-    const value = this.bytes.readDoubleBE(this.at);
-    this.at += 8;
+  readScore(): number {
+    const value = this.bytes.readDoubleBE(this.offset);
+    this.offset += 8;
     return value;
   }
 }
@@ -68,6 +68,6 @@ export function packedBytes({ byteLength }: Uint8Array): number {
 }
 
 /** Key of an element in a Map: its bytes as text. */
-export function nameOf(bytes: Uint8Array): string {
+export function toMapKey(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1');
 }

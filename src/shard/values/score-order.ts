@@ -1,23 +1,23 @@
 /** The order of members in a sorted set: by score, those of one score by their bytes. */
-import { scoreOfSortable, sortableScore } from './element-codec.js';
+import { decodeSortableScore, encodeSortableScore } from './element-codec.js';
 import type { ElementId } from './stored-elements.js';
 
-export interface Scored {
+export interface ScoredMember {
   readonly member: Buffer;
   readonly score: number;
 }
 
 /** A place between members: before or behind all that have a score, or one of them. */
-export interface Cut {
+export interface RangeBound {
   readonly score: number;
   readonly member?: Buffer;
-  readonly isBehind: boolean;
+  readonly isAfter: boolean;
 }
 
 /** Members between two places; without a place up to the end. */
 export interface ScoreRange {
-  readonly from?: Cut | undefined;
-  readonly to?: Cut | undefined;
+  readonly from?: RangeBound | undefined;
+  readonly to?: RangeBound | undefined;
 }
 
 export interface Selection extends ScoreRange {
@@ -28,30 +28,30 @@ export interface Selection extends ScoreRange {
   readonly count?: number;
 }
 
-export const beforeAll: Cut = { score: -Infinity, isBehind: false };
-export const behindAll: Cut = { score: Infinity, isBehind: true };
+export const beforeAll: RangeBound = { score: -Infinity, isAfter: false };
+export const afterAll: RangeBound = { score: Infinity, isAfter: true };
 
 const scoreBytes = 8;
 
-export function compareScored(left: Scored, right: Scored): number {
+export function compareScored(left: ScoredMember, right: ScoredMember): number {
   if (left.score !== right.score) return left.score < right.score ? -1 : 1;
   return Buffer.compare(left.member, right.member);
 }
 
-export function isBefore(each: Scored, { score, member, isBehind }: Cut): boolean {
+export function isBefore(each: ScoredMember, { score, member, isAfter }: RangeBound): boolean {
   if (each.score !== score) return each.score < score;
   const order = member === undefined ? 0 : Buffer.compare(each.member, member);
-  return order === 0 ? isBehind : order < 0;
+  return order === 0 ? isAfter : order < 0;
 }
 
 /** Where the score index has the first member behind the cut, or would have it. */
-export function idOfCut({ score, member, isBehind }: Cut): ElementId {
-  const id = sortableScore(score);
-  if (member !== undefined) return Buffer.concat([id, member, Buffer.alloc(isBehind ? 1 : 0)]);
-  if (isBehind) id.writeBigUInt64BE(id.readBigUInt64BE() + 1n);
+export function encodeBound({ score, member, isAfter }: RangeBound): ElementId {
+  const id = encodeSortableScore(score);
+  if (member !== undefined) return Buffer.concat([id, member, Buffer.alloc(isAfter ? 1 : 0)]);
+  if (isAfter) id.writeBigUInt64BE(id.readBigUInt64BE() + 1n);
   return id;
 }
 
-export function scoredOfId(id: ElementId): Scored {
-  return { member: id.subarray(scoreBytes), score: scoreOfSortable(id) };
+export function decodeScoreId(id: ElementId): ScoredMember {
+  return { member: id.subarray(scoreBytes), score: decodeSortableScore(id) };
 }

@@ -1,9 +1,9 @@
 /** A set of members. */
 import { NamedElements, type NamedElement } from './named-elements.js';
 import { packedBytes, PackedReader, PackedWriter } from './packed.js';
-import type { CollectionValue, StoredHead } from './collection-value.js';
+import type { CollectionValue, CollectionMetadata } from './collection-value.js';
 
-const nothing = Buffer.alloc(0);
+const emptyContent = Buffer.alloc(0);
 
 export class SetValue extends NamedElements implements CollectionValue {
   readonly type = 'set';
@@ -11,42 +11,42 @@ export class SetValue extends NamedElements implements CollectionValue {
   static decode(bytes: Uint8Array): SetValue {
     const set = new SetValue();
     for (const reader = new PackedReader(bytes); !reader.isDone;)
-      set.put({ name: reader.element(), content: nothing });
+      set.put({ name: reader.readElement(), content: emptyContent });
     set.changes = 0;
     return set;
   }
 
-  static open(head: StoredHead): SetValue {
-    return new SetValue(head);
+  static open(metadata: CollectionMetadata): SetValue {
+    return new SetValue(metadata);
   }
 
   encode(): Buffer {
     const writer = new PackedWriter();
-    for (const { name } of this.inMemory()) writer.element(name);
-    return writer.take();
+    for (const { name } of this.listInMemory()) writer.writeElement(name);
+    return writer.finish();
   }
 
   async has(member: Buffer): Promise<boolean> {
-    await this.turn();
+    await this.yieldIfDue();
     return this.find(member) !== undefined;
   }
 
   /** Returns whether the member is new. */
   async add(member: Buffer): Promise<boolean> {
-    await this.turn();
-    return this.find(member) === undefined && this.put({ name: member, content: nothing });
+    await this.yieldIfDue();
+    return this.find(member) === undefined && this.put({ name: member, content: emptyContent });
   }
 
   /** A member by chance, which is a number from 0 to below 1; undefined: there is none. */
-  async any(chance: number): Promise<Buffer | undefined> {
-    return (await this.one(chance))?.name;
+  async pickRandom(random: number): Promise<Buffer | undefined> {
+    return (await this.pickElement(random))?.name;
   }
 
   async members(): Promise<readonly Buffer[]> {
-    return (await this.all()).map(({ name }) => name);
+    return (await this.listAll()).map(({ name }) => name);
   }
 
-  protected override bytesOf({ name }: NamedElement): number {
+  protected override measureElement({ name }: NamedElement): number {
     return packedBytes(name);
   }
 }

@@ -17,13 +17,13 @@ export interface Values {
 }
 
 export type { CollectionType } from './collection-type.js';
-export type { CollectionValue, ElementChange, StoredHead } from './collection-value.js';
+export type { CollectionValue, ElementChange, CollectionMetadata } from './collection-value.js';
 
 /** Names that Redis clients know. */
 export type ValueType = keyof Values;
 export type Value = Values[ValueType];
 export type Collection = Values[CollectionType];
 
-export function typeOf(value: Value): ValueType {
+export function getValueType(value: Value): ValueType {
   return Buffer.isBuffer(value) ? 'string' : value.type;
 }

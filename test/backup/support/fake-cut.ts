@@ -3,14 +3,14 @@ import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
 import { contentOf } from '../../../src/backup/records.js';
 import type { Cut, SavedSlot } from '../../../src/backup/slot-source.js';
-import { encodeRecord, type MovedRecord } from '../../../src/shard/migration/migration-step.js';
+import { encodeRecord, type MigrationRecord } from '../../../src/shard/migration/migration-step.js';
 import { encodeValue } from '../../../src/shard/apply/value-codec.js';
 
 export interface MadeSlot extends Omit<SavedSlot, 'epoch' | 'change' | 'shardSum' | 'logTimeMs'> {
   readonly epoch?: number;
   readonly change?: number;
   /** Records of each piece. */
-  readonly pieces: readonly (readonly MovedRecord[])[];
+  readonly pieces: readonly (readonly MigrationRecord[])[];
 }
 
 export function madeCut(slots: readonly MadeSlot[], clusterId = 'made'): Cut {
@@ -35,13 +35,13 @@ export function madeCut(slots: readonly MadeSlot[], clusterId = 'made'): Cut {
   };
 }
 
-export function bytesOf(records: readonly MovedRecord[]): Buffer {
+export function bytesOf(records: readonly MigrationRecord[]): Buffer {
   const writer = new ByteWriter();
   for (const record of records) encodeRecord(writer, record);
   return writer.take();
 }
 
-export function text(key: string, value: string | Uint8Array, change = 1): MovedRecord {
+export function text(key: string, value: string | Uint8Array, change = 1): MigrationRecord {
   const stored = encodeValue({
     revision: change,
     ordinal: 0,

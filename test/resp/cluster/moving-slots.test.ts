@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { bareTerms, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
+import { toEmptyStepArgs, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { RedisClient, RedisValue } from '../../support/redis-client.js';
 import { ShardRedis } from '../support/shard-redis.js';
@@ -14,9 +14,9 @@ describe('a Redis client whose slot moves to another shard', () => {
   afterEach(() => redis.close());
 
   async function step(kind: SlotStepKind): Promise<void> {
-    const slots = bareTerms([slotOf(Buffer.from('k'))]);
+    const slots = toEmptyStepArgs([slotOf(Buffer.from('k'))]);
     await Promise.all([
-      redis.served.shard.step({ kind, id: 1, peer: 2, slots }),
+      redis.served.shard.proposeMigrationStep({ kind, id: 1, peer: 2, slots }),
       redis.served.settle(),
     ]);
   }

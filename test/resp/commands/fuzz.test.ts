@@ -96,9 +96,14 @@ describe('any command on the values of a slot', () => {
       const command = [Buffer.from(name), ...picked];
       const said = command.join(' ');
       try {
-        const { work, isRead } = workRequest({ commands: [command], version: 3 }, defaultLimits);
+        const { job: work, isRead } = workRequest(
+          { commands: [command], version: 3 },
+          defaultLimits,
+        );
         if (work.keys.some((key) => key.byteLength === 0 || key.byteLength > 100)) continue;
-        const done = isRead ? served.shard.look(work) : served.shard.perform(work, new Call());
+        const done = isRead
+          ? served.shard.executeReadOnly(work)
+          : served.shard.execute(work, new Call());
         await Promise.all([done, served.settle()]);
         outcomes.done++;
       } catch (problem) {

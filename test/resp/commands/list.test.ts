@@ -136,9 +136,9 @@ describe('lists of Redis clients', () => {
       ['LTRIM l 1 0', 0],
     ] as const) {
       const command = line.split(' ').map((word) => Buffer.from(word));
-      const { work } = workRequest({ commands: [command], version: 2 }, defaultLimits);
+      const { job: work } = workRequest({ commands: [command], version: 2 }, defaultLimits);
       const found = [[Buffer.from('l'), { value: list.value, expiresAtMs: 0 }]] as const;
-      await work.act(new Keyspace({ nowMs: 1, random: () => 0, found }));
+      await work.execute(new Keyspace({ nowMs: 1, random: () => 0, found }));
       expect(await list.store(), line).to.equal(records);
     }
     expect(list.value.size).to.equal(0);

@@ -54,7 +54,7 @@ class HeldStore {
       : { key, value: Buffer.from(value), revision: 1, expiresAtMs: 0 };
   }
 
-  async perform({ work }: WorkParts) {
+  async perform({ job: work }: WorkParts) {
     await this.answer('');
     const found = work.keys.map((key) => {
       const value = this.values.get(Buffer.from(key).toString());
@@ -64,10 +64,10 @@ class HeldStore {
       ] as const;
     });
     const keyspace = new Keyspace({ nowMs: 1, random: () => 0, found });
-    const replies = await work.act(keyspace);
+    const replies = await work.execute(keyspace);
     for (const change of keyspace.changes())
-      if (change.kind === 'store' && Buffer.isBuffer(change.held.value))
-        this.values.set(Buffer.from(change.key).toString(), change.held.value.toString());
+      if (change.kind === 'store' && Buffer.isBuffer(change.entry.value))
+        this.values.set(Buffer.from(change.key).toString(), change.entry.value.toString());
     return replies;
   }
 

@@ -89,8 +89,8 @@ describe('WATCH of a key that has no value', () => {
         expect(served.replica.machine.slotState(slotOf(bytes(lock))).change).to.equal(0);
       });
     };
-    const work = { keys: [bytes(lock)], act, isExclusive: true };
-    await served.shard.perform(work, { mayHaveApplied: false });
+    const work = { keys: [bytes(lock)], execute: act, isExclusive: true };
+    await served.shard.execute(work, { mayHaveApplied: false });
     await served.until('the writes', () => historyOf(served.replica).position().endsWith('@2'));
   });
 
@@ -104,13 +104,13 @@ describe('WATCH of a key that has no value', () => {
       }
       return Promise.resolve(plans);
     };
-    const work = { keys: [bytes(lock)], act, isExclusive: true };
-    expect(await shard.perform(work, { mayHaveApplied: false })).to.equal(2);
+    const work = { keys: [bytes(lock)], execute: act, isExclusive: true };
+    expect(await shard.execute(work, { mayHaveApplied: false })).to.equal(2);
   });
 });
 
 function historyOf({ machine }: { readonly machine: ShardMachine }): SlotHistory {
-  const slot = machine.slotOf(bytes(lock));
+  const slot = machine.findSlot(bytes(lock));
   return openHistory(machine, slot, machine.slotState(slot));
 }
 

@@ -4,9 +4,9 @@ import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
 import { workRequest } from '../../../src/resp/execution/slot-job.js';
-import { isPassing } from '../../../src/router/dispatch.js';
-import type { Work } from '../../../src/shard/shard.js';
-import { noTerms, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
+import { isTransientError } from '../../../src/router/dispatch.js';
+import type { Job } from '../../../src/shard/shard.js';
+import { emptyStepArgs, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
 import { anySlot, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/command-texts.js';
 import { pinAt, unpinAt } from '../../shard/pinning.js';
@@ -24,10 +24,10 @@ class EndingCall extends Call<unknown> {
 
 type Replies = readonly Reply[];
 
-function workOf(words: readonly string[]): Work<Replies> {
+function workOf(words: readonly string[]): Job<Replies> {
   const commands = [words.map((word) => Buffer.from(word))];
   const wait = { ms: 1e9, waitedMs: 0 };
-  return workRequest({ commands, version: 2, wait }, defaultLimits).work;
+  return workRequest({ commands, version: 2, wait }, defaultLimits).job;
 }
 
 const textOf = (reply: Reply | undefined): string | undefined =>
@@ -86,16 +86,16 @@ class Run {
     const elements = Array.from({ length: count }, () => String(++this.pushed));
     const work = workOf(['RPUSH', this.one(), ...elements]);
     const isBusy = !this.isPinned && this.random.nextInt(2) === 0;
-    const reading: Work<Replies> = {
+    const reading: Job<Replies> = {
       keys: [...work.keys, bytes(busyKey)],
-      act: (keyspace) => {
+      execute: (keyspace) => {
         keyspace.get(bytes(busyKey));
-        return work.act(keyspace);
+        return work.execute(keyspace);
       },
     };
     // It may be taken before its client knows that it is stored.
     for (const element of elements) this.stored.add(element);
-    this.served.shard.perform(isBusy ? reading : work, new Call()).catch((error: unknown) => {
+    this.served.shard.execute(isBusy ? reading : work, new Call()).catch((error: unknown) => {
       this.expectPassing(error);
       for (const element of elements) this.stored.delete(element);
     });
@@ -103,7 +103,7 @@ class Run {
 
   private pop(): void {
     const work = workOf(['LPOP', this.one()]);
-    this.served.shard.perform(work, new Call()).then(([reply]) => {
+    this.served.shard.execute(work, new Call()).then(([reply]) => {
       if (reply?.kind === 'bulk') this.take(reply);
     }, this.expectPassing);
   }
@@ -114,20 +114,20 @@ class Run {
       this.random.nextInt(2) === 0 ? ['RPUSH', this.one(), 'never'] : ['LPOP', this.one()],
     );
     const call = new EndingCall();
-    const act: Work<Replies>['act'] = async (keyspace) => {
-      await work.act(keyspace);
+    const act: Job<Replies>['execute'] = async (keyspace) => {
+      await work.execute(keyspace);
       if (!isGone) throw new Error('fails');
       call.ended = true;
       return [];
     };
-    this.served.shard.perform({ keys: work.keys, act }, call).catch(() => undefined);
+    this.served.shard.execute({ keys: work.keys, execute: act }, call).catch(() => undefined);
   }
 
   private wait(names: readonly string[]): void {
     const client = {};
     this.waiting.set(client, names);
     const work = workOf(['BLPOP', ...names, '0']);
-    this.served.shard.perform(work, new Call()).then(
+    this.served.shard.execute(work, new Call()).then(
       ([reply]) => {
         this.waiting.delete(client);
         const [, element] = reply?.kind === 'array' ? reply.items : [];
@@ -150,7 +150,7 @@ class Run {
   }
 
   private readonly expectPassing = (error: unknown): void => {
-    if (!(error instanceof KvError) || !isPassing(error)) this.problems.push(String(error));
+    if (!(error instanceof KvError) || !isTransientError(error)) this.problems.push(String(error));
   };
 
   private async movePin(): Promise<void> {
@@ -162,7 +162,7 @@ class Run {
   private async check(): Promise<void> {
     const left: string[] = [];
     for (const key of keys) {
-      const [reply] = await this.served.shard.look(workOf(['LRANGE', key, '0', '-1']));
+      const [reply] = await this.served.shard.executeReadOnly(workOf(['LRANGE', key, '0', '-1']));
       const elements = reply?.kind === 'array' ? reply.items : [];
       left.push(...elements.flatMap((each) => textOf(each) ?? []));
       const hanging = [...this.waiting.values()].filter((names) => names.includes(key));
@@ -193,19 +193,19 @@ describe('clients that wait for values', () => {
     const { shard, group } = served;
     // Both clients come while this is logged, and are planned together behind it.
     group.atOnce = false;
-    void shard.perform(workOf(['RPUSH', 'l', 'x']), new Call());
+    void shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     await served.settle();
     const call = new EndingCall();
-    const { keys: names, act } = workOf(['LPOP', 'l']);
-    const leaving: Work<Replies> = {
+    const { keys: names, execute: act } = workOf(['LPOP', 'l']);
+    const leaving: Job<Replies> = {
       keys: names,
-      act: (keyspace) => {
+      execute: (keyspace) => {
         call.ended = true;
         return act(keyspace);
       },
     };
-    void shard.perform(leaving, call);
-    const next = shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    void shard.execute(leaving, call);
+    const next = shard.execute(workOf(['BLPOP', 'l', '0']), new Call());
     await served.settle();
     group.atOnce = true;
     await group.applyWaiting();
@@ -217,10 +217,10 @@ describe('clients that wait for values', () => {
     const { shard } = ServedShard.leading();
     // More keys than are read for one plan.
     const clients = Array.from({ length: 1000 }, (_, n) =>
-      shard.perform(workOf(['BLPOP', '{t}l', `{t}${n}`, '0']), new Call()),
+      shard.execute(workOf(['BLPOP', '{t}l', `{t}${n}`, '0']), new Call()),
     );
     const elements = clients.map((_, n) => String(n));
-    await shard.perform(workOf(['RPUSH', '{t}l', ...elements]), new Call());
+    await shard.execute(workOf(['RPUSH', '{t}l', ...elements]), new Call());
     const replies = (await Promise.all(clients)).map(([reply]) => reply);
     expect(replies.map((reply) => reply?.kind === 'array' && textOf(reply.items[1]))).to.deep.equal(
       elements,
@@ -229,9 +229,9 @@ describe('clients that wait for values', () => {
 
   it('get what a former leader has stored, also if that is not applied here yet', async () => {
     const [former, next] = [ServedShard.leading(), ServedShard.leading()];
-    await former.shard.perform(workOf(['RPUSH', 'l', 'x']), new Call());
+    await former.shard.execute(workOf(['RPUSH', 'l', 'x']), new Call());
     next.group.readsAtOnce = false;
-    const client = next.shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    const client = next.shard.execute(workOf(['BLPOP', 'l', '0']), new Call());
     await next.settle();
     await next.replica.apply(former.group.proposed.slice(-1));
     next.group.releaseReads();
@@ -242,9 +242,9 @@ describe('clients that wait for values', () => {
   it('are sent on when their slot has gone to another shard', async () => {
     const { shard, replica } = ServedShard.leading();
     const slot = slotOf(bytes('l'));
-    const step = (kind: SlotStepKind, terms = { ...noTerms, slot }): Promise<unknown> =>
-      shard.step({ kind, id: 1, peer: 2, slots: [terms] });
-    const client = shard.perform(workOf(['BLPOP', 'l', '0']), new Call());
+    const step = (kind: SlotStepKind, terms = { ...emptyStepArgs, slot }): Promise<unknown> =>
+      shard.proposeMigrationStep({ kind, id: 1, peer: 2, slots: [terms] });
+    const client = shard.execute(workOf(['BLPOP', 'l', '0']), new Call());
     const error = client.catch((problem: unknown) => problem);
     await step('exportBegin');
     await step('freeze');

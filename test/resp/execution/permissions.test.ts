@@ -181,7 +181,7 @@ describe('the rights that Redis commands need', () => {
   });
 });
 
-const work = ({ work: { act, keys } }: WorkParts): ReturnType<typeof act> =>
+const work = ({ job: { execute: act, keys } }: WorkParts): ReturnType<typeof act> =>
   act(new Keyspace({ nowMs: 1, random: () => 0, found: keys.map((key) => [key, undefined]) }));
 
 describe('a Redis client of a cluster with rights', () => {

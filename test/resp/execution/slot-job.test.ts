@@ -12,7 +12,7 @@ const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer
 async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
   const work = workRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
   const found = [[key, { value, expiresAtMs: 0 }]] as const;
-  return work.work.act(new Keyspace({ nowMs: 1, random: () => 0, found }));
+  return work.job.execute(new Keyspace({ nowMs: 1, random: () => 0, found }));
 }
 
 async function messageOf(work: Promise<unknown>): Promise<string> {

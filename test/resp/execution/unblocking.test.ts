@@ -35,9 +35,9 @@ describe('the end of a blocking command', () => {
       return taken?.[0];
     };
     const isEmpty = (value: unknown): boolean => value === undefined;
-    const patience = { keys, type: 'list', ms: 1000, waitedMs: 0, signal, isEmpty } as const;
+    const patience = { keys, type: 'list', timeoutMs: 1000, waitedMs: 0, signal, isEmpty } as const;
     return redis.served.shard
-      .perform({ keys, act, patience }, new Call())
+      .execute({ keys, execute: act, blocking: patience }, new Call())
       .then(String, (error: unknown) => `${(error as KvError).code} ${(error as KvError).outcome}`);
   }
 
@@ -96,7 +96,7 @@ describe('the end of a blocking command', () => {
   });
 
   it('does not begin to wait when slots moved while it looked', async () => {
-    const popped = pop(undefined, redis.served.replica.machine.onMoves);
+    const popped = pop(undefined, redis.served.replica.machine.onSlotsMoved);
     await redis.served.settle();
     await redis.served.pass(1000);
     expect(await popped).to.equal('KV_UNAVAILABLE notApplied');

@@ -6,7 +6,7 @@ import { Messages } from '../../../src/resp/pubsub/broker.js';
 import { Relay } from '../../../src/resp/pubsub/relay.js';
 import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
+import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarder.js';
 import type { UnaryDone } from '../../../src/router/unary.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { ManualClock } from '../../support/manual-clock.js';
@@ -144,7 +144,7 @@ describe('messages between Redis clients', () => {
 });
 
 /** Calls to other nodes that the test answers. */
-class HeldCalls implements NodeCalls {
+class HeldCalls implements RpcForwarder {
   readonly forwarded = 0;
   readonly held: { readonly request: ForwardRequest; readonly done: UnaryDone }[] = [];
 

@@ -13,7 +13,7 @@ import {
 import type { CollectionValue } from '../../../src/shard/values/collection-value.js';
 import { decodeCollection } from '../../../src/shard/values/collections.js';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
-import { Keyspace, WrongType, type Held } from '../../../src/shard/values/keyspace.js';
+import { Keyspace, WrongTypeError, type KeyEntry } from '../../../src/shard/values/keyspace.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { SetValue } from '../../../src/shard/values/set-value.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
@@ -28,7 +28,7 @@ const classes = { hash: HashValue, list: ListValue, set: SetValue, zset: SortedS
 export class MemoryRedis {
   nowMs = 1_700_000_000_000;
   version: RespVersion = 2;
-  private readonly held = new Map<string, Held>();
+  private readonly held = new Map<string, KeyEntry>();
   private draws = 0;
   private readonly hasRecords: boolean;
   private readonly stored = new Map<string, Stored>();
@@ -68,13 +68,13 @@ export class MemoryRedis {
       await this.keep(keyspace);
       return reply;
     } catch (problem) {
-      if (problem instanceof CommandError || problem instanceof WrongType)
+      if (problem instanceof CommandError || problem instanceof WrongTypeError)
         return error(problem.message);
       throw problem;
     }
   }
 
-  private find(key: string): Held | undefined {
+  private find(key: string): KeyEntry | undefined {
     const held = this.held.get(key);
     if (held === undefined) return undefined;
     const isExpired = held.expiresAtMs !== 0 && held.expiresAtMs <= this.nowMs;
@@ -94,8 +94,8 @@ export class MemoryRedis {
       if (change.kind !== 'expiry') this.stored.delete(key);
       if (change.kind === 'remove') this.held.delete(key);
       else if (change.kind === 'store') {
-        const { value } = change.held;
-        this.held.set(key, change.held);
+        const { value } = change.entry;
+        this.held.set(key, change.entry);
         if (!this.hasRecords || Buffer.isBuffer(value)) continue;
         // Under another key it is the same collection.
         const kind: CollectionClass<CollectionValue> = classes[value.type];

@@ -38,17 +38,17 @@ export class ShardRedis {
     const { clock, shard } = served;
     const dispatch = new Dispatch({
       clock,
-      slotOf,
+      findSlot: slotOf,
       clusterId: 'test',
       forwarder: { forward: notTested },
-      routeOf: () => ({ kind: 'local', shard }),
-      startOf: notTested,
-      addressOf: () => undefined,
+      findRoute: () => ({ kind: 'local', shard }),
+      findScanStart: notTested,
+      findAddress: () => undefined,
       mapVersion: () => 1,
-      ownerOf: () => undefined,
+      findOwner: () => undefined,
       onOwner: () => undefined,
       onMapVersion: () => undefined,
-      diskFull: () => false,
+      isDiskFull: () => false,
     });
     const deadlines = new Deadlines(clock);
     const listener = await RespListener.open({

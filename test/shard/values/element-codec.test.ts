@@ -6,8 +6,8 @@ import {
   decodeGarbage,
   encodeElement,
   encodeGarbage,
-  scoreOfSortable,
-  sortableScore,
+  decodeSortableScore,
+  encodeSortableScore,
 } from '../../../src/shard/values/element-codec.js';
 
 const score = fc.double({ noNaN: true });
@@ -16,9 +16,9 @@ describe('records of elements', () => {
   it('sort like their scores, from -infinity to infinity', () => {
     fc.assert(
       fc.property(score, score, (one, other) => {
-        const order = Buffer.compare(sortableScore(one), sortableScore(other));
+        const order = Buffer.compare(encodeSortableScore(one), encodeSortableScore(other));
         expect(order).to.equal(Math.sign(Number(one > other) - Number(one < other)));
-        expect(scoreOfSortable(sortableScore(one))).to.equal(one + 0);
+        expect(decodeSortableScore(encodeSortableScore(one))).to.equal(one + 0);
       }),
     );
   });

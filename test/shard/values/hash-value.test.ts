@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
 import { HashValue } from '../../../src/shard/values/hash-value.js';
-import { scatter } from '../../../src/shard/values/mix-hash.js';
+import { mixHash } from '../../../src/shard/values/mix-hash.js';
 import { StoredCollection } from './stored-collection.js';
 
 const name = fc.string({ maxLength: 2, unit: fc.constantFrom('a', 'b', '\xff') });
@@ -86,8 +86,9 @@ describe('the value of a hash', () => {
     const seen = new Set<string>();
     for (let n = 0; n < 5000; n++)
       seen.add(
-        (await hash.value.any((scatter(n) + scatter(~n) / 2 ** 32) / 2 ** 32))?.[0].toString() ??
-          '',
+        (
+          await hash.value.pickRandom((mixHash(n) + mixHash(~n) / 2 ** 32) / 2 ** 32)
+        )?.[0].toString() ?? '',
       );
     // Each has some chance, wherever it lies.
     expect(seen.size).to.be.greaterThan(900);
@@ -95,7 +96,7 @@ describe('the value of a hash', () => {
 
   it('brings each field for its part of the chances', async () => {
     const hash = new HashValue();
-    expect(await hash.any(0)).to.equal(undefined);
+    expect(await hash.pickRandom(0)).to.equal(undefined);
     for (const each of ['a', 'b']) await hash.set(bytesOf(each), bytesOf('1'));
     for (const [chance, field] of [
       [0, 'a'],
@@ -103,6 +104,6 @@ describe('the value of a hash', () => {
       [0.5, 'b'],
       [0.99, 'b'],
     ] as const)
-      expect((await hash.any(chance))?.[0].toString()).to.equal(field);
+      expect((await hash.pickRandom(chance))?.[0].toString()).to.equal(field);
   });
 });

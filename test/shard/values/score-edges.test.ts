@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { decodeValue } from '../../../src/shard/apply/value-codec.js';
-import { idOfCut } from '../../../src/shard/values/score-order.js';
+import { encodeBound } from '../../../src/shard/values/score-order.js';
 import { KeyKind, kindRange, MemoryEngine, type KeyRange } from '../../../storage/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
-import { birthBytes } from '../../../src/shard/values/element-codec.js';
+import { collectionIdBytes } from '../../../src/shard/values/element-codec.js';
 import { bytes } from '../command-texts.js';
 import { perform } from '../expanded.js';
 import { run } from '../redis-commands.js';
@@ -34,10 +34,10 @@ describe('a sorted set that serves as a queue', () => {
     };
     served.level = 4;
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
-    expect(await headBytes()).to.equal(birthBytes + 24);
+    expect(await headBytes()).to.equal(collectionIdBytes + 24);
     served.level = 5;
     await run(served, 'zpopmin z');
-    expect(await headBytes()).to.be.above(birthBytes + 24);
+    expect(await headBytes()).to.be.above(collectionIdBytes + 24);
     expect(await run(served, 'zrange z 0 0')).to.equal('m1');
   });
 
@@ -49,7 +49,7 @@ describe('a sorted set that serves as a queue', () => {
     await run(served, `zadd z ${Array.from({ length: 200 }, (_, n) => `${n} m${n}`).join(' ')}`);
     // The head is stored again as a program without edges writes it.
     const [stored = bytes('')] = await engine.getMany([replica.machine.valueKey(slot, key)]);
-    const value = decodeValue(stored).bytes.subarray(0, birthBytes + 24);
+    const value = decodeValue(stored).bytes.subarray(0, collectionIdBytes + 24);
     await perform(
       replica,
       ['z'],
@@ -73,8 +73,8 @@ describe('a sorted set that serves as a queue', () => {
     expect(await run(served, 'zrevrangebyscore z +inf -inf limit 0 1')).to.equal('m179');
     const keyOf = (score: number, member: string): Uint8Array => {
       const id = Buffer.concat([
-        value.subarray(0, birthBytes),
-        idOfCut({ score, member: Buffer.from(member), isBehind: false }),
+        value.subarray(0, collectionIdBytes),
+        encodeBound({ score, member: Buffer.from(member), isAfter: false }),
       ]);
       return kindRange(replica.prefix, { slot, instance: 0 }, KeyKind.score, id).start;
     };

@@ -58,7 +58,7 @@ describe('the value of a set', () => {
 
   it('brings each member for its part of the chances', async () => {
     const set = new SetValue();
-    expect(await set.any(0)).to.equal(undefined);
+    expect(await set.pickRandom(0)).to.equal(undefined);
     for (const each of ['a', 'b']) await set.add(bytesOf(each));
     for (const [chance, chosen] of [
       [0, 'a'],
@@ -66,6 +66,6 @@ describe('the value of a set', () => {
       [0.5, 'b'],
       [0.99, 'b'],
     ] as const)
-      expect(String(await set.any(chance))).to.equal(chosen);
+      expect(String(await set.pickRandom(chance))).to.equal(chosen);
   });
 });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import type { Cut, Scored, Selection } from '../../../src/shard/values/score-order.js';
+import type { RangeBound, ScoredMember, Selection } from '../../../src/shard/values/score-order.js';
 import { SortedSetValue } from '../../../src/shard/values/sorted-set-value.js';
 import { changedElementsMax } from '../../../src/shard/values/collection-value.js';
 import { StoredCollection } from './stored-collection.js';
@@ -12,8 +12,8 @@ const members = fc
   // Those that begin with b are longer than an edge, and differ only behind it.
   .map((name) => Buffer.from(name.replace(/^b/, 'b'.repeat(130)), 'latin1'));
 const cuts = fc.record(
-  { score: scores, member: members, isBehind: fc.boolean() },
-  { requiredKeys: ['score', 'isBehind'] },
+  { score: scores, member: members, isAfter: fc.boolean() },
+  { requiredKeys: ['score', 'isAfter'] },
 );
 const selections = fc.record(
   { from: cuts, to: cuts, isReversed: fc.boolean(), offset: fc.nat(20), count: fc.nat(20) },
@@ -30,21 +30,21 @@ const steps = fc.array(
 );
 
 /** Infinity less infinity is no number. */
-const compare = (left: Scored, right: Scored): number =>
+const compare = (left: ScoredMember, right: ScoredMember): number =>
   Math.sign(left.score - right.score) || Buffer.compare(left.member, right.member);
 
-function isBehind(cut: Cut, each: Scored): boolean {
+function isAfter(cut: RangeBound, each: ScoredMember): boolean {
   const order = compare(each, { member: each.member, ...cut });
-  return order === 0 ? cut.isBehind : order < 0;
+  return order === 0 ? cut.isAfter : order < 0;
 }
 
 /** Members of a plain map, found in the most obvious way. */
-function select(model: ReadonlyMap<string, number>, selection: Selection): readonly Scored[] {
+function select(model: ReadonlyMap<string, number>, selection: Selection): readonly ScoredMember[] {
   const { from, to, isReversed = false, offset = 0, count = Infinity } = selection;
   const found = [...model]
     .map(([name, score]) => ({ member: Buffer.from(name, 'latin1'), score }))
-    .filter((each) => from === undefined || !isBehind(from, each))
-    .filter((each) => to === undefined || isBehind(to, each))
+    .filter((each) => from === undefined || !isAfter(from, each))
+    .filter((each) => to === undefined || isAfter(to, each))
     .sort(compare);
   return (isReversed ? found.reverse() : found).slice(offset, offset + count);
 }
@@ -57,7 +57,7 @@ async function change(set: SortedSetValue, model: Map<string, number>, step: Ste
   const before = new Map(model);
   if ('taken' in step) {
     const expected = select(model, step.taken);
-    expect(await set.take(step.taken)).to.deep.equal(expected);
+    expect(await set.removeRange(step.taken)).to.deep.equal(expected);
     for (const { member } of expected) model.delete(member.toString('latin1'));
   } else if ('removed' in step)
     expect(await set.delete(step.removed)).to.equal(model.delete(step.removed.toString('latin1')));
@@ -91,9 +91,9 @@ function countEntries({
   stored,
 }: SortedSetValue): (work: () => Promise<unknown>) => Promise<number> {
   if (stored === undefined) throw new Error('nothing is stored');
-  const read = stored.scores.bind(stored);
+  const read = stored.readScorePage.bind(stored);
   let entries = 0;
-  stored.scores = (range) => {
+  stored.readScorePage = (range) => {
     const page = read(range);
     entries += page.length;
     return page;
@@ -140,17 +140,17 @@ describe('a sorted set', () => {
     await stored.store();
     const { value } = stored;
     const entriesOf = countEntries(value);
-    const at = (score: number): Cut => ({ score, isBehind: false });
+    const at = (score: number): RangeBound => ({ score, isAfter: false });
     const seek = await entriesOf(() => value.select({ from: at(1500), count: 10 }));
     expect(seek).to.be.below(20);
     const fromEnd = await entriesOf(() => value.select({ offset: 2990, count: 5 }));
     expect(fromEnd).to.be.below(30);
-    const all = { from: at(-Infinity), to: { score: Infinity, isBehind: true } };
+    const all = { from: at(-Infinity), to: { score: Infinity, isAfter: true } };
     expect(await entriesOf(() => Promise.resolve(value.count(all)))).to.equal(0);
     const taken = await entriesOf(async () => {
       for (let n = 0; n < 200; n++) {
-        const [low] = await value.take({ count: 1 });
-        const [high] = await value.take({ isReversed: true, count: 1 });
+        const [low] = await value.removeRange({ count: 1 });
+        const [high] = await value.removeRange({ isReversed: true, count: 1 });
         expect([low?.score, high?.score]).to.deep.equal([n, 2999 - n]);
       }
     });
@@ -161,9 +161,11 @@ describe('a sorted set', () => {
     const set = new StoredCollection(SortedSetValue);
     for (let n = 0; n <= changedElementsMax; n++) await set.value.set(Buffer.from(String(n)), n);
     await set.store();
-    const error = await set.value.take({}).catch((reason: unknown) => reason);
+    const error = await set.value.removeRange({}).catch((reason: unknown) => reason);
     expect(String(error)).to.include('the limit is 10000');
-    expect(await set.value.take({ count: changedElementsMax })).to.have.length(changedElementsMax);
+    expect(await set.value.removeRange({ count: changedElementsMax })).to.have.length(
+      changedElementsMax,
+    );
   });
 
   it('has a chance for each member', async () => {
@@ -174,7 +176,7 @@ describe('a sorted set', () => {
     for (const name of names.slice(0, 300)) await stored.value.set(Buffer.from(name), 2);
     const chosen = new Set<string | undefined>();
     for (let n = 0; n < 8000; n++)
-      chosen.add((await stored.value.any(n / 8000))?.member.toString());
+      chosen.add((await stored.value.pickRandom(n / 8000))?.member.toString());
     expect([...chosen]).to.have.members(names);
   });
 });

@@ -5,18 +5,18 @@
 import { expect } from 'chai';
 import { groupId, replicaId } from '../../../raft/index.js';
 import {
-  birthBytes,
+  collectionIdBytes,
   decodeElement,
   encodeElement,
-  scoreKeyOf,
+  encodeScoreKey,
 } from '../../../src/shard/values/element-codec.js';
-import { nameOf } from '../../../src/shard/values/packed.js';
+import { toMapKey } from '../../../src/shard/values/packed.js';
 import { ElementReader, StoredElements } from '../../../src/shard/values/stored-elements.js';
 import type {
   CollectionType,
   CollectionValue,
   ElementChange,
-  StoredHead,
+  CollectionMetadata,
 } from '../../../src/shard/values/value.js';
 import {
   instanceRange,
@@ -29,7 +29,7 @@ import {
 
 export interface CollectionClass<T extends CollectionValue> {
   new (): T;
-  open(head: StoredHead): T;
+  open(head: CollectionMetadata): T;
 }
 
 const prefix = replicaPrefix(groupId(1), replicaId(1));
@@ -42,7 +42,7 @@ export class StoredCollection<T extends CollectionValue> {
   private readonly engine = new MemoryEngine();
   private view = this.engine.openSnapshot(instanceRange(prefix, place));
   private births = 0;
-  private head: StoredHead | undefined;
+  private head: CollectionMetadata | undefined;
 
   constructor(kind: CollectionClass<T>) {
     this.kind = kind;
@@ -53,9 +53,9 @@ export class StoredCollection<T extends CollectionValue> {
   async store(): Promise<number> {
     const { type, size, byteLength, first, stored } = this.value;
     const changes = size === 0 ? [] : [...this.value.elementChanges()];
-    const edges = this.value.findEdges?.();
+    const edges = this.value.findScoreBounds?.();
     this.view.close();
-    const birth = stored?.birth ?? this.newBirth();
+    const birth = stored?.collectionId ?? this.newBirth();
     await this.write(type, birth, changes);
     this.view = this.engine.openSnapshot(instanceRange(prefix, place));
     this.head = undefined;
@@ -65,8 +65,19 @@ export class StoredCollection<T extends CollectionValue> {
     }
     expect(this.count(KeyKind.element, birth), 'one record for each element').to.equal(size);
     expect(this.count(KeyKind.score, birth)).to.equal(type === 'zset' ? size : 0);
-    const reader = new ElementReader({ view: this.view, prefix, place, atEndOfTick: setImmediate });
-    this.head = { elements: new StoredElements(reader, birth), size, byteLength, first, edges };
+    const reader = new ElementReader({
+      view: this.view,
+      prefix,
+      slotInstance: place,
+      atEndOfTick: setImmediate,
+    });
+    this.head = {
+      elements: new StoredElements(reader, birth),
+      size,
+      byteLength,
+      first,
+      scoreBounds: edges,
+    };
     this.reopen();
     return changes.length;
   }
@@ -82,7 +93,7 @@ export class StoredCollection<T extends CollectionValue> {
     changes: readonly ElementChange[],
   ): Promise<void> {
     const names = changes.map(({ id }) => Buffer.concat([birth, id]));
-    expect(new Set(names.map(nameOf)), 'each element changes once').to.have.length(names.length);
+    expect(new Set(names.map(toMapKey)), 'each element changes once').to.have.length(names.length);
     const keys = names.map((name) => slotKey(prefix, place, KeyKind.element, name));
     const before = await this.engine.getMany(keys);
     const batch = this.engine.batch();
@@ -100,8 +111,8 @@ export class StoredCollection<T extends CollectionValue> {
 
   /** Elements of earlier births stay, as garbage does for a while. */
   private newBirth(): Buffer {
-    const birth = Buffer.alloc(birthBytes);
-    birth.writeUInt32BE(++this.births, birthBytes - 4);
+    const birth = Buffer.alloc(collectionIdBytes);
+    birth.writeUInt32BE(++this.births, collectionIdBytes - 4);
     return birth;
   }
 
@@ -111,6 +122,6 @@ export class StoredCollection<T extends CollectionValue> {
 }
 
 function scoreKey(name: Uint8Array, element: Uint8Array): Uint8Array | undefined {
-  const score = scoreKeyOf(name, decodeElement(element));
+  const score = encodeScoreKey(name, decodeElement(element));
   return score && slotKey(prefix, place, KeyKind.score, score);
 }

@@ -6,8 +6,8 @@
 import type { WatchEvent } from '../../../proto/messages.js';
 import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
 import type { TopologyWatchOptions } from '../../../proto/topology-watch.js';
-import type { Deadlines, Expiring } from '../../../src/router/deadlines.js';
-import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
+import type { Deadlines, DeadlineWaiter } from '../../../src/router/deadlines.js';
+import type { ForwardRequest, RpcForwarder } from '../../../src/router/forwarder.js';
 import type { ReplySink } from '../../../src/api/endpoints/stream-methods.js';
 import { toKvError } from '../../../src/wire/status.js';
 import { deadlineError, deadlineOf } from '../../../src/api/endpoints/unary-call.js';
@@ -68,7 +68,7 @@ export class Calls {
     });
   }
 
-  of(place: number, life: Life): NodeCalls {
+  of(place: number, life: Life): RpcForwarder {
     const calls = {
       forwarded: 0,
       forward: (
@@ -299,7 +299,7 @@ function serve(
     const call = new ServedCall(deadlineMs, forwarded, services.deadlines, done);
     if (timeoutMs <= 0) call.expire();
     else {
-      services.deadlines.enter(call);
+      services.deadlines.add(call);
       method(request, call, (error, reply) => {
         call.answer(error, reply);
       });
@@ -322,7 +322,7 @@ function serve(
   );
 }
 
-class ServedCall implements CallContext, Expiring {
+class ServedCall implements CallContext, DeadlineWaiter {
   ended = false;
   mayHaveApplied = false;
   readonly deadlineMs: number;
@@ -344,7 +344,7 @@ class ServedCall implements CallContext, Expiring {
   answer(error: KvError | undefined, reply: Uint8Array | undefined): void {
     if (this.ended) return;
     this.ended = true;
-    this.deadlines.leave(this);
+    this.deadlines.remove(this);
     this.done(error, reply);
   }
 }

@@ -81,7 +81,10 @@ export const steps: readonly Step[] = [
     name: 'activate',
     end: 'done',
     isSeen: ({ record: { id }, target }) =>
-      target.some(({ ownership, ended }) => ownership === SlotOwnership.owned && ended === id),
+      target.some(
+        ({ ownership, lastEndedMigration: ended }) =>
+          ownership === SlotOwnership.owned && ended === id,
+      ),
   },
   { name: 'told', end: 'done', isSeen: ({ record }) => record.moved > 0 },
   {
@@ -94,13 +97,19 @@ export const steps: readonly Step[] = [
     name: 'export-end',
     end: 'cancelled',
     isSeen: ({ record: { id }, source }) =>
-      source.some(({ ownership, ended }) => ownership === SlotOwnership.owned && ended === id),
+      source.some(
+        ({ ownership, lastEndedMigration: ended }) =>
+          ownership === SlotOwnership.owned && ended === id,
+      ),
   },
   {
     name: 'import-end',
     end: 'cancelled',
     isSeen: ({ record: { id }, target }) =>
-      target.some(({ ownership, ended }) => ownership === SlotOwnership.absent && ended === id),
+      target.some(
+        ({ ownership, lastEndedMigration: ended }) =>
+          ownership === SlotOwnership.absent && ended === id,
+      ),
   },
   { name: 'cancelled', end: 'cancelled', isSeen: ({ record }) => record.state === 'cancelled' },
 ];

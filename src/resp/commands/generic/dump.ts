@@ -3,10 +3,10 @@
  * record holds it, CRC-32 of both.
  */
 import { crc32 } from 'node:zlib';
-import { decodeCollection, inMemory } from '../../../shard/values/collections.js';
+import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { typeOf, type Collection, type Value } from '../../../shard/values/value.js';
+import { getValueType, type Collection, type Value } from '../../../shard/values/value.js';
 import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
@@ -20,8 +20,8 @@ const damaged = 'ERR DUMP payload version or checksum are wrong';
 const foreign = `${damaged}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
 async function encode(value: Value): Promise<Buffer> {
-  const content = Buffer.isBuffer(value) ? value : (await inMemory(value)).encode();
-  const body = Buffer.concat([Buffer.from(`${typeOf(value)} `), content]);
+  const content = Buffer.isBuffer(value) ? value : (await loadIntoMemory(value)).encode();
+  const body = Buffer.concat([Buffer.from(`${getValueType(value)} `), content]);
   const sum = Buffer.alloc(sumBytes);
   sum.writeUInt32BE(crc32(body));
   return Buffer.concat([body, sum]);

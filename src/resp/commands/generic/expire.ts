@@ -35,14 +35,14 @@ const createExpireHandler =
     const names = conditionsIn(options);
     const moment = momentIn(time, { form, nowMs: keys.nowMs, command });
     if (keys.get(key) === undefined) return integer(0);
-    const old = keys.expiryOf(key);
+    const old = keys.getExpiry(key);
     if (!names.every((name) => conditions[name]?.(moment, old))) return integer(0);
     keys.setExpiry(key, moment);
     return integer(1);
   };
 
 function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
-  if (keys.expiryOf(key) === 0) return integer(0);
+  if (keys.getExpiry(key) === 0) return integer(0);
   keys.setExpiry(key, 0);
   return integer(1);
 }
@@ -52,7 +52,7 @@ const createTtlHandler =
   (unitMs: number, from: (keys: Keyspace) => number): SlotHandler =>
   ([key = none], keys) => {
     if (keys.get(key) === undefined) return integer(-2);
-    const moment = keys.expiryOf(key);
+    const moment = keys.getExpiry(key);
     return integer(moment === 0 ? -1 : Math.round((moment - from(keys)) / unitMs));
   };
 

@@ -1,7 +1,7 @@
 /** Commands on keys of any type: names and types. */
-import { decodeCollection, inMemory } from '../../../shard/values/collections.js';
+import { decodeCollection, loadIntoMemory } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { typeOf, type Value } from '../../../shard/values/value.js';
+import { getValueType, type Value } from '../../../shard/values/value.js';
 import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import {
   allKeys,
@@ -39,7 +39,7 @@ function renameKey(
   const value = keys.get(from);
   if (value === undefined) throw new CommandError('ERR no such key');
   if (isNew && keys.get(to) !== undefined) return false;
-  const expiresAtMs = keys.expiryOf(from);
+  const expiresAtMs = keys.getExpiry(from);
   keys.delete(from);
   keys.set(to, value, expiresAtMs);
   return true;
@@ -64,19 +64,19 @@ async function copy(
   if (from.equals(to)) throw new CommandError('ERR source and destination objects are the same');
   const value = keys.get(from);
   if (value === undefined || (!isForced && keys.get(to) !== undefined)) return integer(0);
-  keys.set(to, await copyOf(value), keys.expiryOf(from));
+  keys.set(to, await copyOf(value), keys.getExpiry(from));
   return integer(1);
 }
 
 /** Collections are changed in place, so each key needs its own. */
 async function copyOf(value: Value): Promise<Value> {
   if (Buffer.isBuffer(value)) return value;
-  return decodeCollection(value.type, (await inMemory(value)).encode());
+  return decodeCollection(value.type, (await loadIntoMemory(value)).encode());
 }
 
 const type: SlotHandler = ([key = none], keys) => {
   const value = keys.get(key);
-  return { kind: 'status', text: value === undefined ? 'none' : typeOf(value) };
+  return { kind: 'status', text: value === undefined ? 'none' : getValueType(value) };
 };
 
 const rename: SlotHandler = (words, keys) => {

@@ -1,7 +1,7 @@
 /** SORT: the elements of a list, a set or a sorted set in another order. Other keys have no part in it. */
 import { newCollection } from '../../../shard/values/collections.js';
-import { WrongType, type Keyspace } from '../../../shard/values/keyspace.js';
-import { typeOf, type Value } from '../../../shard/values/value.js';
+import { WrongTypeError, type Keyspace } from '../../../shard/values/keyspace.js';
+import { getValueType, type Value } from '../../../shard/values/value.js';
 import { floatIn, integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError, type Argv, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
@@ -84,13 +84,13 @@ async function sorted(key: Buffer, order: Order, keys: Keyspace): Promise<readon
   const elements = await elementsOf(value);
   if (!order.isKept) return inOrder(elements, order);
   // A set has no order that a list could keep.
-  if (typeOf(value) === 'set' && order.store !== undefined)
+  if (getValueType(value) === 'set' && order.store !== undefined)
     return inOrder(elements, { ...order, isByText: true });
   return order.isDescending ? elements.toReversed() : elements;
 }
 
 async function elementsOf(value: Value): Promise<readonly Buffer[]> {
-  if (Buffer.isBuffer(value) || value.type === 'hash') throw new WrongType();
+  if (Buffer.isBuffer(value) || value.type === 'hash') throw new WrongTypeError();
   if (value.type === 'list') return value.slice(0, value.size);
   if (value.type === 'set') return value.members();
   return (await value.select({})).map(({ member }) => member);

@@ -1,6 +1,6 @@
 /** Commands on places: members of sorted sets whose score says where they are. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import type { Cut, Scored } from '../../../shard/values/score-order.js';
+import type { RangeBound, ScoredMember } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { syntaxError, upper } from '../../protocol/arguments.js';
 import {
@@ -31,7 +31,7 @@ const define = createCommandBuilder('geo');
 /** Members that are looked at together. */
 const pageLength = 500;
 
-interface Found extends Scored {
+interface Found extends ScoredMember {
   readonly place: Place;
   readonly distance: number;
 }
@@ -96,15 +96,19 @@ async function* membersAround(
   set: SortedSetValue,
   shape: Shape,
   center: Place,
-): AsyncGenerator<readonly Scored[]> {
+): AsyncGenerator<readonly ScoredMember[]> {
   for (const [from, to] of scoresAround(shape, center)) {
-    const end = { score: to, isBehind: false };
-    let next: Cut | undefined = { score: from, isBehind: false };
+    const end = { score: to, isAfter: false };
+    let next: RangeBound | undefined = { score: from, isAfter: false };
     while (next !== undefined) {
-      const page: readonly Scored[] = await set.select({ from: next, to: end, count: pageLength });
+      const page: readonly ScoredMember[] = await set.select({
+        from: next,
+        to: end,
+        count: pageLength,
+      });
       yield page;
       const last = page.at(-1);
-      next = last && { ...last, isBehind: true };
+      next = last && { ...last, isAfter: true };
     }
   }
 }

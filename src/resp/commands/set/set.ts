@@ -13,7 +13,7 @@ import { createCommandBuilder, none } from '../support/command-builder.js';
 const define = createCommandBuilder('set');
 
 async function sadd([key = none, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const set = keys.open(key, 'set');
+  const set = keys.getOrCreate(key, 'set');
   let added = 0;
   for (const member of members) if (await set.add(member)) added++;
   return integer(added);
@@ -48,7 +48,7 @@ async function smove(
   if (!(await source.has(member))) return integer(0);
   if (!from.equals(to)) {
     await source.delete(member);
-    await keys.open(to, 'set').add(member);
+    await keys.getOrCreate(to, 'set').add(member);
   }
   return integer(1);
 }
@@ -59,7 +59,7 @@ async function srandmember(
 ): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
   const { random } = keys;
-  if (word === undefined) return bulkOrNil(await setOf(keys, key).any(random()));
+  if (word === undefined) return bulkOrNil(await setOf(keys, key).pickRandom(random()));
   const count = integerIn(word);
   const set = setOf(keys, key);
   return array((await randomChoice(choosable(set), count, random)).map(bulk));
@@ -71,7 +71,7 @@ function choosable(set: SetValue): Choosable<Buffer> {
     size,
     byteLength,
     nameOf: (member) => member,
-    one: (chance) => set.any(chance),
+    one: (chance) => set.pickRandom(chance),
     all: () => set.members(),
   };
 }
@@ -80,7 +80,7 @@ async function spop([key, word, ...rest]: readonly Buffer[], keys: Keyspace): Pr
   if (rest.length > 0) throw new CommandError(syntaxError);
   if (word === undefined) {
     const set = setOf(keys, key);
-    const member = await set.any(keys.random());
+    const member = await set.pickRandom(keys.random());
     if (member !== undefined) await set.delete(member);
     return bulkOrNil(member);
   }

@@ -1,7 +1,7 @@
 /** The choice of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER where they name a count. */
 import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
-import { nameOf } from '../../../shard/values/packed.js';
+import { toMapKey } from '../../../shard/values/packed.js';
 import { CommandError } from '../../command.js';
 
 const chosenBytesMax = 16 * MiB;
@@ -55,7 +55,7 @@ export async function randomSome<T>(
   // A few elements have a much smaller chance than others: they must not be waited for.
   for (let tries = 0; chosen.size < count && tries < 20 * count; tries++)
     for (const element of present(await from.one(random())))
-      chosen.set(nameOf(from.nameOf(element)), element);
+      chosen.set(toMapKey(from.nameOf(element)), element);
   return chosen.size === count ? [...chosen.values()] : sifted(await from.all(), count, random);
 }
 

@@ -1,15 +1,15 @@
 /** Members of sorted sets with their scores: in replies, and stored as a new set. */
-import { compareScored, type Scored } from '../../../shard/values/score-order.js';
+import { compareScored, type ScoredMember } from '../../../shard/values/score-order.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { array, bulk, double, integer, type Reply } from '../../protocol/reply.js';
 
-export function membersReply(members: readonly Scored[], withScores: boolean): Reply {
+export function membersReply(members: readonly ScoredMember[], withScores: boolean): Reply {
   if (!withScores) return array(members.map(({ member }) => bulk(member)));
   return { kind: 'pairs', entries: members.map(pairOf) };
 }
 
-export function pairOf({ member, score }: Scored): readonly [Reply, Reply] {
+export function pairOf({ member, score }: ScoredMember): readonly [Reply, Reply] {
   return [bulk(member), double(score)];
 }
 
@@ -17,7 +17,7 @@ export function pairOf({ member, score }: Scored): readonly [Reply, Reply] {
 export async function store(
   keys: Keyspace,
   key: Buffer,
-  members: readonly Scored[],
+  members: readonly ScoredMember[],
 ): Promise<Reply> {
   const set = new SortedSetValue();
   // In their order each one goes to the end.

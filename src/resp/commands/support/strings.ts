@@ -15,7 +15,7 @@ export function checkLength(bytes: number): void {
 
 /** Gives the key a string, and leaves its expiry as it is. */
 export function keepExpiry(keys: Keyspace, key: Buffer, value: Buffer): void {
-  keys.set(key, value, keys.expiryOf(key));
+  keys.set(key, value, keys.getExpiry(key));
 }
 
 /** A copy of the string with zeros up to `length`, if it is shorter. */

@@ -1,6 +1,6 @@
 /** Unions, intersections and differences of sorted sets. Sets take part, too: each member has the score 1. */
-import { WrongType, type Keyspace } from '../../../shard/values/keyspace.js';
-import { compareScored, type Scored } from '../../../shard/values/score-order.js';
+import { WrongTypeError, type Keyspace } from '../../../shard/values/keyspace.js';
+import { compareScored, type ScoredMember } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
@@ -34,7 +34,7 @@ interface Options {
   countMax: number;
 }
 
-type Combine = (sources: readonly Source[], options: Options) => Promise<readonly Scored[]>;
+type Combine = (sources: readonly Source[], options: Options) => Promise<readonly ScoredMember[]>;
 
 /** Infinity less infinity, and 0 times infinity. */
 const orZero = (score: number): number => (Number.isNaN(score) ? 0 : score);
@@ -46,7 +46,7 @@ const aggregates: ReadonlyMap<string, Aggregate> = new Map([
   ['MAX', (left, right) => (right > left ? right : left)],
 ]);
 
-async function membersOf({ value, weight }: Source): Promise<readonly Scored[]> {
+async function membersOf({ value, weight }: Source): Promise<readonly ScoredMember[]> {
   const members =
     value.type === 'zset'
       ? await value.select({})
@@ -65,7 +65,7 @@ const smallestFirst = (sources: readonly Source[]): Source[] =>
   sources.toSorted((left, right) => left.value.size - right.value.size);
 
 const unite: Combine = async (sources, { aggregate }) => {
-  const all = new Map<string, Scored>();
+  const all = new Map<string, ScoredMember>();
   for (const source of smallestFirst(sources))
     for (const { member, score } of await membersOf(source)) {
       const name = member.toString('latin1');
@@ -80,7 +80,7 @@ const unite: Combine = async (sources, { aggregate }) => {
 
 const intersect: Combine = async (sources, { aggregate, countMax }) => {
   const [smallest, ...others] = smallestFirst(sources);
-  const common: Scored[] = [];
+  const common: ScoredMember[] = [];
   for (const { member, score } of smallest === undefined ? [] : await membersOf(smallest)) {
     let total: number | undefined = score;
     for (const other of others) {
@@ -95,7 +95,7 @@ const intersect: Combine = async (sources, { aggregate, countMax }) => {
 };
 
 const subtract: Combine = async ([first, ...others]) => {
-  const left: Scored[] = [];
+  const left: ScoredMember[] = [];
   for (const scored of first === undefined ? [] : await membersOf(first)) {
     let isLeft = true;
     for (const other of others) isLeft &&= (await scoreIn(other, scored.member)) === undefined;
@@ -112,7 +112,7 @@ function valuesIn(name: string, words: readonly Buffer[], keys: Keyspace): Sourc
   return keysBehindCount(0)(words).map((key) => {
     const value = keys.get(key) ?? new SortedSetValue();
     if (Buffer.isBuffer(value) || (value.type !== 'zset' && value.type !== 'set'))
-      throw new WrongType();
+      throw new WrongTypeError();
     return value;
   });
 }
@@ -149,7 +149,7 @@ async function combined(
   { name, combine, options: names }: Operation,
   words: readonly Buffer[],
   keys: Keyspace,
-): Promise<{ members: readonly Scored[]; withScores: boolean }> {
+): Promise<{ members: readonly ScoredMember[]; withScores: boolean }> {
   const values = valuesIn(name, words, keys);
   const options = optionsIn(words.slice(values.length + 1), names, values.length);
   const sources = values.map((value, at) => ({ value, weight: options.weights[at] ?? 1 }));

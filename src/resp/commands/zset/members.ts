@@ -1,7 +1,7 @@
 /** Commands on single members of sorted sets: by name, at random, and at the ends. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import type { Scored } from '../../../shard/values/score-order.js';
-import { scoredOf, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
+import type { ScoredMember } from '../../../shard/values/score-order.js';
+import { toScoredMember, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
   countIn,
   floatIn,
@@ -67,7 +67,7 @@ export const zadd: SlotHandler = async ([key = none, ...words], keys) => {
   if (pairs.length === 0 || pairs.length % 2 !== 0) throw new CommandError(syntaxError);
   checkFlags(flags, pairs.length / 2);
   const scores = pairs.filter((_, at) => at % 2 === 0).map((word) => floatIn(word));
-  const set = flags.has('XX') ? keys.find(key, 'zset') : keys.open(key, 'zset');
+  const set = flags.has('XX') ? keys.find(key, 'zset') : keys.getOrCreate(key, 'zset');
   let [added, updated, last]: [number, number, number | undefined] = [0, 0, undefined];
   for (const [at, given] of scores.entries()) {
     const member = pairs[2 * at + 1] ?? none;
@@ -118,8 +118,11 @@ const zrevrank: SlotHandler = async ([key = none, member = none], keys) => {
 
 type EndOfSet = 'MIN' | 'MAX';
 
-const take = (set: SortedSetValue, end: EndOfSet, count: number): Promise<readonly Scored[]> =>
-  set.take({ isReversed: end === 'MAX', count });
+const take = (
+  set: SortedSetValue,
+  end: EndOfSet,
+  count: number,
+): Promise<readonly ScoredMember[]> => set.removeRange({ isReversed: end === 'MAX', count });
 
 function popFrom(end: EndOfSet): SlotHandler {
   return async ([key = none, count, ...rest], keys) => {
@@ -176,7 +179,7 @@ const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest]
   if (rest.length > 0 || (option !== undefined && !withScores)) throw new CommandError(syntaxError);
   const set = keys.find(key, 'zset');
   if (countWord === undefined) {
-    const found = await set?.any(keys.random());
+    const found = await set?.pickRandom(keys.random());
     return found === undefined ? nil : bulk(found.member);
   }
   if (set === undefined) return array([]);
@@ -184,8 +187,8 @@ const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest]
   const source = {
     size,
     byteLength,
-    nameOf: ({ member }: Scored) => member,
-    one: (chance: number) => set.any(chance),
+    nameOf: ({ member }: ScoredMember) => member,
+    one: (chance: number) => set.pickRandom(chance),
     all: () => set.select({}),
   };
   return membersReply(await randomChoice(source, count, keys.random), withScores);
@@ -193,7 +196,7 @@ const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest]
 
 const zscan = elementScan('zset', async (set, cursor, count) => {
   const { elements, next } = await set.scan(cursor, count);
-  const members = elements.map(scoredOf);
+  const members = elements.map(toScoredMember);
   return {
     elements: members.map(({ member, score }) => [member, Buffer.from(doubleText(score))]),
     next,

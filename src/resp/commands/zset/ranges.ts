@@ -2,10 +2,10 @@
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import {
   beforeAll,
-  behindAll,
+  afterAll,
   isBefore,
-  type Cut,
-  type Scored,
+  type RangeBound,
+  type ScoredMember,
   type ScoreRange,
   type Selection,
 } from '../../../shard/values/score-order.js';
@@ -54,7 +54,7 @@ function optionsIn(words: readonly Buffer[], fixed: RangeOptions, isStored: bool
 }
 
 /** An end of a range by bytes, among the members of a score. */
-type LexCut = (score: number) => Cut;
+type LexCut = (score: number) => RangeBound;
 
 /** Says which members of a set are in a range. */
 type Range = (set: SortedSetValue) => Awaitable<Selection>;
@@ -62,10 +62,10 @@ type Range = (set: SortedSetValue) => Awaitable<Selection>;
 const [exclusive, inclusive] = Buffer.from('([');
 
 /** E.g. `1.5`, `(1.5` without that score itself, or `-inf`. */
-function scoreCut(word: Buffer, isLast: boolean): Cut {
+function scoreCut(word: Buffer, isLast: boolean): RangeBound {
   const isExclusive = word[0] === exclusive;
   const score = floatIn(isExclusive ? word.subarray(1) : word, 'ERR min or max is not a float');
-  return { score, isBehind: isLast !== isExclusive };
+  return { score, isAfter: isLast !== isExclusive };
 }
 
 /**
@@ -75,12 +75,12 @@ function scoreCut(word: Buffer, isLast: boolean): Cut {
 function lexCut(word: Buffer, isLast: boolean): LexCut {
   const text = word.toString('latin1');
   if (text === '-') return () => beforeAll;
-  if (text === '+') return () => behindAll;
+  if (text === '+') return () => afterAll;
   const isExclusive = word[0] === exclusive;
   if (!isExclusive && word[0] !== inclusive)
     throw new CommandError('ERR min or max not valid string range item');
   const member = word.subarray(1);
-  return (score) => ({ score, member, isBehind: isLast !== isExclusive });
+  return (score) => ({ score, member, isAfter: isLast !== isExclusive });
 }
 
 /** Ranks from 0; those below 0 count from the end. */
@@ -114,11 +114,11 @@ function rangeIn(
 }
 
 /** As in Redis: members of other scores keep their places, and are compared by their bytes alone. */
-function byBytes(all: readonly Scored[], from: LexCut, to: LexCut): ScoreRange {
+function byBytes(all: readonly ScoredMember[], from: LexCut, to: LexCut): ScoreRange {
   const first = all.findIndex((each) => !isBefore(each, from(each.score)));
   const rest = first < 0 ? [] : all.slice(first);
-  const cutAt = (scored: Scored | undefined): Cut =>
-    scored === undefined ? behindAll : { ...scored, isBehind: false };
+  const cutAt = (scored: ScoredMember | undefined): RangeBound =>
+    scored === undefined ? afterAll : { ...scored, isAfter: false };
   const behind = rest.find((each) => !isBefore(each, to(each.score)));
   return { from: cutAt(rest[0]), to: cutAt(behind) };
 }
@@ -155,7 +155,7 @@ const createRemoveHandler =
   async ([key = none, ...ends], keys) => {
     const range = rangeIn(ends, { order });
     const set = keys.find(key, 'zset');
-    return integer(set === undefined ? 0 : (await set.take(await range(set))).length);
+    return integer(set === undefined ? 0 : (await set.removeRange(await range(set))).length);
   };
 
 export const rangeCommands: readonly SlotCommand[] = [
