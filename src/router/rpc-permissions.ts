@@ -68,10 +68,14 @@ export function isPublicRpc(path: string): boolean {
 }
 
 /** Throws KvError. What a reply tells of a key needs the right to read it. */
-export function authorizeOperation(access: UserPermissions, { kind, request }: OperationBody): void {
+export function authorizeOperation(
+  access: UserPermissions,
+  { kind, request }: OperationBody,
+): void {
   const { key } = request;
   if (kind !== 'get') access.requireKey('write', key);
-  if (kind === 'get' || kind === 'increment' || revealsValue(request)) access.requireKey('read', key);
+  if (kind === 'get' || kind === 'increment' || revealsValue(request))
+    access.requireKey('read', key);
 }
 
 /**

@@ -117,7 +117,12 @@ describe('codecs of the shard', () => {
       }),
     );
     for (const ownership of Object.values(SlotOwnership)) {
-      const counts = { keys: 2 ** 33, bytes: 2 ** 34, checksum: 2 ** 47 + 1, lastEndedMigration: 2 ** 20 };
+      const counts = {
+        keys: 2 ** 33,
+        bytes: 2 ** 34,
+        checksum: 2 ** 47 + 1,
+        lastEndedMigration: 2 ** 20,
+      };
       const state = { epoch: 3, instance: 2 ** 40, change: 2 ** 50, expiring: true, ...counts };
       const migration = {
         id: 2 ** 21,

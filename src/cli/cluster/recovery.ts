@@ -113,8 +113,7 @@ export async function plan(
     createGeneration: freshGeneration,
     planRecovery,
     randomBound,
-  } =
-    await import('../../group/recovery-plan.js');
+  } = await import('../../group/recovery-plan.js');
   const { force = false, giveUpUnusable = false } = flags;
   const generation = freshGeneration(Date.now(), randomInt(randomBound));
   const { recoveries, alive, hopeless, passedOver } = planRecovery(

@@ -70,9 +70,14 @@ export class SlotJournal {
   /** Reads the state of every slot that has one. Only for a new journal. */
   async load(engine: Engine, nextTick: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
-    await readNumbered(engine, stateMachineKey(this.prefix, slotKeyPrefix), nextTick, (slot, stored) => {
-      states.set(anySlot(slot), decodeSlotState(stored));
-    });
+    await readNumbered(
+      engine,
+      stateMachineKey(this.prefix, slotKeyPrefix),
+      nextTick,
+      (slot, stored) => {
+        states.set(anySlot(slot), decodeSlotState(stored));
+      },
+    );
     await readNumbered(
       engine,
       stateMachineKey(this.prefix, journalKeyPrefix),
