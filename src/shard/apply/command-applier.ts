@@ -86,12 +86,12 @@ export class CommandApplier {
         const results: WriteResult[] = [];
         const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
         for (const applyWrite of command.writes) {
-          const { operation, session } = applyWrite;
+          const { operation, session } = write;
           // The most frequent write has one step: generators of its own would take as long as the write.
           if (session === undefined && operation.kind !== 'transaction') {
             yield operation.key;
             results.push(omitIfOverBudget(this.applyOperation(operation), reserveBytes));
-          } else results.push(yield* this.applyWrite(applyWrite, reserveBytes));
+          } else results.push(yield* this.applyWrite(write, reserveBytes));
         }
         return { logTimeMs, results };
       }
@@ -141,13 +141,13 @@ export class CommandApplier {
     return refused ?? new SlotWrite(this.values, slot).applyOperation(operation);
   }
 
-  private *applyWrite(applyWrite: DecodedWrite, reserveBytes: ReserveBytes): Steps<WriteResult> {
+  private *applyWrite(write: DecodedWrite, reserveBytes: ReserveBytes): Steps<WriteResult> {
     // Ownership is decided here, at apply, never by a cached map (R75). A routing refusal leaves no
     // session record: the client goes to the owner with the same session.
-    const { slot, rejection: routingRejection } = resolveWriteSlot(applyWrite, this.state);
-    const { session, operation } = applyWrite;
+    const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);
+    const { session, operation } = write;
     const isAcrossPin =
-      routingRejection?.refusal === 'tooManySlots' && findHashSlot(applyWrite) === slot;
+      routingRejection?.refusal === 'tooManySlots' && findHashSlot(write) === slot;
     if (routingRejection !== undefined && !isAcrossPin) return routingRejection;
     // Without a key there is no slot, and it was refused.
     const [key = noKey] = listWriteKeys(operation);
@@ -162,13 +162,12 @@ export class CommandApplier {
       );
     const stored = this.state.get(slot, KeyKind.session, session.clientId);
     const record = stored === undefined ? undefined : decodeSessionRecord(stored);
-    const operationFingerprint = computeFingerprint(applyWrite.operationBytes);
+    const operationFingerprint = computeFingerprint(write.operationBytes);
     const verdict = classifyWrite(record, session, operationFingerprint, this.state.logTimeMs);
     if (verdict.kind === 'refused') return refused(verdict.refusal);
     if (verdict.kind === 'repeated')
       return (
-        reconstructResult(applyWrite.operation, verdict.result) ??
-        summarizeLostResult(verdict.result)
+        reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)
       );
     // Not before its session was asked: it may have been applied before some of its keys were pinned.
     if (routingRejection !== undefined) return routingRejection;
