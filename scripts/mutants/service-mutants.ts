@@ -575,7 +575,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'forgotten-result-answered-as-empty',
     breaks: 'A retry reads an empty result when the old one was not kept (D21)',
     file: 'src/shard/apply/command-applier.ts',
-    find: 'reconstructResult(write.operation, verdict.result) ??\n        summarizeLostResult(verdict.result)',
+    find: 'reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)',
     replace: 'verdict.result',
     checks: [sessions],
   },
