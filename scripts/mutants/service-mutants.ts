@@ -177,7 +177,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'no-dedup',
     breaks: 'A repeated write is applied again (R50)',
     file: 'src/shard/apply/command-applier.ts',
-    find: "if (verdict.kind === 'repeated')\n      return reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result);",
+    find: "if (verdict.kind === 'repeated')\n      return (\n        reconstructResult(write.operation, verdict.result) ?? summarizeLostResult(verdict.result)\n      );",
     replace: '',
     checks: [sessions],
   },
@@ -285,9 +285,9 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'ownership-not-checked-in-apply',
     breaks: 'Apply accepts writes to a slot that has moved away (R75)',
     file: 'src/shard/apply/command-applier.ts',
-    find: 'const { slot, rejection: routingRejection } = resolveWriteSlot(applyWrite, this.state);',
+    find: 'const { slot, rejection: routingRejection } = resolveWriteSlot(write, this.state);',
     replace:
-      'const { slot } = resolveWriteSlot(applyWrite, this.state); const routingRejection = undefined as Refused | undefined;',
+      'const { slot } = resolveWriteSlot(write, this.state); const routingRejection = undefined as RejectedWrite | undefined;',
     checks: [steps, anyOrder],
   },
   {

@@ -85,7 +85,7 @@ export class CommandApplier {
       case 'writes': {
         const results: WriteResult[] = [];
         const reserveBytes: ReserveBytes = (bytes) => reserveResult(results.length, bytes);
-        for (const applyWrite of command.writes) {
+        for (const write of command.writes) {
           const { operation, session } = write;
           // The most frequent write has one step: generators of its own would take as long as the write.
           if (session === undefined && operation.kind !== 'transaction') {
