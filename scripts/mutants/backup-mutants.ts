@@ -105,8 +105,8 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     name: `restore-ignores-${field}`,
     breaks: `A restored slot serves although it differs from the manifest in its ${field}`,
     file: 'src/backup/shard-import.ts',
-    find: `state.${field} === content.${field}`,
-    replace: `state.${field} >= 0`,
+    find: `state.${field === 'sum' ? 'checksum' : field} === content.${field}`,
+    replace: `state.${field === 'sum' ? 'checksum' : field} >= 0`,
     checks: [tests('backup/shard-import', 'ends before the slot serves')],
   })),
 ];
