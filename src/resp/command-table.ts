@@ -43,17 +43,22 @@ export function findCommand(name: Buffer | undefined): Command | undefined {
   return commands.get(nameOf(name));
 }
 
-/** As Redis says it: clients compare the beginning. */
+/**
+ * Formats the error for an unknown command. The message starts like Redis' own, because clients
+ * match on the prefix.
+ */
 export function unknownCommand(words: readonly Buffer[]): string {
   const [name = '', ...rest] = words.map((word) => word.toString('latin1').slice(0, 128));
   const quoted = rest.slice(0, 10).map((word) => `'${word}' `);
   return `ERR unknown command '${name}', with args beginning with: ${quoted.join('')}(COMMAND LIST has all)`;
 }
 
-/** The command that any client sent last. Most often the next one is the same. */
+/**
+ * Caches the most recently parsed command name, because the next command usually has the same name.
+ */
 let last = { spelling: '', name: '' };
 
-/** Returns the first word of a command in lower case. */
+/** Returns a command's name in lower case. */
 export function nameOf(word: Buffer | undefined): string {
   if (word === undefined) return '';
   let same = 0;

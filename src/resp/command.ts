@@ -17,34 +17,39 @@ import type { Parameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Store } from './execution/store.js';
 
-/** Part of INFO: values by their names. */
+/** One section of the INFO reply, which maps field names to values. */
 export type Section = Readonly<Record<string, string | number>>;
 
-/** MULTI and WATCH of a connection. */
+/** The MULTI and WATCH state of a connection. */
 export interface TransactionState {
   begin(): Reply;
   discard(): Reply;
   unwatch(): void;
-  /** Ends it, and unwatches all keys. */
+  /** Discards the queued commands, and unwatches all keys. */
   forget(): void;
 }
 
-/** What a command may know and change of its connection. */
+/** The state of a client's connection that commands may read and change. */
 export interface Caller {
   readonly isGone: boolean;
   readonly id: number;
   version: RespVersion;
   name: string;
-  /** Said READONLY: followers answer its reads, too. */
+  /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
   readonly listening: Listening;
-  /** The connection ends behind the reply. */
+  /** True if the connection closes after the pending replies are sent. */
   isLeaving: boolean;
   readonly transaction: TransactionState;
   readonly login: Login;
-  /** Aborted when the running blocking command has to end: by CLIENT UNBLOCK, or because the client has gone. */
+  /**
+   * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
+   */
   readonly unblocked: AbortSignal | undefined;
-  /** The reply of the blocking command then, unless it has already taken an element. */
+  /**
+   * The reply that an aborted blocking command returns, unless the command has already popped an
+   * element.
+   */
   readonly farewell: Reply;
 }
 
@@ -54,29 +59,38 @@ export interface CommandContext {
     'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'perform' | 'monotonicMs'
   >;
   readonly messages: Messages;
-  /** What this node remembers of scans, for all connections. */
+  /** The SCAN cursors that this node remembers, shared by all connections. */
   readonly cursors: ScanCursors;
   readonly caller: Caller;
-  /** Undefined on a port for clients without cluster mode. */
+  /**
+   * The Redis Cluster view. This field is undefined on the plain port, whose clients do not use
+   * cluster mode.
+   */
   readonly cluster?: ClusterTopology | undefined;
-  /** What this node tells of itself, in sections of INFO. */
+  /** Returns this node's sections of the INFO reply. */
   readonly info: () => Readonly<Record<string, Section>>;
-  /** The keys that INFO reports: the same that DBSIZE counts. */
+  /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
   readonly keyCount?: KeyCount;
   readonly wallMs: () => number;
-  /** Ends the wait of another client of this port with a reply. Resolves to whether the client got that reply. */
+  /**
+   * Unblocks another client of this port with the given reply. Resolves to whether that client
+   * received this reply.
+   */
   readonly unblock?: (client: number, reply: Reply) => Promise<boolean> | boolean;
-  /** A command begins; the function is called with the code of its error, or with none. */
+  /**
+   * Called when a command starts. The returned function is called with the command's error code, or
+   * with '' on success.
+   */
   readonly onCommand?: (name: string) => (error: string) => void;
-  /** A command has a wrong number of words. */
+  /** Called when a command is rejected for having the wrong number of arguments. */
   readonly onMalformed?: (name: string) => void;
-  /** INFO begins to count anew. */
+  /** Resets the command statistics that INFO reports. */
   readonly resetCounts?: () => void;
-  /** What CONFIG sets, for all connections. */
+  /** The parameters of CONFIG GET and CONFIG SET, shared by all connections. */
   readonly parameters: Parameters;
-  /** Absent: there are no rights to check. */
+  /** Authenticates users. If this field is absent, no permissions are checked. */
   readonly accessControl?: AccessControl | undefined;
-  /** Whether a client may delete all keys at once. */
+  /** True if FLUSHALL and FLUSHDB are enabled. */
   readonly mayFlush: boolean;
   /** Counts the keys of all shards. Rejects with KvError. */
   readonly countKeys: () => Promise<number>;
@@ -220,7 +234,10 @@ export type ReplyMerger = (
 
 export type Command = NodeCommand | SlotCommand;
 
-/** A mistake in the arguments; the message is the reply. */
+/**
+ * An error caused by the client, such as an invalid argument. The message is sent as the error
+ * reply.
+ */
 export class CommandError extends Error {
   override readonly name = 'CommandError';
 }
@@ -235,7 +252,7 @@ export function matchesArity({ arity }: Command, { length }: Argv): boolean {
   return arity > 0 ? length === arity : length >= -arity;
 }
 
-/** The keys among all words of a command. */
+/** Returns the keys in a command's argv. */
 export function keysOf({ keys, findKeys }: Command, words: readonly Buffer[]): readonly Buffer[] {
   if (findKeys !== undefined) return findKeys(words);
   const { 0: first, 1: last, 2: step } = keys;

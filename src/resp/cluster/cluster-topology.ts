@@ -1,6 +1,9 @@
 /**
- * The cluster as clients of Redis Cluster see it: every node is a master, and has the slots of the shards that it
- * leads. A node that clients cannot reach is not named; where it leads, any other node forwards for it.
+ * Presents the cluster in the terms of Redis Cluster: every node is a master that owns the slots of
+ * the shards it leads.
+ *
+ * Nodes that Redis clients cannot reach are left out. The slots that such a node leads are assigned
+ * to another node, which forwards the commands.
  */
 import { createHash } from 'node:crypto';
 import type { ClusterView } from '../../cluster/cluster-view.js';
@@ -10,7 +13,7 @@ import type { ShardRecord } from '../../meta/topology.js';
 import { joinSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 
-/** Another node, as the connection to it tells. */
+/** Another node, as the transport connection to that node reports it. */
 export interface Peer {
   readonly node: number;
   readonly connected: boolean;
@@ -19,13 +22,16 @@ export interface Peer {
 
 export interface ClusterTopologyOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
-  /** This node, and where its clients reach it. */
+  /** This node's id, and the address at which Redis clients reach this node. */
   readonly own: { readonly node: number; readonly redisAddress: Address };
   readonly view: Pick<ClusterView, 'topology' | 'findOwningShard'>;
   readonly peers: () => readonly Peer[];
-  /** As far as this node knows. */
+  /** Returns the shard's leader, as far as this node knows. */
   readonly leaderOf: (shard: ShardRecord) => number | undefined;
-  /** What tells a data directory from all others; undefined for a node that was never met. */
+  /**
+   * Returns the unique id of a node's data directory, or undefined if this node has never been
+   * connected to that node.
+   */
   readonly directoryOf: (node: number) => Uint8Array | undefined;
 }
 
@@ -47,7 +53,10 @@ export class ClusterTopology {
     return this.options.own.node;
   }
 
-  /** Says where commands for a slot go; undefined while its shard has no leader that can be reached. */
+  /**
+   * Returns the node that serves a slot's commands, or undefined while the slot's shard has no
+   * reachable leader.
+   */
   serverOf(slot: Slot): Address | 'here' | undefined {
     const { view, leaderOf, peers } = this.options;
     const shard = view.findOwningShard(slot);
@@ -55,7 +64,8 @@ export class ClusterTopology {
     const leader = leaderOf(shard);
     if (leader === this.own) return 'here';
     const peer = peers().find(({ node, connected }) => node === leader && connected);
-    // A node without a replica may know an old leader. It finds the next one when it forwards.
+    // A node without a replica may have a stale view of the leader. Such a node forwards the
+    // command, and thereby learns the new leader.
     if (peer === undefined) return this.hasReplicaOf(slot) ? undefined : 'here';
     return peer.redisAddress ?? 'here';
   }
@@ -65,7 +75,10 @@ export class ClusterTopology {
     return replicas.some(({ node }) => node === this.own);
   }
 
-  /** All nodes that clients can reach, by number; together they have all slots. */
+  /**
+   * Returns all nodes that clients can reach, sorted by node id. Together these nodes cover all
+   * slots.
+   */
   masters(): readonly Master[] {
     const { view, leaderOf } = this.options;
     const { topology } = view;
@@ -90,18 +103,21 @@ export class ClusterTopology {
     return nodes.map((each) => ({ ...each, slots: joinSpans(spans.get(each.node) ?? []) }));
   }
 
-  /** The hash slots that clients find at this node. */
+  /** Returns the hash slots that this node advertises to Redis Cluster clients. */
   ownSlots(): readonly SlotSpan[] {
     return this.masters().find(({ node }) => node === this.own)?.slots ?? [];
   }
 
-  /** Every shard has a leader. */
+  /** Returns whether every shard has a known leader. */
   get isWhole(): boolean {
     const { view, leaderOf } = this.options;
     return view.topology.shards.every((shard) => leaderOf(shard) !== undefined);
   }
 
-  /** 40 hexadecimal digits that no other node has, whatever its address. */
+  /**
+   * Returns the node's Redis Cluster id: 40 hexadecimal digits that are unique and independent of
+   * the node's address.
+   */
   idOf(node: number): string {
     const directory = this.options.directoryOf(node) ?? String(node);
     const hash = createHash('sha1').update(this.options.view.topology.clusterId).update(directory);

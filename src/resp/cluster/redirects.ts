@@ -1,6 +1,9 @@
 /**
- * Sends clients of Redis Cluster to the node that leads the slot of a command. While there is none, the node waits
- * instead of the client: client libraries hand such errors to the application, or give up too soon.
+ * Redis Cluster redirection: replies MOVED or ASK to send a client to the node that leads a
+ * command's slot.
+ *
+ * While a slot has no leader, this node waits for an election instead of returning an error,
+ * because client libraries pass such errors to the application or give up too soon.
  */
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -11,7 +14,9 @@ import { patienceMs } from '../execution/store.js';
 
 const lookEveryMs = 15;
 
-/** The reply with the node that serves a command. */
+/**
+ * A redirect reply, `here` if this node serves the command, or `nowhere` if the slot has no leader.
+ */
 type Way = Reply | 'here' | 'nowhere';
 
 const crossSlot = error("CROSSSLOT Keys in request don't hash to the same slot");
@@ -20,8 +25,9 @@ const noLeader = error(
 );
 
 /**
- * Returns the reply that sends the client elsewhere; undefined: the command runs here. A promise only where the node
- * has to wait: commands without keys must run at once.
+ * Returns the error reply that redirects the client, or undefined if the command executes on this
+ * node. The result is a promise only if the node must wait for a leader, because commands without
+ * keys must execute synchronously.
  */
 export function redirect(
   command: Command,
@@ -35,7 +41,8 @@ export function redirect(
   if (keys.some((key) => slotOf(key) !== home)) return crossSlot;
   const isFollowed = caller.readsReplicas && command.flags.includes('readonly');
   const look = (): Way => {
-    // Pins may come and go meanwhile. Only keys that are all in one pin are elsewhere than their hash slot.
+    // The slot is looked up on every attempt, because pins can change during the wait. A command
+    // goes to a pin only if that pin holds all of its keys.
     const ofFirst = store.slotOf(first);
     const slot = keys.every((key) => key === first || store.slotOf(key) === ofFirst)
       ? ofFirst
@@ -57,7 +64,7 @@ async function waitFor(
     await new Promise<void>((resolve) => {
       clock.after(lookEveryMs, resolve);
     });
-    // The client may have sent it again elsewhere.
+    // A client that has disconnected may already have resent the command to another node.
     if (caller.isGone) break;
     const way = look();
     if (way !== 'nowhere') return way === 'here' ? undefined : way;
@@ -65,13 +72,16 @@ async function waitFor(
   return noLeader;
 }
 
-/** The keys of `home` are in `slot`: there, or in one of its pins. */
+/**
+ * Finds the route for keys of `hashSlot` that are stored in `slot`, which is either the hash slot
+ * itself or one of its pins.
+ */
 function wayTo(cluster: ClusterTopology, home: Slot, slot: Slot): Way {
   const server = cluster.serverOf(slot);
   if (server === 'here') return 'here';
   const master = isPin(slot) ? cluster.serverOf(home) : server;
   if (server === undefined || master === undefined) return 'nowhere';
-  // ASK is for these keys alone: the client keeps the way to the rest of the slot.
+  // ASK redirects only this command, so the client keeps its route to the rest of the hash slot.
   const [word, { host, port }] = master === 'here' ? ['ASK', server] : ['MOVED', master];
   return error(`${word} ${home} ${host}:${port}`);
 }

@@ -1,4 +1,4 @@
-/** CLUSTER, and what clients of Redis Cluster tell a connection. */
+/** The commands of Redis Cluster clients: CLUSTER, READONLY, READWRITE and ASKING. */
 import { countSlots } from '../../slots/slot-spans.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology, Master } from '../cluster/cluster-topology.js';
@@ -8,7 +8,10 @@ import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('cluster');
 
-/** GETKEYSINSLOT returns no more than this. */
+/**
+ * The page size for scanning a slot, which is also the most keys that CLUSTER GETKEYSINSLOT
+ * returns.
+ */
 const pageLength = 10_000;
 const noPrefix = new Uint8Array();
 
@@ -17,7 +20,10 @@ const map = (fields: Readonly<Record<string, Reply>>): Reply => ({
   entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
 });
 
-/** Throws CommandError on a port without cluster mode, with the text that clients know. */
+/**
+ * Returns the cluster topology. On a port without cluster mode, throws CommandError with Redis'
+ * message.
+ */
 function clusterOf({ cluster }: CommandContext): ClusterTopology {
   if (cluster === undefined)
     throw new CommandError('ERR This instance has cluster support disabled');
@@ -56,7 +62,10 @@ function shards(cluster: ClusterTopology): Reply {
   return array(cluster.masters().map(described));
 }
 
-/** One line for each node. There is no port between nodes that clients could use. */
+/**
+ * Handles CLUSTER NODES, which prints one line per node. The cluster bus port is reported as 0,
+ * because Quorate has none.
+ */
 function nodes(cluster: ClusterTopology): Reply {
   const lines = cluster.masters().map(({ host, port, node, slots: spans }) => {
     const flags = node === cluster.own ? 'myself,master' : 'master';
@@ -84,7 +93,7 @@ function info(cluster: ClusterTopology): Reply {
   return bulk(lines.join(''));
 }
 
-/** The keys of a slot, in pages. */
+/** Yields the keys of a slot, page by page. */
 async function* keysIn(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
   let cursor: Uint8Array | undefined;
   for (let isDone = false; !isDone;) {

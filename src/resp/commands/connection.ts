@@ -1,4 +1,4 @@
-/** Commands on the connection and the node itself. */
+/** The connection commands, such as HELLO, AUTH, CLIENT and PING. */
 import { integerIn, upper, wrongNumber } from '../protocol/arguments.js';
 import {
   CommandError,
@@ -43,7 +43,7 @@ function hello(words: readonly Buffer[], { caller, cluster }: CommandContext): R
   };
 }
 
-/** Clients compare this text, and continue. */
+/** Client libraries recognise this exact message, and then continue without authentication. */
 const noPassword =
   'ERR AUTH <password> called without any password configured for the default user. ' +
   'Are you sure your configuration is correct?';
@@ -55,8 +55,8 @@ const helloNeedsAuth =
   'option can be used to authenticate the client and select the RESP protocol version at the same time';
 
 /**
- * `AUTH USER TOKEN`, or `AUTH TOKEN`. While rights are off, any password of the default user is right, as in Redis: a
- * token counts once they are on.
+ * Handles `AUTH USER TOKEN` and `AUTH TOKEN`. While access control is off, the default user accepts
+ * any password, as in Redis. The token is kept, and takes effect once access control is turned on.
  */
 function auth(
   words: readonly Buffer[],
@@ -77,7 +77,10 @@ function isKnown({ login }: Caller): boolean {
   }
 }
 
-/** Ends the wait of a client for a value, as if its time was over, or with an error. */
+/**
+ * Handles CLIENT UNBLOCK, which ends another client's blocking command with a timeout reply or an
+ * error.
+ */
 async function clientUnblock(
   [id, word]: readonly Buffer[],
   { unblock }: CommandContext,

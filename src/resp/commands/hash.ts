@@ -1,4 +1,4 @@
-/** Commands on hashes. */
+/** The hash commands, such as HSET, HGET and HINCRBY. */
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
@@ -12,12 +12,15 @@ import { createCommandBuilder, none } from './support/command-builder.js';
 
 const define = createCommandBuilder('hash');
 
-/** The hash of a key that is read or made smaller; an empty one where there is none. */
+/**
+ * Returns the hash at a key, or an empty hash if the key is missing. The key is not created, so
+ * callers may only read or delete fields.
+ */
 function hashOf(keys: Keyspace, key = none): HashValue {
   return keys.find(key, 'hash') ?? newCollection('hash');
 }
 
-/** Sets fields to the values behind them. Returns how many are new. */
+/** Sets the field-value pairs of HSET or HMSET. Returns the number of fields that were added. */
 async function setFields(
   name: string,
   [key = none, ...fields]: readonly Buffer[],

@@ -1,4 +1,4 @@
-/** Commands on lists. */
+/** The list commands, including the blocking ones such as BLPOP and BLMOVE. */
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { ListValue } from '../../shard/values/list-value.js';
 import {
@@ -24,7 +24,7 @@ const define = createCommandBuilder('list');
 
 type End = 'LEFT' | 'RIGHT';
 
-/** Elements that a search reads at once: the first match may be near. */
+/** A search reads this many elements at a time, because the first match may come early. */
 const pageLength = 100;
 
 function endIn(word: Buffer | undefined): End {
@@ -33,34 +33,44 @@ function endIn(word: Buffer | undefined): End {
   throw new CommandError(syntaxError);
 }
 
-/** Adds elements one by one, so the last one is at the end. */
+/**
+ * Pushes elements as if one by one, so the last argument ends up outermost. Returns the new length.
+ */
 async function push(list: ListValue, end: End, elements: readonly Buffer[]): Promise<number> {
   if (end === 'LEFT') await list.splice(0, 0, elements.toReversed());
   else await list.splice(list.size, 0, elements);
   return list.size;
 }
 
-/** Takes up to `count` elements off; the first is the one at the end. */
+/** Pops up to `count` elements, and returns them outermost first. */
 async function pop(list: ListValue, end: End, count: number): Promise<readonly Buffer[]> {
   const length = Math.min(count, list.size);
   if (end === 'LEFT') return list.splice(0, length);
   return (await list.splice(list.size - length, length)).toReversed();
 }
 
-/** A place that a client names, from the beginning or with a negative number from the end. It may not exist. */
+/**
+ * Parses a list index, where a negative index counts from the end. The result may be out of range.
+ */
 function placeIn({ size }: ListValue, word: Buffer | undefined): number {
   const place = integerIn(word);
   return place < 0 ? size + place : place;
 }
 
-/** Places from `from` to before `to`, of those from `first` up to `last`. Negative ones count from the end. */
+/**
+ * Converts the inclusive range `first..last` to a half-open range within the list. Negative indexes
+ * count from the end.
+ */
 function rangeOf(size: number, first: number, last: number): readonly [from: number, to: number] {
   const from = Math.max(0, first < 0 ? size + first : first);
   const to = Math.min(size, (last < 0 ? size + last : last) + 1);
   return from < to ? [from, to] : [0, 0];
 }
 
-/** Places of the elements that are equal to `wanted`, among the first `lengthMax` from one end on. */
+/**
+ * Yields the indexes of the elements that equal `wanted`, searching at most `lengthMax` elements
+ * from one end.
+ */
 async function* placesOf(
   list: ListValue,
   wanted: Buffer,
@@ -102,7 +112,10 @@ async function popCommand(
   return count === undefined ? (popped[0] ?? nil) : array(popped);
 }
 
-/** Moves an element from one end of a list to an end of another one, or of the same. */
+/**
+ * Pops an element from one list and pushes it onto another. The source and destination may be the
+ * same list.
+ */
 async function move(
   [source = none, target = none]: readonly Buffer[],
   keys: Keyspace,
@@ -122,7 +135,7 @@ interface PopRequest {
   readonly count: number;
 }
 
-/** What LMPOP is asked for. `words`: without its name. */
+/** Parses the arguments of LMPOP. */
 function popRequest(words: readonly Buffer[]): PopRequest {
   const length = countIn(words[0], 1, 'ERR numkeys should be greater than 0');
   const [where, option, number, ...more] = words.slice(length + 1);
@@ -136,7 +149,7 @@ function popRequest(words: readonly Buffer[]): PopRequest {
   return { names: words.slice(1, length + 1), end, count };
 }
 
-/** Pops from the first key that has a list. Undefined: there is none. */
+/** Pops from the first key that holds a list. Returns undefined if none of the keys exists. */
 async function popFirst(
   { names, end, count }: PopRequest,
   keys: Keyspace,
@@ -148,7 +161,7 @@ async function popFirst(
   return undefined;
 }
 
-/** The reply of LMPOP. */
+/** Executes a parsed LMPOP or BLMPOP, and builds its reply. */
 async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
   const popped = await popFirst(request, keys);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1])]);
@@ -156,7 +169,7 @@ async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
 
 interface PositionOptions {
   rank: number;
-  /** Undefined: one place, not an array of them. */
+  /** The COUNT option. Without it, LPOS replies with a single index instead of an array. */
   count: number | undefined;
   lengthMax: number;
 }
@@ -222,7 +235,8 @@ async function lrem(
   const from = count < 0 ? 'RIGHT' : 'LEFT';
   const places = await collect(placesOf(list, element, { from }), Math.abs(count) || Infinity);
   if (from === 'RIGHT') places.reverse();
-  // In two pieces: what lies between matches near both ends stays where it is.
+  // Each half of the list is spliced separately, so that the elements between matches near the two
+  // ends need not move.
   const middle = list.size / 2;
   await removePlaces(
     list,
@@ -235,7 +249,10 @@ async function lrem(
   return integer(places.length);
 }
 
-/** In one piece: the elements between the places, which are in order, move only once. */
+/**
+ * Removes the elements at the given ascending indexes in one splice, so that the elements between
+ * them move only once.
+ */
 async function removePlaces(list: ListValue, places: readonly number[]): Promise<void> {
   const [first = 0, last = first - 1] = [places[0], places.at(-1)];
   const between = await list.slice(first, last + 1);

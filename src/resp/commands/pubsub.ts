@@ -1,4 +1,4 @@
-/** PUBLISH and SUBSCRIBE with their relatives. */
+/** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
 import { upper, wrongNumber } from '../protocol/arguments.js';
 import {
   CommandError,

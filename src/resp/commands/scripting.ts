@@ -1,6 +1,7 @@
 /**
- * Commands that run scripts. A script is a command on the keys that it names. A node remembers the scripts that it has
- * seen, so that clients can name them by their hash.
+ * The scripting commands EVAL, EVALSHA, SCRIPT and FUNCTION. A script executes as a slot command on
+ * the keys that it declares. Each node caches the scripts that it has seen, so that clients can
+ * refer to them by their SHA-1 hash.
  */
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
@@ -22,7 +23,7 @@ import { runScript, type ScriptRun } from '../scripts/script-run.js';
 const define = createCommandBuilder('scripting');
 
 interface Script extends Pick<ScriptRun, 'code' | 'hash' | 'isReadOnly'> {
-  /** As the client has sent it. */
+  /** The script exactly as the client sent it, including any shebang line. */
   readonly source: Buffer;
 }
 
@@ -33,7 +34,7 @@ const scripts = new LRUCache<string, Script>({
 
 const knownFlags = ['no-writes', 'allow-oom', 'allow-stale', 'no-cluster', 'allow-cross-slot-keys'];
 
-/** What the first line says of the script, e.g. `#!lua flags=no-writes`. */
+/** Parses the flags in a script's shebang line, such as `#!lua flags=no-writes`. */
 function flagsIn(source: string): readonly string[] {
   if (!source.startsWith('#!')) return [];
   const end = source.indexOf('\n');
@@ -56,7 +57,7 @@ async function remember(word = none): Promise<Script> {
   const known = scripts.get(hash);
   if (known !== undefined) return known;
   const isReadOnly = flagsIn(source).includes('no-writes');
-  // Errors count the lines with the first one.
+  // The shebang's line break is kept, so that line numbers in errors match the original source.
   const code = source.replace(/^#!.*/, '');
   const problem = await compileLua(code);
   if (problem !== undefined)
@@ -74,7 +75,10 @@ function recall(word?: Buffer): Script {
   throw new CommandError('NOSCRIPT No matching script. Please use EVAL.');
 }
 
-/** The leader of the keys may not have seen the script. */
+/**
+ * Creates a function that rewrites EVALSHA to EVAL with the cached source, because the leader may
+ * not have seen the script.
+ */
 const withSource =
   (name: string) =>
   (words: readonly Buffer[]): readonly Buffer[] => {
@@ -109,7 +113,10 @@ const scriptCommand: SlotHandler = async ([action, ...words]) => {
   throw new CommandError(`ERR unknown subcommand '${action?.toString() ?? ''}'. Try SCRIPT HELP.`);
 };
 
-/** There are no functions, so all are gone. */
+/**
+ * Handles FUNCTION FLUSH, which trivially succeeds because Quorate does not support Redis
+ * functions.
+ */
 function functionCommand([action, ...rest]: readonly Buffer[]): Reply {
   if (upper(action) !== 'FLUSH') throw unknownAction(action, 'FUNCTION FLUSH');
   if (isFlushMode(rest)) return ok;

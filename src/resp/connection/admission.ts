@@ -1,30 +1,49 @@
-/** Decides whether a Redis connection may stay: what it may send before it has logged in (D77), and whether there is room for it. */
+/**
+ * Admission control for a Redis connection. Limits what a client may send before it authenticates
+ * (D77), and rejects an authenticated client if the node is at its connection limit.
+ */
 import { KiB } from '../../bytes.js';
 import type { CommandSize, ReadCommand } from '../protocol/command-reader.js';
 import type { Login } from './login.js';
 
-/** The limits of Redis 7.0 before AUTH. Redis has the second one for each argument, not for their sum. */
+/**
+ * The limits that Redis 7.0 applies before AUTH. Redis applies the byte limit to each argument, and
+ * Quorate to their sum.
+ */
 const argumentsMax = 10;
 const commandBytesMax = 16 * KiB;
-/** Bounds the replies that an anonymous client can leave unread, and the tokens that it can try. */
+/**
+ * Limiting the commands before AUTH bounds the replies that an anonymous client can leave unread,
+ * and the tokens that it can guess.
+ */
 const commandsMax = 256;
 
 export class Admission {
-  /** The client has logged in once, and has its place. Nothing is checked from then on. */
+  /**
+   * True once the client has authenticated and counts towards the connection limit. No further
+   * admission checks are made.
+   */
   isAdmitted: boolean;
   private commands = 0;
   private readonly login: Login;
   private readonly takePlace: () => boolean;
 
-  /** `takePlace` returns false if the node has too many clients. */
+  /**
+   * `tryAdmit` counts the client towards the connection limit, and returns false if that limit is
+   * reached.
+   */
   constructor(login: Login, takePlace: () => boolean) {
     this.login = login;
     this.takePlace = takePlace;
-    // A certificate is a login, so its holder keeps its connection also before its first command.
+    // A client certificate authenticates the client, so the connection is admitted even before its
+    // first command.
     this.isAdmitted = login.isNeeded && login.isKnown && takePlace();
   }
 
-  /** Called before a command begins. Returns the error that ends the connection, if any. */
+  /**
+   * Checks a command before it starts. Returns the error with which the connection must close, if
+   * any.
+   */
   checkCommand(read: ReadCommand): string | undefined {
     this.commands++;
     if (read.kind !== 'command')
@@ -33,7 +52,10 @@ export class Admission {
     return this.check({ count: read.words.length, bytes });
   }
 
-  /** Also called for an unfinished command, once those before it have run: one of them may be AUTH. */
+  /**
+   * Checks the size of a command. An incomplete command is checked only after the earlier commands
+   * have run, because one of them may be AUTH.
+   */
   check({ count, bytes }: CommandSize): string | undefined {
     if (this.login.isKnown) {
       this.isAdmitted = this.takePlace();

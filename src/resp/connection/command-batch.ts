@@ -1,6 +1,9 @@
 /**
- * Commands of one pipeline on one slot. While the first of them runs, those behind it are gathered, and go to the leader
- * of the slot together: each by itself would cost a round to a majority.
+ * Batches the pipelined commands of one connection that address the same slot.
+ *
+ * While one command is in flight, the following commands collect in a batch, which then goes to the
+ * slot's leader as one job. For example, ten pipelined HSETs on one key need two Raft round trips
+ * instead of ten.
  */
 import { KiB } from '../../bytes.js';
 import { toKvError } from '../../wire/status.js';
@@ -17,9 +20,12 @@ interface Step {
   readonly resolve: (reply: Reply) => void;
 }
 
-/** Larger commands gain nothing. */
+/** The size limit of a batch. Batching more bytes than this gains no throughput. */
 const bytesMax = 256 * KiB;
-/** One command may be the reason for such an error: the others are carried out without it. */
+/**
+ * Errors that a single command of a batch may have caused. After such an error, the commands are
+ * retried one by one.
+ */
 const ownProblems: ReadonlySet<string> = new Set(['KV_TOO_LARGE', 'KV_INVALID', 'KV_DISK_FULL']);
 
 export class Gathering {
@@ -28,8 +34,9 @@ export class Gathering {
   private bytes = 0;
 
   /**
-   * Begins behind the earlier commands on the slot. `whenTaken`: the client has taken most of its replies; false: it has
-   * gone, and its commands are not carried out.
+   * Creates a batch that executes once `earlier` resolves. `waitForDrain` resolves to true when the
+   * client has read most of its replies, and to false if the client has disconnected, in which case
+   * the commands are dropped.
    */
   constructor(
     earlier: Promise<unknown>,
@@ -49,7 +56,10 @@ export class Gathering {
     });
   }
 
-  /** The reply of one more command; undefined: it comes too late, or there is no room for it. */
+  /**
+   * Adds a command and returns its future reply. Returns undefined if the batch has already started
+   * or is full.
+   */
   add(command: SlotCommand, words: Argv): Promise<Reply> | undefined {
     this.bytes += words.reduce((sum, { byteLength }) => sum + byteLength, 0);
     if (this.hasBegun || this.bytes > bytesMax) return undefined;
@@ -59,13 +69,18 @@ export class Gathering {
   }
 }
 
-/** False: they have to be carried out one by one. Never rejects. */
+/**
+ * Executes the commands as one job. Returns false if they must execute one by one instead. Never
+ * rejects.
+ */
 async function carryOutTogether(steps: readonly Step[], context: CommandContext): Promise<boolean> {
   const { store, caller } = context;
-  // Where one of them changes something, all go to the leader.
+  // If any command writes, that command decides the redirect, so that the whole batch goes to the
+  // leader.
   const leading = steps.find(({ command }) => command.flags.includes('write')) ?? steps[0];
   if (leading === undefined || steps.length === 1) return false;
-  // Keys of a pin are served apart from the rest of their hash slot.
+  // Pinned keys are served separately from the rest of their hash slot, so a batch may span several
+  // slots after all.
   const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
   if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
   const elsewhere = await redirect(leading.command, leading.words, context);

@@ -1,6 +1,10 @@
 /**
- * One Redis client. Its commands begin as they come and are answered in their order. A command waits for earlier ones
- * only where they have a slot in common, so a pipeline over many keys is as fast as many clients.
+ * The connection of one Redis client, with pipelining.
+ *
+ * Commands start as they arrive, and their replies are sent in the order of the commands. A command
+ * waits only for earlier commands that share a hash slot with it. For example, in `SET a 1`, `SET b
+ * 2`, `GET a`, both SETs run concurrently and the GET waits for the first. A pipeline over many
+ * keys is therefore as fast as many separate clients.
  */
 import type { Socket } from 'node:net';
 import { slotOf, type Slot } from '../../slots/slot.js';
@@ -26,29 +30,49 @@ import { messageSlot, SlotOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 
 export interface ConnectionLimits extends ReaderLimits {
-  /** Keys of the commands that run at the same time: each may bring a value. */
+  /**
+   * Limits the total number of keys of the commands in flight, because each key may add a value to
+   * a reply.
+   */
   readonly runningMax: number;
-  /** Replies that the client has not read; no further command begins then. */
+  /** No further command starts while the client has more than this many bytes of unread replies. */
   readonly unreadBytesMax: number;
-  /** Replaces the usual patience with a silent client, ms. */
+  /** Overrides the default timeout for a stalled client. */
   readonly silentMsMax?: number;
 }
 
-/** Replies in their order may wait for an earlier one, for each key that may run. */
+/**
+ * The reply queue holds this many entries for each key that may be in flight, because finished
+ * replies wait for earlier ones.
+ */
 const placesPerKey = 8;
-/** What a client may send behind a command that waits for a value. One that sends more is cut off. */
+/** A client that sends more than this many bytes while it is blocked is disconnected. */
 const aheadBytesMax = 1024 * 1024;
-/** Unread messages that no client is cut off for, however many share the limit: another node brings as much at once. */
+/**
+ * A subscriber may always have this many unread bytes, however many clients share the output limit,
+ * because another node can relay this much at once.
+ */
 const toldBytesMin = 2 * 1024 * 1024;
-/** A client that takes nothing for so long, stalls within a command, or keeps its half of a closed connection, is cut off, ms. */
+/**
+ * A client is disconnected after this time if it reads no replies, stalls within a command, or
+ * keeps a half-closed connection open.
+ */
 const silentMsMax = 30_000;
-/** When the node stops, a client that has its last reply is cut off after so long a silence, ms. */
+/**
+ * During shutdown, a client that has received its last reply is disconnected after being idle for
+ * this time.
+ */
 const lingerMs = 100;
 const anonymousPieceBytes = 2048;
-/** What a browser sends: a page must not write through a port that trusts its network. */
+/**
+ * These "commands" reveal an HTTP request. They close the connection, so that a web page cannot
+ * write through a port that trusts its network.
+ */
 const ofHttp: ReadonlySet<string> = new Set(['post', 'host:']);
 
-/** A place in the order of replies. */
+/**
+ * An entry in the ordered queue of replies. `reply` is undefined while the command is in flight.
+ */
 interface Place {
   reply: Buffer | undefined;
 }
@@ -57,7 +81,10 @@ interface BlockingCommand {
   readonly command: Command;
   readonly words: readonly Buffer[];
   readonly ending: AbortController;
-  /** Set by CLIENT UNBLOCK, which waits for the reply. */
+  /**
+   * Receives the command's reply. CLIENT UNBLOCK sets this callback to learn whether it unblocked
+   * the client.
+   */
   onReply?: (reply: Reply) => void;
 }
 
@@ -69,9 +96,12 @@ export class RespConnection implements Caller {
   isLeaving = false;
   isGone = false;
   farewell = silence;
-  /** Bytes that the client may have sent while a command waits. */
+  /**
+   * While a command is blocked, the client is disconnected if the socket's `bytesRead` exceeds this
+   * value.
+   */
   private readMax = 0;
-  /** A command waits for a value, and all later ones for that. */
+  /** The blocking command in flight. No later command starts until this one has finished. */
   private waiting: BlockingCommand | undefined;
   readonly transaction: Transaction;
   readonly login: Login;
@@ -81,18 +111,21 @@ export class RespConnection implements Caller {
   private readonly limits: ConnectionLimits;
   private readonly reader: CommandReader;
   private readonly admission: Admission;
-  /** Read, and not begun. While there are any nothing more is read. */
+  /**
+   * The commands that are parsed but not yet started. For backpressure, the socket is paused while
+   * this queue is not empty.
+   */
   private readonly queue: ReadCommand[] = [];
   private readonly places: Place[] = [];
   private running = 0;
   private hasEnded = false;
   private isSending = false;
-  /** Set once the node stops. */
+  /** Resolves the promise of `stop()`. This field is set only during shutdown. */
   private onStopped: (() => void) | undefined;
-  /** Replies that wait for an earlier one. */
+  /** The size of the finished replies that are not yet written to the socket. */
   private heldBytes = 0;
   private readonly order = new SlotOrder();
-  /** The last commands of a slot that go to its leader together. */
+  /** For each slot, the latest batch of pipelined commands, which later commands may join. */
   private readonly gatherings = new Map<Slot, Gathering>();
   private readonly endGathering = (slot: Slot): void => {
     if (this.gatherings.size > 0) this.gatherings.delete(slot);
@@ -108,13 +141,17 @@ export class RespConnection implements Caller {
     }: {
       readonly context: Omit<CommandContext, 'caller'>;
       readonly limits: ConnectionLimits;
-      /** Called once, when the client has logged in. False: there are too many clients. */
+      /**
+       * Called once, when the client has authenticated. Returns false if the node is at its
+       * connection limit.
+       */
       readonly takePlace?: () => boolean;
     },
   ) {
     this.id = id;
     this.socket = socket;
-    // A spread with a field behind it would give each connection's context a shape of its own.
+    // The spread comes last, because a property after a spread would give each connection's context
+    // its own V8 hidden class.
     this.context = { caller: this, ...context };
     this.limits = limits;
     this.reader = new CommandReader(limits);
@@ -137,7 +174,7 @@ export class RespConnection implements Caller {
       this.listening.endAll();
       this.part();
     });
-    // The client sends nothing more, and still reads its replies.
+    // After a half-close, the client sends no more commands but still reads its replies.
     socket.on('end', () => {
       this.hasEnded = true;
       this.part();
@@ -149,21 +186,30 @@ export class RespConnection implements Caller {
     return this.waiting?.ending.signal;
   }
 
-  /** Ends commands that wait for a value: the client goes, or this node does. */
+  /**
+   * Aborts the blocking command in flight, because the client is disconnecting or the node is
+   * shutting down.
+   */
   part(): void {
     this.isGone = true;
     this.farewell = silence;
     this.waiting?.ending.abort();
   }
 
-  /** The client has replies to take, a command to finish, or its half of the connection to close. */
+  /**
+   * Returns whether the node is waiting for the client to read replies, complete a command, or
+   * close its half of the connection.
+   */
   private get waitsForClient(): boolean {
     const { socket } = this;
     if (socket.writableLength > 0 || socket.writableEnded) return true;
     return this.reader.isUnfinished && this.queue.length === 0 && this.running === 0;
   }
 
-  /** The timer runs only while it is needed, because each read and write restarts it. */
+  /**
+   * Starts the stall timer if the node is waiting for the client. The timer is off otherwise,
+   * because restarting it on every read and write costs time.
+   */
   private watchSilence(): void {
     if (this.waitsForClient && !this.socket.timeout)
       this.socket.setTimeout(this.limits.silentMsMax ?? silentMsMax);
@@ -173,7 +219,10 @@ export class RespConnection implements Caller {
     return this.waiting !== undefined;
   }
 
-  /** Ends a blocking command with a reply. Resolves to false if there was none, or if an element came first. */
+  /**
+   * Ends the blocking command with the given reply. Resolves to false if the client was not
+   * blocked, or if an element arrived first.
+   */
   unblock(reply: Reply): Promise<boolean> {
     const { waiting } = this;
     if (waiting === undefined || waiting.ending.signal.aborted) return Promise.resolve(false);
@@ -186,7 +235,10 @@ export class RespConnection implements Caller {
     });
   }
 
-  /** Sends bytes that are no reply, behind the replies that are due. A client that does not read them is cut off. */
+  /**
+   * Queues a pub/sub message after the pending replies. A subscriber that falls too far behind is
+   * disconnected.
+   */
   tell(bytes: Buffer): void {
     const unreadMax = Math.max(this.limits.unreadBytesMax, toldBytesMin);
     if (this.heldBytes + this.socket.writableLength > unreadMax) {
@@ -199,8 +251,8 @@ export class RespConnection implements Caller {
   }
 
   /**
-   * Called when the node stops. No further command begins, so each command is either answered or not applied. Resolves
-   * when the last reply is with the socket.
+   * Drains the connection during shutdown. No further command starts, so each command is either
+   * answered or not applied. Resolves when the last reply has been written to the socket.
    */
   stop(): Promise<void> {
     this.isLeaving = true;
@@ -214,7 +266,10 @@ export class RespConnection implements Caller {
     });
   }
 
-  /** Cuts the client off if it listens or waits, and has lost the right to what comes. */
+  /**
+   * Disconnects the client if it has lost the permission for one of its subscriptions or for its
+   * blocking command.
+   */
   checkRights(): void {
     const subscriptions = this.listening
       .toCommands()
@@ -227,14 +282,16 @@ export class RespConnection implements Caller {
   }
 
   private take(piece: Buffer): void {
-    // Closing a socket on which bytes still arrive resets the connection, which drops replies on their way.
+    // During shutdown, input is read and discarded. Closing a socket with unread input would reset
+    // the connection and drop replies in transit.
     if (this.onStopped !== undefined) return;
     if (this.socket.writableFinished) {
-      // The client has its last reply, and may never stop.
+      // The client has received its last reply, but might keep sending forever.
       this.socket.destroy();
       return;
     }
-    // One read can bring 30,000 commands. Those of an anonymous client are not parsed beyond its limit.
+    // One socket read can hold 30,000 commands. An unauthenticated client's input is parsed in
+    // small chunks, so that parsing stops at the admission limit.
     let rest = piece;
     while (this.isAnonymous && rest.length > anonymousPieceBytes) {
       this.parse(rest.subarray(0, anonymousPieceBytes));
@@ -249,9 +306,12 @@ export class RespConnection implements Caller {
     this.pump();
   }
 
-  /** Begins commands as far as there is room, and reads on when none waits. */
+  /**
+   * Starts queued commands as far as the limits allow, and then pauses or resumes reading from the
+   * socket.
+   */
   private pump(): void {
-    // The client has gone: what has not begun never will.
+    // Commands that have not started are dropped when the client disconnects.
     if (this.socket.destroyed) this.queue.length = 0;
     while (!this.isFull()) {
       const read = this.queue.shift();
@@ -261,7 +321,8 @@ export class RespConnection implements Caller {
     }
     if (this.isAnonymous && this.queue.length === 0 && this.running === 0)
       this.leaveWith(this.admission.check(this.reader.unfinishedSize));
-    // While it waits for a value, the end of the connection must be noticed: so all is read that comes.
+    // The socket is never paused while the client is blocked, because a disconnect would then go
+    // unnoticed.
     if (this.isWaiting && this.socket.bytesRead > this.readMax) this.socket.destroy();
     else if (this.queue.length > 0 && !this.isWaiting) this.socket.pause();
     else if (this.socket.isPaused()) this.socket.resume();
@@ -271,7 +332,7 @@ export class RespConnection implements Caller {
     return !this.admission.isAdmitted && !this.isLeaving && !this.socket.destroyed;
   }
 
-  /** Ends the connection with this error, if there is one. */
+  /** Sends the error and then closes the connection. Does nothing if `message` is undefined. */
   private leaveWith(problem: string | undefined): void {
     if (problem === undefined) return;
     this.isLeaving = true;
@@ -307,7 +368,8 @@ export class RespConnection implements Caller {
       this.context.onMalformed?.(name);
       this.refuse(name, `ERR wrong number of arguments for '${name}' command`);
     } else if (this.version === 2 && this.listening.isActive && !command.allowedWhileSubscribed)
-      // Its client could not tell the reply from a message.
+      // A subscribed RESP2 client could not distinguish this command's reply from a pub/sub
+      // message.
       this.refuse(
         name,
         `ERR Can't execute '${name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context`,
@@ -341,9 +403,10 @@ export class RespConnection implements Caller {
     const { publishes } = command;
     if (publishes) all.push(messageSlot);
     const slots = all.length > 1 ? [...new Set(all)] : all;
-    // What reads or deletes all keys waits for all earlier writes, and runs alone.
+    // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
+    // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
-    // Behind a command that waits for a value nothing begins, either.
+    // A blocking command also runs alone, so no later command starts before it finishes.
     const isWaiting = command.kind === 'slot' && command.blocking !== undefined;
     const isAlone = isScan || isWaiting;
     if (isWaiting) this.beginWaiting(command, words);
@@ -359,14 +422,16 @@ export class RespConnection implements Caller {
       this.running -= weight;
       if (isWaiting) this.endWaiting(answer);
       this.order.end(unanswered, this.endGathering);
-      // At once: what waits for this reply takes along what begins by then.
+      // Queued commands start right now, so that they join the batch that was waiting for this
+      // reply.
       if (this.queue.length > 0) this.pump();
       this.sendSoon();
     };
     if (earlier.length === 0 && !this.socket.destroyed)
       dispatchCommand(command, words, this.context, done);
     else void this.replyAfter(earlier, slots, command, words).then(done);
-    // HELLO has set it by now for its own reply.
+    // The protocol version is read after the dispatch, so that HELLO's own reply uses the version
+    // that HELLO has just set.
     const { version } = this;
   }
 
@@ -383,7 +448,10 @@ export class RespConnection implements Caller {
     if (reply === silence) this.isLeaving = true;
   }
 
-  /** Returns the reply of a command behind others. Those on one slot go to its leader together. Never rejects. */
+  /**
+   * Executes a command after the earlier commands that it depends on, in a batch with others on the
+   * same slot if possible. Never rejects.
+   */
   private replyAfter(
     earlier: readonly Promise<void>[],
     slots: readonly Slot[],
@@ -399,7 +467,8 @@ export class RespConnection implements Caller {
         this.gather(slot, before).add(command, words);
       if (reply !== undefined) return reply;
     }
-    // What comes behind this command must not overtake it.
+    // The open batches of these slots are closed, so that later commands cannot overtake this one
+    // by joining them.
     slots.forEach(this.endGathering);
     return Promise.all(earlier).then(() =>
       this.socket.destroyed ? connectionClosed : dispatchCommandAsync(command, words, this.context),
@@ -412,7 +481,10 @@ export class RespConnection implements Caller {
     return gathering;
   }
 
-  /** Resolves when the client has taken most of its replies; false: it has gone. */
+  /**
+   * Resolves to true when the client has read most of its replies, or to false when the client has
+   * disconnected.
+   */
   private async whenTaken(): Promise<boolean> {
     const { socket } = this;
     while (!socket.destroyed && socket.writableLength > this.limits.unreadBytesMax)
@@ -435,7 +507,10 @@ export class RespConnection implements Caller {
     this.sendSoon();
   }
 
-  /** Sends what is ready once all promises at hand have run: the replies to a pipeline take one write to the socket. */
+  /**
+   * Schedules a flush for after the pending promise callbacks, so that the replies to a pipeline
+   * need only one socket write.
+   */
   private sendSoon(): void {
     if (this.isSending) return;
     this.isSending = true;
@@ -448,7 +523,7 @@ export class RespConnection implements Caller {
     this.pump();
   };
 
-  /** Sends all replies up to the first that is missing, in one piece. */
+  /** Writes all finished replies at the head of the queue to the socket in one call. */
   private send(): void {
     const ready: Buffer[] = [];
     for (const { reply } of this.places) {

@@ -1,14 +1,20 @@
-/** Who a Redis client is: the user of its token, or of its certificate. */
+/**
+ * The authentication state of a Redis connection. A client is identified by its AUTH token or by
+ * its TLS certificate.
+ */
 import type { UserPermissions, AccessControl } from '../../auth/access.js';
 import { Caller, CertificateExpired } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
 
-/** Clients that know only a password send this name. */
+/** Clients that are configured with only a password send this user name. */
 const anyUser = 'default';
 
 export class Login {
-  /** A command was refused because the certificate has expired. Only a new connection can show a renewed one. */
+  /**
+   * True if a command was rejected because the client's certificate expired. Only a new connection
+   * can present a renewed certificate.
+   */
   hasExpired = false;
   private readonly control: AccessControl | undefined;
   private readonly socket: Socket;
@@ -20,12 +26,18 @@ export class Login {
     this.socket = socket;
   }
 
-  /** False: every command is allowed, and there are no passwords. */
+  /**
+   * Returns whether access control is on. While it is off, every command is allowed and no password
+   * is needed.
+   */
   get isNeeded(): boolean {
     return this.control?.isEnabled === true;
   }
 
-  /** Undefined: may do everything. Throws KvError for an unknown client, also when its token was revoked. */
+  /**
+   * Returns the user's permissions, or undefined if the client may do everything. Throws KvError if
+   * the client is not authenticated or its token was revoked.
+   */
   access(): UserPermissions | undefined {
     const { control } = this;
     if (control?.isEnabled !== true) return undefined;
@@ -38,7 +50,7 @@ export class Login {
     }
   }
 
-  /** The client has valid credentials, or needs none. */
+  /** Returns whether the client has valid credentials, or needs none. */
   get isKnown(): boolean {
     const { control } = this;
     return control?.isEnabled !== true || this.callerAt(control).isAuthenticated(this.token);
@@ -48,7 +60,10 @@ export class Login {
     return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 
-  /** Tells whether the token is that of this user. If not, the client stays who it was. */
+  /**
+   * Authenticates with a token. Returns false, and keeps the previous identity, if the token does
+   * not belong to this user.
+   */
   enter(user: string, token: string): boolean {
     const before = this.token;
     let isRight = false;
@@ -68,7 +83,6 @@ export class Login {
     this.token = undefined;
   }
 
-  /** Name of the user. */
   get name(): string {
     return this.access()?.user ?? anyUser;
   }

@@ -1,4 +1,7 @@
-/** The port for Redis clients. */
+/**
+ * The TCP listener for Redis clients, which accepts connections and enforces the limits that they
+ * share.
+ */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
@@ -11,16 +14,22 @@ export interface RespListenerOptions {
   readonly address: Address;
   readonly context: Omit<CommandContext, 'caller'>;
   readonly limits: ConnectionLimits;
-  /** Connections that have logged in. */
+  /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
   readonly budget?: ConnectionBudget;
-  /** Replies that all clients together have not read, about: each has an equal share. */
+  /**
+   * The approximate limit on the unread replies of all clients together. Each client gets an equal
+   * share.
+   */
   readonly allUnreadBytesMax?: number;
-  /** Left out: the port takes no TLS. */
+  /** The TLS configuration. Without it, the port accepts only plaintext connections. */
   readonly tls?: TlsPorts | undefined;
 }
 
-/** Keepalive probes begin before load balancers drop an idle subscriber, which many do after some minutes. */
+/**
+ * TCP keepalive probes start after a minute, because many load balancers drop an idle subscriber
+ * after a few minutes.
+ */
 const sockets = {
   noDelay: true,
   keepAlive: true,
@@ -29,11 +38,14 @@ const sockets = {
 } as const;
 const refusal = `-ERR ${tlsRequiredMessage}\r\n`;
 
-/** A client gets its last replies this long, ms. */
+/** During shutdown, clients have this long to read their last replies. */
 const drainMs = 1000;
 
 export class RespListener {
-  /** Listens. */
+  /**
+   * The server that is bound to the port: the TLS server if TLS is configured, or else the plain
+   * TCP server.
+   */
   private readonly front: Server;
   private readonly open = new Map<Socket, RespConnection>();
 
@@ -69,9 +81,9 @@ export class RespListener {
     const options = { context: { ...context, info, unblock }, limits: shared };
     const server = createServer(sockets, (accepted) => {
       const socket = withSharedReads(accepted);
-      // A connection that breaks ends its own commands; 'close' follows.
+      // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
-      // Its TLS handshake has ended after the port was closed.
+      // A TLS handshake can complete after the port was closed.
       if (!this.front.listening) {
         socket.destroy();
         return;
@@ -91,7 +103,10 @@ export class RespListener {
     budget?.watch(this.front);
   }
 
-  /** Rejects when the port is taken, with the address and the remedy in the message. */
+  /**
+   * Starts listening. If the port is in use, rejects with an error that names the address and the
+   * remedy.
+   */
   static async open(options: RespListenerOptions): Promise<RespListener> {
     const listener = new RespListener(options);
     const { host, port } = options.address;
@@ -105,7 +120,7 @@ export class RespListener {
       });
       listener.front.listen({ host, port }, resolve);
     });
-    // A connection that cannot be accepted concerns its client alone.
+    // A failure to accept one connection affects only that client, and must not crash the node.
     listener.front.on('error', () => undefined);
     return listener;
   }
@@ -114,7 +129,10 @@ export class RespListener {
     return this.open.size;
   }
 
-  /** Ends what clients get without asking again, when they have lost the right to it. */
+  /**
+   * Disconnects the subscribers and blocked clients that have lost the permission for the data they
+   * are waiting for.
+   */
   checkRights(): void {
     for (const connection of this.open.values()) connection.checkRights();
   }
@@ -124,7 +142,9 @@ export class RespListener {
     return (this.front.address() as AddressInfo).port;
   }
 
-  /** Takes no new connections, answers what was asked, and closes the others. */
+  /**
+   * Stops accepting connections, answers the commands in flight, and then closes all connections.
+   */
   async close(): Promise<void> {
     const closed = new Promise<void>((resolve) => {
       this.front.close(() => {

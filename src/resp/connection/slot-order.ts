@@ -1,13 +1,20 @@
 /**
- * Keeps the commands of one connection in their order where they have a hash slot in common. Pins do not count, because
- * they come and go while commands wait (rule D69).
+ * Orders the commands of one connection that share a hash slot: each command waits for the previous
+ * command on each of its slots. The order ignores pins, because a pin can be created or removed
+ * while a command waits (rule D69).
  */
 import type { Slot } from '../../slots/slot.js';
 
-/** No key has this slot. Commands that publish take it, so that later ones can wait for them. */
+/**
+ * A pseudo-slot that no key has. Commands that publish occupy this slot, so that later commands can
+ * wait for them.
+ */
 export const messageSlot = -1 as Slot;
 
-/** A command that is not answered yet. It has a promise only if another one waits for it, as few do. */
+/**
+ * A command that has not been answered yet. Its promise is created lazily, because most commands
+ * have no other command waiting for them.
+ */
 export interface Unanswered {
   readonly slots: readonly Slot[];
   ended: Promise<void> | undefined;
@@ -15,16 +22,22 @@ export interface Unanswered {
 }
 
 export class SlotOrder {
-  /** The last command of each slot. */
+  /** Maps each slot to its latest command in flight. */
   private readonly last = new Map<Slot, Unanswered>();
-  /** A command that is alone stays out of `last`: a Map makes a new table each time it becomes empty. */
+  /**
+   * A single command in flight is kept here instead of in the map, because V8 allocates a new table
+   * whenever a Map becomes empty.
+   */
   private only: Unanswered | undefined;
 
   private get isEmpty(): boolean {
     return this.only === undefined && this.last.size === 0;
   }
 
-  /** Returns the ends of the commands that a new one on these slots waits for; undefined: on all slots. */
+  /**
+   * Returns promises for the commands that a new command on these slots must wait for. Without
+   * `slots`, all slots are included.
+   */
   earlier(slots?: readonly Slot[]): readonly Promise<void>[] {
     if (this.isEmpty) return [];
     this.listOnly();
@@ -46,7 +59,10 @@ export class SlotOrder {
     return command;
   }
 
-  /** Ends a command. Calls `onFree` for each slot that has none left, unless the command was always alone. */
+  /**
+   * Marks a command as answered. Calls `onFree` for each slot that is now idle, unless no other
+   * command overlapped with this one.
+   */
   end(command: Unanswered, onFree: (slot: Slot) => void): void {
     if (this.only === command) this.only = undefined;
     else

@@ -1,10 +1,12 @@
 /**
- * MULTI, EXEC and WATCH of one connection. Commands wait until EXEC, which carries them out as one piece of work on the
- * values of their slot.
+ * Redis transactions with optimistic locking: the MULTI, EXEC and WATCH state of one connection.
+ * Commands are queued until EXEC, which executes them as one atomic job on the leader of their
+ * slot.
  *
- * At the leader of the slot, WATCH replies with the last change of each key. EXEC begins with the same WATCH again: if
- * the reply is another one by then, a key has changed, and nothing is carried out. A key without a value has no last
- * change, so WATCH also takes the position of the slot, and EXEC asks whether the key had a value since (rule D67).
+ * Internally, WATCH returns the revision of each key. EXEC's job starts by repeating the same
+ * WATCH. If the reply differs, a key has changed and nothing is executed. A missing key has no
+ * revision, so WATCH also records the slot's position in its change history, and EXEC checks
+ * whether the key has existed since that position (rule D67).
  */
 import { nameOf } from '../../shard/values/packed.js';
 import { refusalOf } from '../execution/permissions.js';
@@ -31,9 +33,12 @@ interface Step {
 
 interface Watch {
   readonly words: Argv;
-  /** Undefined: the keys are not read yet. */
+  /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
   reply: Buffer | undefined;
-  /** Empty if all its keys had values, or if a node of release 0.2.0 answered. */
+  /**
+   * The slot's position at the time of the WATCH. The position is '' if all keys existed, or if a
+   * node of release 0.2.0 answered.
+   */
   position: string;
 }
 
@@ -51,15 +56,18 @@ const stepsMax = 10_000;
 const watchedMax = 10_000;
 
 export class Transaction implements TransactionState {
-  /** For the words of all commands. */
+  /** The limit on the total size of the queued commands. */
   private readonly bytesMax: number;
-  /** Undefined: commands are carried out as they come. */
+  /** The commands queued since MULTI, or undefined outside a transaction. */
   private steps: Step[] | undefined;
   private bytes = 0;
-  /** A command was refused: EXEC must not carry out the others. */
+  /** True if a command was rejected after MULTI, in which case EXEC must abort the transaction. */
   private isSpoilt = false;
   private watches: readonly Watch[] = [];
-  /** Keys of those that are read: one that is still on its way may fail. */
+  /**
+   * The keys of the completed WATCH commands. A WATCH in flight is not included, because it may
+   * still fail.
+   */
   private readonly watched = new Set<string>();
 
   constructor(bytesMax: number) {
@@ -90,7 +98,10 @@ export class Transaction implements TransactionState {
     this.unwatch();
   }
 
-  /** Takes note of a command that was refused as soon as it was read, and returns the reply. */
+  /**
+   * Records that a command was rejected before execution, which aborts an open transaction. Returns
+   * the error reply.
+   */
   refuse(name: string, problem: string): Reply {
     if (name === 'exec') {
       this.forget();
@@ -117,7 +128,8 @@ export class Transaction implements TransactionState {
 
   private add(steps: Step[], { command, words }: Step, context: CommandContext): Reply {
     const way = redirect(command, words, context);
-    // Without a leader EXEC waits for one.
+    // If the slot has no leader right now, the command is queued anyway, and EXEC waits for a
+    // leader.
     if (way !== undefined && !(way instanceof Promise)) {
       this.isSpoilt = true;
       return way;
@@ -138,7 +150,8 @@ export class Transaction implements TransactionState {
     if (this.steps !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
     const words = asked.filter((word, at) => at === 0 || !this.watched.has(nameOf(word)));
-    // A client that never ends its transactions must not fill the memory.
+    // Keys that are already watched are not recorded again, so that a client that repeats WATCH
+    // without EXEC cannot exhaust memory.
     if (words.length === 1 && asked.length > 1) return { kind: 'reply', reply: ok };
     const count = this.watches.reduce((sum, each) => sum + each.words.length - 1, 0);
     if (count + words.length - 1 > watchedMax)
@@ -177,7 +190,7 @@ export class Transaction implements TransactionState {
         kind: 'reply',
         reply: error('EXECABORT Transaction discarded because of previous errors.'),
       };
-    // Rights may have changed since.
+    // Permissions are checked again, because they may have changed since the commands were queued.
     for (const { command, words } of steps) {
       const refusal = refusalOf(command, words, caller);
       if (refusal !== undefined) return { kind: 'reply', reply: aborted(refusal) };
@@ -197,7 +210,10 @@ export class Transaction implements TransactionState {
 const aborted = (problem: string): Reply =>
   error(`EXECABORT Transaction discarded because of: ${problem.replace('ERR ', '')}`);
 
-/** Returns the reply of WATCH at a replica, or an error, and the position of the slot. Never rejects. */
+/**
+ * Executes WATCH, and returns the keys' revisions (or an error reply) together with the slot's
+ * position. Never rejects.
+ */
 async function readWatched(
   { command, words }: Step,
   context: CommandContext,
@@ -227,7 +243,8 @@ async function carryOutAll(
 ): Promise<Reply> {
   const { store, caller } = context;
   const expected = watches.flatMap(({ reply }) => reply ?? []);
-  // The client did not wait for the reply of a WATCH that has failed.
+  // A WATCH has failed, and the client pipelined EXEC without waiting for that error. The
+  // transaction must abort.
   if (expected.length < watches.length) return nilArray;
   const watchedAt = watches.map(({ position }) => position);
   const together = steps.filter(({ command }) => command.kind === 'slot');

@@ -1,6 +1,9 @@
 /**
- * Commands that wait for a value, for example BLPOP. The leader of the slot keeps them in their order, for a few
- * seconds at a time: so they find the slot again when another node leads it.
+ * Executes blocking commands such as BLPOP by long polling.
+ *
+ * The slot's leader queues blocked commands in arrival order, but keeps each for only a few
+ * seconds. This node then resends the command, so a blocked client follows its slot to a new
+ * leader.
  */
 import { isPassing } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
@@ -11,7 +14,10 @@ import { executeSlotJob } from './slot-job.js';
 
 const pieceMs = 5000;
 
-/** 0 for a word that is no timeout: the leader refuses it, behind other mistakes. */
+/**
+ * Parses the timeout argument. An invalid timeout gives 0, so that the leader reports the error in
+ * the same order of checks as Redis.
+ */
 function patienceMs(word: Buffer | undefined): number {
   try {
     return timeoutIn(word);
@@ -20,7 +26,10 @@ function patienceMs(word: Buffer | undefined): number {
   }
 }
 
-/** `words` with the name. Rejects with KvError. */
+/**
+ * Executes a blocking command until it pops an element, times out or is unblocked. Rejects with
+ * KvError.
+ */
 export async function waitForReply(
   blocking: BlockingSpec,
   words: Argv,
@@ -43,7 +52,8 @@ export async function waitForReply(
     } catch (problem) {
       const failure = toKvError(problem);
       if (isUnblocked() && failure.outcome === 'notApplied') break;
-      // The leader has let it go: the next one is asked.
+      // A transient error, such as a leader change, is retried once so that the command reaches the
+      // new leader.
       if (hasFailed || !isPassing(failure)) throw problem;
       hasFailed = true;
     }

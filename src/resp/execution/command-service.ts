@@ -1,6 +1,6 @@
 /**
- * What another node passes on: commands of Redis clients, because this node leads their slot, and messages for the clients
- * of this node.
+ * Serves the RPC through which other nodes forward Redis commands to this node as their slot's
+ * leader, and relay pub/sub messages to this node's subscribers.
  */
 import type { UserPermissions } from '../../auth/access.js';
 import type { ApiLimits } from '../../config/limits.js';
@@ -67,7 +67,10 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
   };
 }
 
-/** Throws KvError. Of commands that this node does not know, the caller hears later. */
+/**
+ * Throws KvError if the user lacks a permission. Unknown commands are skipped here, and rejected
+ * when the job is built.
+ */
 function checkCommands(access: UserPermissions, all: readonly Argv[]): void {
   for (const words of all) {
     const command = findCommand(words[0]);
@@ -75,7 +78,9 @@ function checkCommands(access: UserPermissions, all: readonly Argv[]): void {
   }
 }
 
-/** Undefined: it is another command. */
+/**
+ * Extracts the message from a relayed PUBLISH or SPUBLISH. Returns undefined for any other command.
+ */
 function messageOf([name, channel, payload]: Argv): Message | undefined {
   const command = findCommand(name);
   if (command?.publishes !== true || channel === undefined || payload === undefined)

@@ -1,13 +1,17 @@
 /**
- * The blocking commands that other nodes have forwarded to this one, by their ids.
+ * Tracks the blocking commands that other nodes have forwarded to this leader, by wait id.
  *
- * When a client disconnects or is unblocked, its node asks the leader to end the wait, and passes on the leader's answer
- * (rule D66). Cancelling the call instead would lose an element that is already on its way back.
+ * When a client disconnects or is unblocked, its node asks the leader to end the wait, and passes
+ * on the leader's reply (rule D66). Cancelling the RPC instead would lose an element that has been
+ * popped and is already in transit.
  */
 import type { CallContext } from '../../router/unary.js';
 import { nameOf } from '../../shard/values/packed.js';
 
-/** Requests to end a wait that is not here: it has been answered, or it comes later on another connection. */
+/**
+ * Limits the remembered requests to end an unknown wait. Such a wait has either finished, or will
+ * arrive later on another connection.
+ */
 const unmatchedMax = 10_000;
 
 type Call = Pick<CallContext, 'ended'>;
@@ -19,9 +23,10 @@ export class ForwardedWaits {
   >();
   private readonly unmatched = new Set<string>();
 
-  /** Returns the function to call when the command is answered. */
+  /** Registers a blocked command. Returns the function to call when the command is answered. */
   add(id: Uint8Array, controller: AbortController, call: Call): () => void {
-    // A command whose call has ended may never be answered. Every call has a deadline, so the oldest are enough to check.
+    // A command whose RPC has ended may never be answered, so its entry is removed here. Every RPC
+    // has a deadline, so checking the oldest entries is enough.
     for (const [name, wait] of this.running) {
       if (!wait.call.ended) break;
       this.running.delete(name);

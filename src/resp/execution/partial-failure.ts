@@ -2,7 +2,7 @@
 import { KvError } from '../../errors.js';
 import { toKvError } from '../../wire/status.js';
 
-/** Turns a call with a callback into a promise, which rejects with an answer that is an error. */
+/** Wraps a callback-style call in a promise, which rejects if the callback receives an Error. */
 export function promised<T>(begin: (done: (answer: T | Error) => void) => void): Promise<T> {
   return new Promise((resolve, reject) => {
     begin((answer) => {
@@ -13,8 +13,8 @@ export function promised<T>(begin: (done: (answer: T | Error) => void) => void):
 }
 
 /**
- * Resolves when all parts have ended. When some have failed and others have not, the outcome of the whole is unknown,
- * whatever the errors say of their own parts.
+ * Waits until all parts have settled, and returns their results. If a part fails and any part may
+ * have been applied, the whole command fails with the outcome `unknown`.
  */
 export async function all<T>(parts: readonly Promise<T>[]): Promise<T[]> {
   const ended = await Promise.allSettled(parts);
@@ -27,7 +27,9 @@ export async function all<T>(parts: readonly Promise<T>[]): Promise<T[]> {
   throw isNone ? first : partlyApplied(first);
 }
 
-/** The error of a command of which one part has failed, while others may have taken effect. */
+/**
+ * Creates the error for a command of which one part failed while other parts may have been applied.
+ */
 export function partlyApplied(cause: KvError): KvError {
   return new KvError(cause.message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }

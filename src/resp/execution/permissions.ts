@@ -1,4 +1,7 @@
-/** The rights that a command needs. */
+/**
+ * Checks a user's permissions (RBAC) against the permission that a Redis command's definition
+ * requires.
+ */
 import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
 import { keysOf, type Argv, type Command, type CommandPermission } from '../command.js';
@@ -31,7 +34,7 @@ function isRevealingOption(arg: Buffer): boolean {
   return arg.length < 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
 }
 
-/** Throws KvError if the user has no right to the command. */
+/** Throws KvError if the user lacks a permission that the command needs. */
 export function checkCommand(
   access: UserPermissions,
   command: Command,
@@ -65,7 +68,10 @@ export function checkCommand(
 
 const emptyPrefix = new Uint8Array();
 
-/** What a command does with the first of its keys, and with the others. */
+/**
+ * For each kind of command permission, the access needed to the command's first key and to its
+ * other keys.
+ */
 const keyUses = {
   read: { first: ['read'], others: ['read'] },
   write: { first: ['write'], others: ['write'] },
@@ -75,7 +81,10 @@ const keyUses = {
   move: { first: ['write', 'read'], others: ['write'] },
 } as const;
 
-/** The error for a client without the right to the command; undefined: it has the right. */
+/**
+ * Returns the NOAUTH or NOPERM message if the client may not execute the command, or undefined if
+ * it may.
+ */
 export function refusalOf(
   command: Command,
   words: readonly Buffer[],

@@ -1,6 +1,7 @@
 /**
- * Requests for single keys that come in one turn of the event loop, from whichever connections: those for one shard are
- * asked together. Each gets an answer or an error of its own.
+ * Batches the single-key requests that arrive from all connections in one event-loop tick, with one
+ * batch per shard. Each request still gets its own result or error. For example, 50 clients that
+ * each send a GET to one shard cause one read request.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
@@ -8,10 +9,13 @@ import { isMisrouting } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 
 export interface TurnRequestsOptions<Q, A> {
-  /** Equal for requests that can go together. */
+  /** Returns the request's batch key. Requests with the same batch key can share a batch. */
   readonly ownerOf: (request: Q) => unknown;
   readonly bytesOf: (request: Q) => number;
-  /** One answer for each request, in their order. Rejects with an error that all of them get. */
+  /**
+   * Sends a batch, and resolves to one result per request, in order. A rejection fails every
+   * request of the batch.
+   */
   readonly ask: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   readonly atEndOfTick: (run: () => void) => void;
 }
@@ -21,7 +25,7 @@ interface Waiting<Q, A> {
   readonly done: (answer: A | KvError) => void;
 }
 
-/** Asked together; a request that is larger goes alone. */
+/** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
 const [countMax, bytesMax] = [256, 64 * KiB];
 
 export class TurnRequests<Q, A> {
@@ -32,7 +36,9 @@ export class TurnRequests<Q, A> {
     this.options = options;
   }
 
-  /** Calls `done` once, never synchronously. */
+  /**
+   * Adds a request to the current tick's batch. Calls `done` exactly once and never synchronously.
+   */
   add(request: Q, done: Waiting<Q, A>['done']): void {
     if (this.waiting.push({ request, done }) > 1) return;
     this.options.atEndOfTick(() => {
@@ -80,7 +86,10 @@ export class TurnRequests<Q, A> {
   }
 }
 
-/** Its slot has moved, or the values are too large for one reply: alone a request finds its way. */
+/**
+ * Returns whether a batched request may succeed if it is sent alone, because its slot has moved or
+ * the batch's reply was too large.
+ */
 function goesAlone(error: KvError): boolean {
   return error.outcome === 'notApplied' && (isMisrouting(error) || error.code === 'KV_TOO_LARGE');
 }

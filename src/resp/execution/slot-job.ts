@@ -1,4 +1,10 @@
-/** Commands on the values of one slot as one piece of work, for the leader of the slot. */
+/**
+ * Turns Redis commands on one slot into a job for the optimistic executor on that slot's leader.
+ *
+ * A job is atomic, and holds a single command, a batch of pipelined commands, or a transaction. The
+ * job calls the commands' handlers if this node is the leader. Otherwise the job is encoded and
+ * forwarded to the leader.
+ */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { MiB } from '../../bytes.js';
@@ -34,23 +40,29 @@ interface Step {
 
 export interface SlotWork {
   readonly commands: readonly Argv[];
-  /** Encoded replies that the first commands must have. One with another reply is the end, and has none. */
+  /**
+   * The encoded replies that the first commands must produce, which is how EXEC checks its WATCH
+   * commands. The job stops at the first mismatch, and returns no reply for that command.
+   */
   readonly expected?: readonly Uint8Array[];
-  /** For each of `expected`, the position that its WATCH got, or ''. Keys without a value must have had none since. */
+  /**
+   * For each entry of `expected`, the slot position that its WATCH recorded, or ''. A missing key
+   * must not have existed since that position.
+   */
   readonly watchedAt?: readonly string[];
-  /** For WATCH: if a key has no value, a further reply has the position of the slot. */
+  /** Set by WATCH. If a key is missing, the job appends the slot's position as an extra reply. */
   readonly wantPosition?: boolean;
   readonly version: RespVersion;
-  /** For one command that waits for a value. */
+  /** The wait parameters, if the job consists of one blocking command. */
   readonly wait?: Wait | undefined;
 }
 
 export interface Wait {
-  /** How long the leader may keep it. */
+  /** The longest time for which the leader may keep the command blocked. */
   readonly ms: number;
-  /** How long the client has waited before. */
+  /** The time for which the client has already been blocked in earlier attempts. */
   readonly waitedMs: number;
-  /** Ends the wait early. */
+  /** Aborting this signal ends the wait early. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -65,7 +77,10 @@ export function executeSlotJob(
   return store.perform(workRequest(slotWork, store.limits));
 }
 
-/** Throws KvError for a command that this node does not know. */
+/**
+ * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown
+ * command or too many keys.
+ */
 export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
   const steps = slotWork.commands.map(stepOf);
   const commands = steps.map(({ command, words }) => command.rewriteForLeader?.(words) ?? words);
@@ -96,7 +111,10 @@ function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply
   return hasAbsent && position !== undefined ? [bulk(position)] : [];
 }
 
-/** Tells whether a key of a WATCH came and went since that position. */
+/**
+ * Returns whether a watched key that is missing now has existed at some time since the given
+ * position.
+ */
 function cameAndWent({ command, words }: Step, keyspace: Keyspace, position = ''): boolean {
   if (position === '') return false;
   return keysOf(command, words).some(
@@ -140,7 +158,8 @@ async function actAll(
     if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;
     if (cameAndWent(step, keyspace, watchedAt[at])) break;
     replies.push(reply);
-    // One value may stand in the replies ten thousand times.
+    // The total size is limited, because a transaction could repeat one large value ten thousand
+    // times in its replies.
     bytes += replyBytes(reply);
     checkSize('size of the replies in bytes', bytes, bytesMax);
     const sentMax = sentBytesMax(keysOf(step.command, step.words).length);
@@ -149,10 +168,13 @@ async function actAll(
   return replies;
 }
 
-/** Line ends and the length of an element. */
+/** The approximate RESP framing of one element: its length prefix and line endings. */
 const sentElementBytes = 8;
 
-/** A command brings its keys' values about once: a client must not have one value sent ten thousand times. */
+/**
+ * Returns the size limit of one command's reply. The limit allows each key's value about once, but
+ * not one value repeated ten thousand times.
+ */
 function sentBytesMax(keys: number): number {
   return (6 + 2 * keys) * MiB;
 }
@@ -161,7 +183,8 @@ async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply>
   try {
     return await command.execute(words.slice(1), keyspace);
   } catch (problem) {
-    // Such a command has changed nothing, and the others stand.
+    // A command that throws one of these errors has changed nothing, so the job's other commands
+    // still take effect.
     if (problem instanceof CommandError || problem instanceof WrongType)
       return error(problem.message);
     throw problem;
@@ -198,7 +221,10 @@ function onward(
   };
 }
 
-/** What another node has passed on. `signal` ends its wait. */
+/**
+ * Decodes a job that another node has forwarded. Aborting `signal` ends the wait of a blocking
+ * command.
+ */
 export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotWork {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
   const { watchedAt = [], wantPosition = false } = request;

@@ -1,6 +1,6 @@
 /**
- * Reads and writes of Redis commands. They take the same way as those of gRPC clients: to this node's replica, or
- * to the node that leads the key's shard.
+ * Connects Redis commands to the router. Their reads and writes take the same path as those of gRPC
+ * clients: to this node's replica, or to the leader of the key's shard.
  */
 import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
@@ -23,23 +23,26 @@ export interface StoreOptions {
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
-  /** Calls `run` when the input at hand has been read. */
+  /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
 }
 
 export interface KeyPageRequest {
   readonly prefix: Uint8Array;
   readonly slot: Slot | undefined;
-  /** The place behind an earlier page; undefined: the beginning. */
+  /** The cursor that the previous page returned, or undefined to start at the beginning. */
   readonly cursor: Uint8Array | undefined;
   readonly lengthMax: number;
 }
 
 export type WorkParts = Pick<WorkRequest<readonly Reply[]>, 'work' | 'isRead' | 'grows' | 'onward'>;
 
-/** How long this node looks for the leader of a slot: longer than an election, and shorter than client libraries wait. */
+/**
+ * The time for which this node waits for a slot's leader. It is longer than an election, and
+ * shorter than the timeouts of client libraries.
+ */
 export const patienceMs = 1500;
-/** Bytes of keys in a page. */
+/** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
 type Carried<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
@@ -79,13 +82,19 @@ export class Store {
     return this.options.dispatch.slotOf(key);
   }
 
-  /** Reads the value of a key. Throws KvError for a bad key; else calls `done` once, never synchronously. */
+  /**
+   * Reads the value of a key. Throws KvError for an invalid key, and otherwise calls `done` exactly
+   * once and never synchronously.
+   */
   read(key: Uint8Array, done: (answer: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
     this.reads.add(key, done);
   }
 
-  /** Carries out one write. Throws and calls back as `read` does. */
+  /**
+   * Applies one write. Throws KvError for an invalid key, and otherwise calls `done` exactly once
+   * and never synchronously.
+   */
   write(operation: WriteOperation, done: (answer: Carried<WriteOutcome> | KvError) => void): void {
     checkKey(operation.key, this.options.limits);
     this.writes.add(operation, done);
@@ -121,11 +130,15 @@ export class Store {
   private terms(call: CallContext, keys: readonly Uint8Array[]): Routed {
     const { dispatch } = this.options;
     const destination = dispatch.destinationOf(keys[0] ?? noKey);
-    // A spread with more fields behind it gives each object a shape of its own, which slows all that reads it.
+    // A spread followed by more properties would give each object its own V8 hidden class, which
+    // slows down all code that reads it.
     return Object.assign(terms(call, dispatch), { destination, severalSlots: keys.length > 1 });
   }
 
-  /** One page of keys, without their values. `slot`: of this slot alone. Rejects with KvError. */
+  /**
+   * Reads one page of keys without their values. If `slot` is given, only that slot is scanned.
+   * Rejects with KvError.
+   */
   scan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): Promise<ScanPage> {
     const { dispatch } = this.options;
     const page = {
@@ -148,8 +161,9 @@ export class Store {
   }
 
   /**
-   * Carries out commands on keys of one slot, all or none, and returns their replies. Those without keys, such as some
-   * scripts, are carried out here. Rejects with KvError when none was carried out, or when that is unknown.
+   * Executes a job atomically on the leader of its keys' slot, and returns the replies. A job
+   * without keys, such as some scripts, executes on this node. Rejects with KvError if the job was
+   * not applied or its outcome is unknown.
    */
   perform(asked: WorkParts): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
@@ -160,7 +174,8 @@ export class Store {
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.destinationOf(first);
     return this.wait<readonly Reply[]>((call, done, fail) => {
-      // Who waits for a value has time for a longer election, too.
+      // A blocking command waits for a leader as long as it would wait for an element, so it
+      // survives a slow election.
       const asks = terms(call, dispatch, patience?.ms);
       dispatch.perform(Object.assign(asks, asked, { destination }), (error, result) => {
         if (result === undefined) fail(error ?? noAnswer());
@@ -202,7 +217,10 @@ function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | Kv
   return outcome.kind === 'failed' ? outcome.error : outcome;
 }
 
-/** A Redis client keeps no token; this node finds the leader for it, and takes large replies of others. */
+/**
+ * Returns the routing options of a Redis request. Redis clients have no session token and do not
+ * follow gRPC redirects, so this node finds the leader for them.
+ */
 function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): Asked {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, patienceMs: waitMs };

@@ -1,4 +1,6 @@
-/** Numbers among the words of a command, with Redis' errors for what is none. */
+/**
+ * Parses the arguments of Redis commands, and throws Redis' own error messages for invalid ones.
+ */
 import { CommandError } from '../command.js';
 
 export const syntaxError = 'ERR syntax error';
@@ -7,7 +9,10 @@ export const notFloat = 'ERR value is not a valid float';
 
 const [longMin, longMax] = [-(2n ** 63n), 2n ** 63n - 1n];
 
-/** A 64-bit integer, written without needless signs and zeros; undefined: it is none. */
+/**
+ * Parses a signed 64-bit integer in canonical form, without a plus sign or leading zeros. Returns
+ * undefined for any other text.
+ */
 export function parseLong(text: string): bigint | undefined {
   if (!/^(0|-?[1-9]\d{0,18})$/.test(text)) return undefined;
   const value = BigInt(text);
@@ -18,52 +23,68 @@ export function isLong(value: bigint): boolean {
   return value >= longMin && value <= longMax;
 }
 
-/** A 64-bit integer. `problem`: the reply if it is none. */
+/**
+ * Parses a signed 64-bit integer argument. Throws CommandError with `errorMessage` if the argument
+ * is invalid.
+ */
 export function longIn(word: Buffer | undefined, problem = notInteger): bigint {
   const value = parseLong(word?.toString('latin1') ?? '');
   if (value === undefined) throw new CommandError(problem);
   return value;
 }
 
-/** A 64-bit integer as a number: a count, or a place. Beyond 2^53 it is rounded. */
+/**
+ * Parses a 64-bit integer argument, such as a count or an index, to a number. Values beyond 2^53
+ * are rounded.
+ */
 export function integerIn(word: Buffer | undefined, problem = notInteger): number {
   return Number(longIn(word, problem));
 }
 
-/** A number of at least `least`. `problem`: the reply if it is lower, or none. */
+/**
+ * Parses an integer argument of at least `min`. Throws CommandError with `errorMessage` if the
+ * argument is smaller or invalid.
+ */
 export function countIn(word: Buffer | undefined, least: number, problem: string): number {
   const count = integerIn(word, problem);
   if (count >= least) return count;
   throw new CommandError(problem);
 }
 
-/** A number with fractions, or `inf`. `problem`: the reply if it is none. */
+/**
+ * Parses a floating-point argument, which may be `inf`. Throws CommandError with `errorMessage` if
+ * the argument is invalid.
+ */
 export function floatIn(word: Buffer | undefined, problem = notFloat): number {
   const text = word?.toString('latin1').toLowerCase() ?? '';
   const infinite = /^([+-]?)inf(inity)?$/.exec(text);
   if (infinite !== null) return infinite[1] === '-' ? -Infinity : Infinity;
   const value = Number(text);
-  // Number reads blanks and 0b1, too.
+  // `Number()` alone is too lenient, because it also accepts whitespace and literals such as 0b1.
   if (!/^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/.test(text) || !Number.isFinite(value))
     throw new CommandError(problem);
   return value;
 }
 
-/** A timeout in seconds as ms; 0 means no end. */
+/**
+ * Parses a timeout in seconds, and returns it in milliseconds. A timeout of 0 means forever, and
+ * gives Infinity.
+ */
 export function timeoutIn(word: Buffer | undefined): number {
   const ms = Math.ceil(floatIn(word, 'ERR timeout is not a float or out of range') * 1000);
   if (ms < 0 || ms >= 2 ** 63) throw new CommandError('ERR timeout is negative');
   return ms === 0 ? Infinity : ms;
 }
 
-/** A word as it is compared with names of options. */
+/** Returns an argument in upper case, for comparison with the names of options and subcommands. */
 export function upper(word: Buffer | undefined): string {
   return word?.toString('latin1').toUpperCase() ?? '';
 }
 
 /**
- * `keysIn` of a command that names the number of its keys before them, in the word at place `at`. With a wrong number
- * the word behind it counts as a key: the leader of its slot answers with the error.
+ * Creates the `findKeys` function of a command that has `numkeys key [key ...]` at the given index.
+ * If numkeys is invalid, the next argument counts as a key, and the leader of its slot replies with
+ * the error.
  */
 export const keysBehindCount =
   (at: number) =>
@@ -72,13 +93,15 @@ export const keysBehindCount =
     return words.slice(at + 1, at + 1 + Math.max(1, count));
   };
 
-/** The same for commands that may have no keys. */
+/** Works like `findKeysAfterCount`, for commands such as EVAL whose numkeys may be 0. */
 export const anyKeysBehindCount =
   (at: number) =>
   (words: readonly Buffer[]): readonly Buffer[] =>
     words[at]?.toString('latin1') === '0' ? [] : keysBehindCount(at)(words);
 
-/** The error for too few or too many words. `command`: with its subcommand, as in `config|get`. */
+/**
+ * Creates Redis' error for a wrong number of arguments. A subcommand is named as in `config|get`.
+ */
 export function wrongNumber(command: string): CommandError {
   return new CommandError(`ERR wrong number of arguments for '${command}' command`);
 }

@@ -1,28 +1,33 @@
 /**
- * Commands out of the bytes of a Redis client: arrays of bulk strings, and inline commands as a person types them
- * into telnet. Pieces may be cut anywhere. An argument over the limit is skipped, not stored, so that a client
- * that sends it gets an error and keeps its connection.
+ * An incremental RESP parser for the commands of one client. The parser accepts arrays of bulk
+ * strings, and inline commands as typed into telnet. Input chunks may be split at any byte.
+ *
+ * An argument over the size limit is skipped instead of buffered, so the client gets an error and
+ * keeps its connection.
  */
 
 export interface ReaderLimits {
-  /** Bytes of one argument. */
+  /** The size limit of one argument. */
   readonly argumentBytesMax: number;
-  /** Bytes of all arguments of a command. */
+  /** The size limit of all arguments of one command together. */
   readonly commandBytesMax: number;
   readonly argumentsMax: number;
-  /** Undefined: there are few clients. */
+  /**
+   * The memory budget that this parser shares with the port's other clients. Without it, only the
+   * per-command limits apply.
+   */
   readonly unfinished?: Unfinished;
 }
 
-/** What all clients of a port have sent of commands that are not whole yet. */
+/** Counts and limits the bytes of incomplete commands that all clients of a port have buffered. */
 export interface Unfinished {
   bytes: number;
   readonly bytesMax: number;
-  /** Commands up to this size are never refused for what other clients hold. */
+  /** Commands up to this size are accepted even if other clients have used up the budget. */
   readonly exemptBytes?: number;
 }
 
-/** The number of a command's arguments, with its name, and their bytes. */
+/** The number of a command's arguments, including its name, and their total size. */
 export interface CommandSize {
   readonly count: number;
   readonly bytes: number;
@@ -30,26 +35,32 @@ export interface CommandSize {
 
 export type ReadCommand =
   | { readonly kind: 'command'; readonly words: readonly Buffer[] }
-  /** Over a limit; the bytes are gone and the next command can be read. */
+  /**
+   * The command exceeded a limit. Its bytes were discarded, and parsing continues with the next
+   * command.
+   */
   | { readonly kind: 'tooLarge'; readonly what: string; readonly limit: number }
-  /** No command: the connection ends with this error, and what follows is ignored. */
+  /**
+   * The input violated the protocol. The connection closes with this error, and further input is
+   * ignored.
+   */
   | { readonly kind: 'broken'; readonly why: string };
 
-/** The bytes are no command. */
+/** Thrown when the input is not valid RESP. */
 class Broken extends Error {
   override readonly name = 'Broken';
 }
 
-/** A line with a length, and an inline command. */
+/** The size limit of a length line or an inline command. */
 const lineBytesMax = 64 * 1024;
-/** Redis' own limit for the length that a client may announce. */
+/** Redis' own limit on the length that a client may declare for a bulk string. */
 const announcedBytesMax = 512 * 1024 * 1024;
 const announcedCountMax = 1024 * 1024;
 
 const newline = 0x0a;
 const carriageReturn = 0x0d;
 const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
-/** A loop copies so many bytes in less time than a call into Node takes. */
+/** Up to this size, a byte loop copies faster than a native call into Node. */
 const loopBytesMax = 48;
 const digitsMax = 12;
 const none: Buffer = Buffer.alloc(0);
@@ -57,17 +68,20 @@ const none: Buffer = Buffer.alloc(0);
 export class CommandReader {
   private readonly limits: ReaderLimits;
   private bytes: Buffer = none;
-  /** Up to here they are read. */
+  /** The offset of the first unparsed byte in `bytes`. */
   private at = 0;
   private words: Buffer[] = [];
-  /** Arguments of the current command that are still to come. */
+  /** The number of arguments of the current command that have not arrived yet. */
   private missing = 0;
-  /** Length of the argument whose bytes are coming; undefined: its length comes first. */
+  /**
+   * The declared length of the argument being received, or undefined if its length line has not
+   * been read yet.
+   */
   private length: number | undefined;
-  /** Bytes of a too large argument that are still to be skipped, with its line end. */
+  /** The number of bytes of an oversized argument that remain to be skipped, including its CRLF. */
   private skipping = 0;
   private size = 0;
-  /** Its part of `unfinished`. */
+  /** The bytes that this parser has charged to the shared input budget. */
   private held = 0;
   private excess: Extract<ReadCommand, { kind: 'tooLarge' }> | undefined;
   private isBroken = false;
@@ -76,7 +90,7 @@ export class CommandReader {
     this.limits = limits;
   }
 
-  /** All commands that are whole with this piece. */
+  /** Consumes a chunk of input, and returns the commands that the chunk completes. */
   push(piece: Buffer): readonly ReadCommand[] {
     const found: ReadCommand[] = [];
     if (this.isBroken) return found;
@@ -93,14 +107,15 @@ export class CommandReader {
       found.push({ kind: 'broken', why: problem.message });
     }
     this.holdUnread();
-    // Many clients may have announced their arguments while there was room, and send them now.
+    // The budget is checked again, because many clients may have declared large arguments while it
+    // had capacity, and be sending them now.
     if (this.length !== undefined && this.refuseIfNoRoom(0)) {
       this.skipping = this.length + 2;
       this.length = undefined;
       this.skip();
       this.holdUnread();
     }
-    // An idle client must not keep the last piece in memory.
+    // The buffer is released, so that an idle client does not keep its last chunk in memory.
     if (this.at >= this.bytes.length) {
       this.bytes = none;
       this.at = 0;
@@ -108,18 +123,18 @@ export class CommandReader {
     return found;
   }
 
-  /** A command has begun, and is incomplete. */
+  /** Returns whether part of a command has been received. */
   get isUnfinished(): boolean {
     return this.missing > 0 || this.bytes.length > 0;
   }
 
-  /** What the client has announced or sent of the incomplete command. */
+  /** Returns the size of the incomplete command, as far as the client has declared or sent it. */
   get unfinishedSize(): CommandSize {
     const { missing, words, size, held } = this;
     return { count: words.length + missing, bytes: Math.max(missing > 0 ? size : 0, held) };
   }
 
-  /** No more bytes come. */
+  /** Releases this parser's share of the input budget when the connection closes. */
   close(): void {
     this.hold(0);
   }
@@ -135,7 +150,10 @@ export class CommandReader {
     this.held = bytes;
   }
 
-  /** Undefined: more bytes are needed. `more`: a part of a command was read. */
+  /**
+   * Parses the next element. Returns `more` after a part of a command, and undefined if more input
+   * is needed.
+   */
   private next(): ReadCommand | 'more' | undefined {
     if (this.skipping > 0) return this.skip();
     if (this.length !== undefined) return this.argument(this.length);
@@ -145,11 +163,14 @@ export class CommandReader {
     return this.missing > 0 ? this.lengthLine(start, stop) : this.firstLine(start, stop);
   }
 
-  /** Reads a line, and returns where its end begins. */
+  /**
+   * Consumes one line, and returns the offset of its line ending. Returns undefined if the line is
+   * incomplete.
+   */
   private endOfLine(): number | undefined {
     const { bytes, at } = this;
     if (at === bytes.length) return undefined;
-    // Most lines hold a short number, and end before a call into Node has begun.
+    // Most lines hold a short number, so a loop finds their end faster than the native `indexOf`.
     const near = Math.min(at + digitsMax, bytes.length - 1);
     let end = at;
     while (end < near && bytes[end] !== newline) end++;
@@ -198,7 +219,10 @@ export class CommandReader {
     return 'more';
   }
 
-  /** Returns whether the current command is refused, because `more` bytes do not fit beside those of all clients. */
+  /**
+   * Rejects the current command if `extraBytes` do not fit into the shared input budget. Returns
+   * whether the command was rejected.
+   */
   private refuseIfNoRoom(more: number): boolean {
     const { unfinished } = this.limits;
     if (unfinished === undefined || unfinished.bytes + more <= unfinished.bytesMax) return false;
@@ -215,7 +239,8 @@ export class CommandReader {
   private argument(length: number): ReadCommand | 'more' | undefined {
     const { bytes, at } = this;
     if (bytes.length - at < length + 2) return undefined;
-    // A copy: a view would keep the whole piece of the socket in memory for a short key.
+    // The argument is copied, because a view of a short key would keep the socket's whole chunk in
+    // memory.
     const word = Buffer.allocUnsafe(length);
     if (length > loopBytesMax) word.set(bytes.subarray(at, at + length));
     else for (let n = 0; n < length; n++) word[n] = bytes[at + n] ?? 0;
@@ -243,7 +268,10 @@ export class CommandReader {
   }
 }
 
-/** The number that a line has from `start` on; undefined: there is none, or a very long one. */
+/**
+ * Parses the decimal number between two offsets. Returns undefined if the bytes are not a number,
+ * or have too many digits.
+ */
 function countIn(bytes: Buffer, start: number, stop: number): number | undefined {
   const isNegative = bytes[start] === minus;
   const first = isNegative ? start + 1 : start;
@@ -259,10 +287,13 @@ function countIn(bytes: Buffer, start: number, stop: number): number | undefined
 
 const escapes: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' };
 
-/** Those of ASCII: other bytes belong to keys and values. */
+/** Matches only ASCII whitespace, because all other bytes can be part of keys and values. */
 const blanks = /^[ \t-\r]+/;
 
-/** Splits an inline command as redis-cli does: "..." with escapes, '...' without. */
+/**
+ * Splits an inline command into arguments as redis-cli does. Double quotes allow escape sequences,
+ * and single quotes do not.
+ */
 function inlineWords(line: string): Buffer[] {
   const words: Buffer[] = [];
   let rest = line.replace(blanks, '');

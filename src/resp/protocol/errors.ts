@@ -1,12 +1,15 @@
-/** Errors of the service as Redis clients know them: by the first word. */
+/** Maps Quorate's errors to Redis error replies, which clients classify by their first word. */
 import type { KvError } from '../../errors.js';
 import { WrongType } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 
-/** The client has gone, and does not see it. */
+/** The placeholder reply for a command that was dropped because its client had disconnected. */
 export const connectionClosed = error('ERR the connection is closed');
 
-/** `TRYAGAIN` and `CLUSTERDOWN` mean that nothing was applied: clients may repeat the command. */
+/**
+ * Converts a KvError to an error reply. TRYAGAIN and CLUSTERDOWN mean that nothing was applied, so
+ * clients may retry the command.
+ */
 export function errorReply(problem: KvError, isRead: boolean): Reply {
   const { code, message, outcome } = problem;
   switch (code) {

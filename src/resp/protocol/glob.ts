@@ -1,14 +1,17 @@
-/** Patterns of KEYS and SCAN: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a character that is meant as such. */
+/**
+ * Redis' glob patterns, as in KEYS, SCAN and PSUBSCRIBE: `*`, `?`, `[a-c]`, `[^a]`, and `\` to
+ * escape a special character.
+ */
 
 interface One {
-  /** Bytes that match at this place; undefined: any. */
+  /** The byte values that match at this position, or undefined if any byte matches. */
   readonly bytes: ReadonlySet<number> | undefined;
 }
 
 const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\');
 
 export class Glob {
-  /** All keys that match begin with these bytes. */
+  /** Every key that matches the pattern starts with these bytes. */
   readonly prefix: Uint8Array;
   private readonly parts: readonly (One | '*')[];
 
@@ -31,7 +34,10 @@ export class Glob {
     this.prefix = prefixOf(parts);
   }
 
-  /** Takes at most the product of both lengths: after a mismatch only the last star moves on. */
+  /**
+   * Tests the text in O(text length * pattern length) time, because a mismatch backtracks only to
+   * the last star.
+   */
   matches(text: Uint8Array): boolean {
     const { parts } = this;
     let [at, part] = [0, 0];
@@ -54,7 +60,10 @@ export class Glob {
   }
 }
 
-/** Returns what a pattern has before its first wildcard. Unlike a Glob, this takes no more memory than the pattern. */
+/**
+ * Returns the part of a pattern before its first wildcard. Unlike compiling a Glob, this takes no
+ * more memory than the pattern.
+ */
 export function literalPrefix(pattern: Buffer): Uint8Array {
   const prefix = new Uint8Array(pattern.byteLength);
   let length = 0;
@@ -67,7 +76,10 @@ export function literalPrefix(pattern: Buffer): Uint8Array {
   return prefix.subarray(0, length);
 }
 
-/** The bytes between brackets; `end`: the place of the last one that belongs to the set. */
+/**
+ * Parses a character class such as `[a-c]`. `end` is the offset of the closing bracket, or the
+ * pattern's length if there is none.
+ */
 function setIn(pattern: Buffer, begin: number): { bytes: ReadonlySet<number>; end: number } {
   const isInverted = pattern[begin] === caret;
   const named = new Set<number>();

@@ -1,9 +1,15 @@
-/** Replies that another node has encoded, where this one has to look into them: numbers, strings and lists of them. */
+/**
+ * Decodes a reply that another node has encoded, for the cases in which this node must inspect it.
+ * Only nil, status, error, integer, bulk and array replies are supported.
+ */
 import { array, bulk, error, integer, nil, type Reply } from './reply.js';
 
 const lineEnd = Buffer.from('\r\n');
 
-/** Throws RangeError for a reply of another kind. */
+/**
+ * Decodes an `encoded` reply, and returns any other reply unchanged. Throws RangeError for an
+ * unsupported RESP type.
+ */
 export function readReply(reply: Reply): Reply {
   return reply.kind === 'encoded' ? new ReplyReader(Buffer.from(reply.bytes)).next() : reply;
 }

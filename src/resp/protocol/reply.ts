@@ -1,30 +1,32 @@
-/** Replies to Redis clients, in RESP2 and RESP3. */
+/** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
 
 export type Reply =
   | { readonly kind: 'status'; readonly text: string }
-  /** `text` begins with a code in capitals, which clients compare. */
+  /**
+   * An error's `text` starts with an upper-case code, such as WRONGTYPE, on which clients match.
+   */
   | { readonly kind: 'error'; readonly text: string }
   | { readonly kind: 'integer'; readonly value: number | bigint }
-  /** In RESP2 1 or 0. */
+  /** RESP2 encodes a boolean as the integer 1 or 0. */
   | { readonly kind: 'boolean'; readonly value: boolean }
-  /** In RESP2 text. `text`: other digits than those of `doubleText`. */
+  /** RESP2 encodes a double as a bulk string. `text` overrides the default formatting. */
   | { readonly kind: 'double'; readonly value: number; readonly text?: string }
   | { readonly kind: 'bulk'; readonly value: Uint8Array }
   | { readonly kind: 'nil' }
-  /** No array; in RESP3 the same as no value. */
+  /** The null array of RESP2. RESP3 encodes it like nil. */
   | { readonly kind: 'nilArray' }
   | { readonly kind: 'array'; readonly items: readonly Reply[] }
-  /** In RESP2 an array. */
+  /** RESP2 encodes a set as an array. */
   | { readonly kind: 'set'; readonly items: readonly Reply[] }
-  /** An array of arrays of two; in RESP2 one array of all. */
+  /** RESP3 encodes pairs as an array of two-element arrays, and RESP2 as one flat array. */
   | { readonly kind: 'pairs'; readonly entries: readonly (readonly [Reply, Reply])[] }
-  /** What a client has not asked for with its last command; in RESP2 an array. */
+  /** An out-of-band message, such as a pub/sub message. RESP2 encodes it as an array. */
   | { readonly kind: 'push'; readonly items: readonly Reply[] }
-  /** One behind the other, for one command. */
+  /** Several consecutive replies to one command, as for a SUBSCRIBE to several channels. */
   | { readonly kind: 'several'; readonly replies: readonly Reply[] }
-  /** As another node has encoded it for this client. */
+  /** A reply that another node has already encoded in this client's protocol version. */
   | { readonly kind: 'encoded'; readonly bytes: Uint8Array }
-  /** In RESP2 an array of keys and values in turn. */
+  /** RESP2 encodes a map as a flat array of alternating keys and values. */
   | { readonly kind: 'map'; readonly entries: readonly (readonly [Reply, Reply])[] };
 
 export const ok: Reply = { kind: 'status', text: 'OK' };
@@ -32,7 +34,10 @@ export const nil: Reply = { kind: 'nil' };
 export const error = (text: string): Reply => ({ kind: 'error', text });
 export const nilArray: Reply = { kind: 'nilArray' };
 export const double = (value: number): Reply => ({ kind: 'double', value });
-/** For a client that has gone. */
+/**
+ * An empty reply, which sends no bytes. Blocking commands return it when their client has
+ * disconnected.
+ */
 export const silence: Reply = { kind: 'encoded', bytes: new Uint8Array() };
 export const integer = (value: number | bigint): Reply => ({ kind: 'integer', value });
 export const bulk = (value: Uint8Array | string): Reply => ({
@@ -43,14 +48,17 @@ export const bulkOrNil = (value: Uint8Array | undefined): Reply =>
   value === undefined ? nil : bulk(value);
 export const array = (items: readonly Reply[]): Reply => ({ kind: 'array', items });
 
-/** Tells that there is no value, also in a reply that another node has encoded. */
+/**
+ * Returns whether a reply is nil or a null array, even if another node has already encoded the
+ * reply.
+ */
 export function isNil(reply: Reply): boolean {
   if (reply.kind !== 'encoded') return reply.kind === 'nil' || reply.kind === 'nilArray';
   const text = reply.bytes.length > 5 ? '' : Buffer.from(reply.bytes).toString('latin1');
   return text === '*-1\r\n' || text === '$-1\r\n' || text === '_\r\n';
 }
 
-/** A number as Redis prints it: up to 17 digits, none of them a needless 0. */
+/** Formats a double as Redis does: with up to 17 significant digits, and without trailing zeros. */
 export function doubleText(value: number, digitsMax = 17): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
   if (Number.isSafeInteger(value) && Math.abs(value) < 10 ** digitsMax) return String(value + 0);
@@ -63,14 +71,17 @@ export function doubleText(value: number, digitsMax = 17): string {
   return `${short}e${exponent.slice(0, 1)}${exponent.slice(1).padStart(2, '0')}`;
 }
 
-/** A line break would end the reply early, and shift all later ones. */
+/**
+ * Replaces line breaks, which would end a status or error reply early and desynchronise all later
+ * replies.
+ */
 function oneLine(text: string): string {
   return text.replace(/[\r\n]+/g, ' ');
 }
 
 export type RespVersion = 2 | 3;
 
-/** The first word of an error, for example 'WRONGTYPE'; empty: the reply is none. */
+/** Returns the code of an error reply, such as 'WRONGTYPE', or '' if the reply is not an error. */
 export function errorCodeOf(reply: Reply): string {
   if (reply.kind !== 'error' && reply.kind !== 'encoded') return '';
   const text =
@@ -80,10 +91,13 @@ export function errorCodeOf(reply: Reply): string {
   return /^-([A-Z]{1,20})\b/.exec(text)?.[1] ?? '';
 }
 
-/** What an element takes in memory beside its bytes, about. */
+/** The estimated memory overhead of one reply element, in addition to its content. */
 const elementBytes = 64;
 
-/** Bytes that a reply takes, about: in memory, or with fewer for each element on its way. */
+/**
+ * Estimates the size of a reply. The default overhead per element gives its size in memory, and a
+ * smaller one its size on the wire.
+ */
 export function replyBytes(reply: Reply, each = elementBytes): number {
   const sumOf = (items: readonly Reply[]): number =>
     items.reduce((sum, item) => sum + replyBytes(item, each), 0);
@@ -107,7 +121,7 @@ const okBytes = Buffer.from('+OK\r\n');
 const nilBytes = { 2: Buffer.from('$-1\r\n'), 3: Buffer.from('_\r\n') };
 
 export function encodeReply(reply: Reply, version: RespVersion): Buffer {
-  // By far the most frequent ones.
+  // OK, nil and bulk strings are by far the most frequent replies, so they have fast paths.
   if (reply === ok) return okBytes;
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);

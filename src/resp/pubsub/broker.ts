@@ -1,25 +1,29 @@
 /**
- * Messages from PUBLISH to the clients that listen at the moment, each at most once. Nothing is stored. The clients of this
- * node get them at once, those of other nodes a moment later.
+ * The pub/sub broker of one node. A published message is delivered at most once to each current
+ * subscriber, and is never stored. Subscribers on this node receive the message immediately, and
+ * those on other nodes when the relay has forwarded it.
  */
 import { nameOf } from '../../shard/values/packed.js';
 import { Glob } from '../protocol/glob.js';
 import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/reply.js';
 
-/** Channels, patterns of their names, and the channels of SPUBLISH: each has names of its own. */
+/**
+ * The kinds of subscription, for SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE. Each kind has its own
+ * namespace.
+ */
 export const audiences = ['channel', 'pattern', 'shard'] as const;
 export type Audience = (typeof audiences)[number];
 
 export interface Message {
   readonly channel: Buffer;
   readonly payload: Buffer;
-  /** From SPUBLISH. */
+  /** True if the message was sent with SPUBLISH. */
   readonly isSharded: boolean;
 }
 
 export interface Listener {
   readonly version: RespVersion;
-  /** Takes bytes that are no reply to a command. */
+  /** Sends an encoded pub/sub message to the client. */
   tell(bytes: Buffer): void;
 }
 
@@ -59,7 +63,9 @@ export class Messages {
     if (group?.listeners.size === 0) this.groups[audience].delete(nameOf(name));
   }
 
-  /** Returns how many clients of this node have got it. */
+  /**
+   * Publishes a message on all nodes. Returns the number of deliveries to subscribers on this node.
+   */
   publish(message: Message): number {
     this.toOthers(message);
     return this.deliver(message);
@@ -77,7 +83,7 @@ export class Messages {
     return count;
   }
 
-  /** Names that have listeners on this node. */
+  /** Returns the channels or patterns that have subscribers on this node. */
   namesOf(audience: Audience): readonly Buffer[] {
     return Array.from(this.groups[audience].values(), ({ name }) => name);
   }
@@ -87,7 +93,10 @@ export class Messages {
   }
 }
 
-/** Encodes the message once for all that speak one version of the protocol. */
+/**
+ * Pushes a message to all subscribers of a topic, encoding it once per protocol version. Returns
+ * the number of subscribers.
+ */
 function tellAll(group: Group | undefined, items: readonly Reply[]): number {
   const encoded = new Map<RespVersion, Buffer>();
   for (const listener of group?.listeners ?? []) {

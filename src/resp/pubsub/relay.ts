@@ -1,22 +1,31 @@
-/** Brings messages to the other nodes: to each in their order, and never twice. A node that cannot be reached misses them. */
+/**
+ * Relays pub/sub messages to the other nodes, in order and at most once. A node that is unreachable
+ * misses the messages.
+ */
 import { MiB } from '../../bytes.js';
 import type { Clock } from '../../observe/clock.js';
 import type { NodeCalls } from '../../router/forwarder.js';
 import { rpc } from '../../wire/rpc.js';
 import type { Message } from './broker.js';
 
-/** Messages that wait for one node: it is slow, or away. */
+/**
+ * Limits the messages queued for one slow or unreachable node. Further messages for that node are
+ * dropped.
+ */
 const waitingBytesMax = 16 * MiB;
-/** What a message takes in memory beside its bytes, of which it may have none. */
+/**
+ * The estimated memory overhead of one message, which ensures that empty messages also count
+ * towards the limits.
+ */
 const messageBytes = 200;
-/** Messages of one call, about. */
+/** The approximate size limit of the messages in one RPC. */
 const callBytesMax = MiB;
 const callMsMax = 5000;
 
 export interface RelayOptions {
   readonly calls: NodeCalls;
   readonly clock: Clock;
-  /** Client addresses of the other nodes. */
+  /** Returns the gRPC client addresses of the other nodes. */
   readonly addresses: () => readonly string[];
 }
 
@@ -46,7 +55,7 @@ export class Relay {
       line.bytes += sizeOf(message);
       if (line.isBusy) continue;
       line.isBusy = true;
-      // Those of one turn go together.
+      // The messages of one event-loop tick share one RPC.
       this.options.clock.atEndOfTick(() => {
         this.sendNext(address, line);
       });
@@ -77,7 +86,7 @@ export class Relay {
       mayHaveApplied: false,
     };
     const request = rpc.command.request.encode({ header: {}, commands, protocol: 2, expected: [] });
-    // Whether they have arrived or not: a message is never sent again.
+    // The RPC's result is ignored, because a retry could deliver a message twice.
     calls.forward({ address, path: rpc.command.path, request, call }, () => {
       this.sendNext(address, line);
     });

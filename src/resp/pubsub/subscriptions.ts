@@ -1,4 +1,4 @@
-/** What one client listens to. */
+/** The pub/sub subscriptions of one client. */
 import { nameOf } from '../../shard/values/packed.js';
 import { bulk, integer, nil, type Reply } from '../protocol/reply.js';
 import { audiences, type Audience, type Listener, type Messages } from './broker.js';
@@ -23,7 +23,10 @@ export class Listening {
     return audiences.some((audience) => this.names[audience].size > 0);
   }
 
-  /** Returns the words of the commands that would make the current subscriptions. */
+  /**
+   * Returns the commands that would recreate the current subscriptions, so that their permissions
+   * can be checked again.
+   */
   toCommands(): readonly (readonly Buffer[])[] {
     return audiences
       .filter((audience) => this.names[audience].size > 0)
@@ -39,7 +42,10 @@ export class Listening {
     return this.confirmation('subscribe', audience, name);
   }
 
-  /** Without names: to none any more. */
+  /**
+   * Unsubscribes from the given names, or from all names of this kind if none are given. Returns
+   * the confirmations.
+   */
   end(audience: Audience, names: readonly Buffer[]): readonly Reply[] {
     const ended = names.length > 0 ? names : [...this.names[audience].values()];
     if (ended.length === 0) return [this.confirmation('unsubscribe', audience, undefined)];

@@ -9,12 +9,18 @@ import { LuaError, toInt, toLong } from './lua-values.js';
 const intMax = 2 ** 31 - 1;
 const unsignedLongMax = 2n ** 64n - 1n;
 
-/** A position beyond the longest string has the same effect, however large it is. */
+/**
+ * Clamps a string position to 2^30 in either direction. All positions beyond the longest possible
+ * string behave the same.
+ */
 function toPosition(value: number): number {
   return Math.max(-(2 ** 30), Math.min(2 ** 30, Number(toLong(value))));
 }
 
-/** The arguments that each function converts, and how. */
+/**
+ * Lists each wrapped Lua function with its integer conversion and the range of arguments to
+ * convert.
+ */
 const conversions: readonly (readonly [
   path: string,
   convert: (value: number) => number,
@@ -55,7 +61,8 @@ export function widenIntegers(machine: LuaMachine): void {
   });
   machine.wrap('unpack', (state, original) => {
     const [first = 1, last] = [convertAt(state, 2), convertAt(state, 3)];
-    // The original counts its results in an `int`, and writes beyond the stack if that overflows.
+    // Lua's own `unpack` counts its results in an `int`, and writes beyond the stack if that count
+    // overflows.
     if ((last ?? 2 ** 30) - first >= intMax) throw new LuaError('too many results to unpack');
     return original(state);
   });
@@ -63,13 +70,17 @@ export function widenIntegers(machine: LuaMachine): void {
     const base = convertAt(state, 2) ?? 10;
     const count = original(state);
     if (base === 10 || machine.number(state, -1) === undefined) return count;
-    // The original has checked the digits, and has converted a number in the first argument to a string.
+    // Lua's own `tonumber` has validated the digits, and has converted a numeric first argument to
+    // a string.
     return machine.push(state, [parseUnsignedLong(machine.string(state, 1), base)]);
   });
   machine.wrap('string.format', (state, original) => format(machine, state, original));
 }
 
-/** Reads valid digits like C's `strtoul`: too large a value becomes the largest, and a negative one wraps around. */
+/**
+ * Parses valid digits like C's `strtoul`: a value that is too large saturates, and a negative value
+ * wraps around.
+ */
 function parseUnsignedLong(text: string, base: number): number {
   const [, sign, digits = ''] =
     (base === 16 ? /([-+]?)(?:0x)?(\w+)/i : /([-+]?)(\w+)/).exec(text) ?? [];
@@ -90,10 +101,13 @@ interface Specification {
   readonly letter: string;
 }
 
-/** If the original would cut an integer, this formats the integers itself, and hands them to it as strings for `%s`. */
+/**
+ * Wraps `string.format`. If Lua's own function would truncate an integer to 32 bits, the wrapper
+ * formats the integers and passes them on as `%s` strings.
+ */
 function format(machine: LuaMachine, state: number, original: CFunction): number {
   const template = machine.string(state, 1);
-  // The C library of this build also pads `%#0o` wrongly.
+  // The flag `#` always takes the slow path, because this build's C library pads `%#0o` wrongly.
   let isRight = !template.includes('#');
   for (let at = machine.count(state); isRight && at > 1; at--) {
     const value = machine.number(state, at) ?? 0;

@@ -1,6 +1,7 @@
 /**
- * The encoder and decoder of `cjson`, with the results and error messages of Lua CJSON 2.1, which Redis has. Strings are
- * bytes, so what is not UTF-8 passes unchanged. Unlike JSON.parse, the decoder accepts control characters and C's numbers.
+ * The `cjson` encoder and decoder, with the same results and error messages as Lua CJSON 2.1 in
+ * Redis. Strings are treated as bytes, so invalid UTF-8 passes through unchanged. Unlike
+ * JSON.parse, the decoder accepts control characters and C's number syntax.
  */
 import {
   formatNumber,
@@ -13,24 +14,33 @@ import {
   type LuaValue,
 } from './lua-values.js';
 
-/** A script changes these with functions such as `cjson.encode_max_depth`. */
+/**
+ * The default `cjson` settings, which a script can change with functions such as
+ * `cjson.encode_max_depth`.
+ */
 export const defaultJsonSettings = {
-  /** An excessively sparse array becomes an object instead of an error. */
+  /** If true, an excessively sparse array is encoded as an object instead of raising an error. */
   convertsSparse: false,
-  /** An array is excessively sparse if it is longer than `sparseSafe`, and than `sparseRatio` times its elements. */
+  /**
+   * An array is excessively sparse if its length exceeds both `sparseSafe` and `sparseRatio` times
+   * its number of elements.
+   */
   sparseRatio: 2,
   sparseSafe: 10,
   encodeDepthMax: 1000,
   decodeDepthMax: 1000,
   digits: 14,
-  /** This has no effect, since there is no buffer to keep. */
+  /** This setting has no effect, because the encoder keeps no buffer. */
   keepsBuffer: true,
   encodesInvalidNumbers: false as boolean | 'null',
   decodesInvalidNumbers: true,
 };
 export type JsonSettings = typeof defaultJsonSettings;
 
-/** No setting allows deeper nesting, because each level takes stack. */
+/**
+ * A hard limit on JSON nesting, whatever the settings say, because each level uses the JavaScript
+ * stack.
+ */
 export const jsonDepthMax = 2000;
 
 export function encodeJson(root: LuaValue, settings: JsonSettings): string {
@@ -71,13 +81,14 @@ function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSett
   throw cannotSerialise(value, 'must not be NaN or Inf');
 }
 
-/** Returns 0 for a table that becomes an object. */
+/** Returns a table's length as a JSON array, or 0 if the table must be encoded as an object. */
 function arrayLength(table: LuaTable, settings: JsonSettings): number {
   const { sparseRatio, sparseSafe, convertsSparse } = settings;
   let length = 0;
   for (const key of table.keys()) {
     if (typeof key !== 'number' || !Number.isInteger(key) || key < 1) return 0;
-    // Lua CJSON keeps the length in an `int`. It overflows for such a key, and on x86 the table becomes an object.
+    // Lua CJSON stores the length in an `int`, which a key of 2^31 or more overflows. On x86 the
+    // table is then encoded as an object.
     if (key >= 2 ** 31) return 0;
     length = Math.max(length, key);
   }
@@ -98,7 +109,10 @@ export function decodeJson(text: string, settings: JsonSettings): LuaValue {
   return new JsonDecoder(text, settings).decode();
 }
 
-/** Tokens have the names that error messages show. Any other name says what is wrong with the token. */
+/**
+ * Tokens are represented by the names that cjson's error messages show. An invalid token is
+ * represented by a description of the error.
+ */
 const punctuation: Readonly<Record<string, string>> = {
   '{': 'T_OBJ_BEGIN',
   '}': 'T_OBJ_END',
@@ -125,14 +139,16 @@ const escapes: Readonly<Record<string, string>> = {
   t: '\t',
 };
 const plainCharacters = /[^"\\\0]*/y;
-/** A surrogate is valid only in a pair. */
+/** Matches a JSON Unicode escape. A surrogate is valid only as part of a pair. */
 const unicodeEscape =
   /\\u(?:[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|(?![dD][89a-fA-F])[\da-fA-F]{4})/y;
-/** Most numbers have this form, which is faster to read. */
+/** Most JSON numbers are plain positive integers, which have a fast path. */
 const plainInteger = /[1-9]\d*(?![\d.eE])/y;
-/** These are the beginnings of what C takes for a number and JSON does not. */
+/**
+ * Matches the start of a number that C accepts and JSON does not, such as `+1`, `0x1f` or `inf`.
+ */
 const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
-/** Lua's memory could not hold more values, at 16 bytes each. */
+/** Limits the number of decoded values to what Lua's memory could hold, at 16 bytes each. */
 const valuesMax = memoryBytesMax / 16;
 
 function matchAt(pattern: RegExp, text: string, at: number): string | undefined {

@@ -1,13 +1,17 @@
 /**
- * The functions that Redis adds to Lua, as far as they need no keys: `bit`, `cjson`, SHA-1 and random numbers. They run
- * in Lua's thread and never yield, so a script can call them anywhere. To add one, give it an entry in `library`; a new
- * library also needs its name in the prelude.
+ * The library functions that Redis adds to Lua and that need no keys: `bit`, `cjson`, SHA-1 and
+ * random numbers. These functions run in the Lua thread and never yield, so a script can call them
+ * anywhere. A new function needs an entry in `library`, and a new library also needs its name in
+ * the prelude.
  */
 import { createHash } from 'node:crypto';
 import { decodeJson, defaultJsonSettings, encodeJson, type JsonSettings } from './lua-json.js';
 import { LuaError, toInt, type LuaArguments, type LuaValue } from './lua-values.js';
 
-/** All that the library remembers. Each run of a script has its own, so that it cannot affect another (D64). */
+/**
+ * The mutable state of the library functions. Each script execution has its own state, so that
+ * scripts cannot affect each other (D64).
+ */
 export class LibraryState {
   readonly json: JsonSettings = { ...defaultJsonSettings };
   private random = 0n;
@@ -20,14 +24,19 @@ export class LibraryState {
     this.random = (BigInt(seed >>> 0) << 16n) | 0x330en;
   }
 
-  /** Returns a number from 0 to below 1. The generator is POSIX's `lrand48`, so a seed gives the same numbers as in Redis. */
+  /**
+   * Returns a random number in the range [0, 1). The generator is POSIX's `lrand48`, so a seed
+   * gives the same sequence as in Redis.
+   */
   nextRandom(): number {
     this.random = BigInt.asUintN(48, this.random * 0x5deece66dn + 0xbn);
     return (Number(this.random >> 17n) % intMax) / intMax;
   }
 }
 
-/** Returns the results of the function. Throws LuaError. */
+/**
+ * A Lua library function implemented in JavaScript, which returns its results or throws LuaError.
+ */
 type LibraryFunction = (given: LuaArguments, state: LibraryState) => readonly LuaValue[];
 
 const intMax = 2 ** 31 - 1;
@@ -56,8 +65,6 @@ function seedRandom(given: LuaArguments, state: LibraryState): readonly LuaValue
   state.seed(toInt(given.number(1)));
   return [];
 }
-
-// ---- bit
 
 const double = new DataView(new ArrayBuffer(8));
 
@@ -89,14 +96,14 @@ function hex(given: LuaArguments): readonly LuaValue[] {
   return [count < 0 ? text.toUpperCase() : text];
 }
 
-// ---- cjson
-
 function checkOneArgument(given: LuaArguments): LuaArguments {
   if (given.values.length !== 1) throw given.error(1, 'expected 1 argument');
   return given;
 }
 
-/** Changes a setting if its argument is not nil, and returns the setting. */
+/**
+ * Updates one cjson setting unless its argument is nil, and returns the setting's current value.
+ */
 type Option = (given: LuaArguments, position: number, settings: JsonSettings) => LuaValue;
 type Setting<T> = {
   [K in keyof JsonSettings]: T extends JsonSettings[K] ? K : never;

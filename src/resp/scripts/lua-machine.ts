@@ -15,7 +15,10 @@ import {
   type LuaValue,
 } from './lua-values.js';
 
-/** The exports of the build that are used here. Pointers are numbers. */
+/**
+ * The exports of the Lua WebAssembly build that this file uses. Pointers are represented as
+ * numbers.
+ */
 interface LuaModule {
   readonly HEAPU8: Uint8Array;
   readonly HEAPU32: Uint32Array;
@@ -36,7 +39,10 @@ interface LuaModule {
   _luaopen_debug(state: number): void;
 }
 
-/** A `lua_CFunction`: it finds its arguments on the stack of `state`, pushes its results, and returns their number. */
+/**
+ * A `lua_CFunction`, which finds its arguments on the stack of `state`, pushes its results, and
+ * returns their number.
+ */
 export type CFunction = (state: number) => number;
 
 interface Memory {
@@ -44,14 +50,14 @@ interface Memory {
   grow: (pages: number) => number;
 }
 
-/** A pointer to a C function is an index into this table. */
+/** The WebAssembly function table. A C function pointer is an index into this table. */
 interface FunctionTable {
   get(index: number): (...values: number[]) => number;
   set(index: number, value: CFunction): void;
   grow(count: number): number;
 }
 
-/** TypeScript declares this global only for browsers. */
+/** TypeScript declares the WebAssembly global only for browsers. */
 declare const WebAssembly: {
   readonly Memory: new () => Memory;
   readonly Table: new () => FunctionTable;
@@ -61,40 +67,14 @@ declare const WebAssembly: {
 
 /** A function table takes no JavaScript function. This module turns one into a WebAssembly function by exporting it. */
 const adapter = new WebAssembly.Module(
-  Uint8Array.from([
-    0,
-    0x61,
-    0x73,
-    0x6d,
-    1,
-    0,
-    0,
-    0, // The header.
-    1,
-    6,
-    1,
-    0x60,
-    1,
-    0x7f,
-    1,
-    0x7f, // (type (func (param i32) (result i32)))
-    2,
-    7,
-    1,
-    1,
-    0x65,
-    1,
-    0x66,
-    0,
-    0, // (import "e" "f" (func (type 0)))
-    7,
-    5,
-    1,
-    1,
-    0x66,
-    0,
-    0, // (export "f" (func 0))
-  ]),
+  Uint8Array.from(
+    [
+      [0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The magic number and version of a WebAssembly module.
+      [1, 6, 1, 0x60, 1, 0x7f, 1, 0x7f], // (type (func (param i32) (result i32)))
+      [2, 7, 1, 1, 0x65, 1, 0x66, 0, 0], // (import "e" "f" (func (type 0)))
+      [7, 5, 1, 1, 0x66, 0, 0], // (export "f" (func 0))
+    ].flat(),
+  ),
 );
 
 /** Sizes of Lua's structures and offsets of their fields, in bytes. */
@@ -111,14 +91,22 @@ const layout = {
 const types = { nil: 0, boolean: 1, number: 3, string: 4, table: 5, function: 6, userdata: 7 };
 const allResults = -1;
 const pageBytes = 65_536;
-/** An element of a table counts as this many bytes when a value leaves Lua. */
+/**
+ * Each value that is copied out of Lua counts this many bytes of overhead towards the size limit.
+ */
 const elementBytes = 32;
 
-/** A table can contain one string or table many times, so a copy of it can be far larger than Lua's memory. */
+/**
+ * Tracks the limits while a value is copied out of Lua. A table can refer to one string or table
+ * many times, so its copy can be far larger than Lua's memory.
+ */
 interface Copying {
   bytesLeft: number;
   readonly depthMax: number;
-  /** The tables that contain the value which is being copied. */
+  /**
+   * The addresses of the tables that enclose the value being copied, which are used to detect
+   * cycles.
+   */
   readonly parents: number[];
 }
 
@@ -130,7 +118,10 @@ export class LuaMachine {
   private readonly module = createModule();
   private readonly main = this.module._luaL_newstate();
   private readonly functions = this.findExport(WebAssembly.Table);
-  /** Lua's `lua_Alloc`. The build exports `malloc`, but no `free`. */
+  /**
+   * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
+   * `malloc` but no `free`.
+   */
   private readonly reallocate = this.functions.get(
     this.word(this.word(this.main + layout.state.global) + layout.global.allocator),
   );
@@ -142,7 +133,8 @@ export class LuaMachine {
   constructor() {
     const { module, main } = this;
     limitGrowth(this.findExport(WebAssembly.Memory));
-    // Scripts get neither files nor processes nor the clock.
+    // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
+    // clock.
     module._luaopen_base(main);
     module._luaopen_table(main);
     module._luaopen_string(main);
@@ -162,7 +154,10 @@ export class LuaMachine {
     return this.word(this.slot(main, -1));
   }
 
-  /** Calls a kept function without arguments, and returns its results. Throws LuaError if it fails. */
+  /**
+   * Calls a function that `evaluateAndRetain` returned, without arguments, and returns its results.
+   * Throws LuaError if the call fails.
+   */
   call(address: number, depthMax: number): readonly LuaValue[] {
     const { module, main } = this;
     const kept = this.count(main);
@@ -176,7 +171,10 @@ export class LuaMachine {
     }
   }
 
-  /** Adds a global function such as `bit.band`. A LuaError that it throws becomes an error in Lua. */
+  /**
+   * Defines a global Lua function such as `bit.band`. A LuaError thrown by `body` is raised as an
+   * error in Lua.
+   */
   define(path: string, body: CFunction): void {
     const [library = '', name] = path.split('.');
     const table = name === undefined ? '' : `${library} = ${library} or {}`;
@@ -186,7 +184,10 @@ export class LuaMachine {
     this.wrap(path, body);
   }
 
-  /** Replaces the code of a global C function such as `string.sub`. Lua sees no further call, so its errors stay the same. */
+  /**
+   * Replaces the implementation of a global C function such as `string.sub`. No call frame is
+   * added, so Lua's error messages stay the same.
+   */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
     const { module, functions } = this;
     const field = this.keep(`return ${path}`) + layout.closure.function;
@@ -198,7 +199,7 @@ export class LuaMachine {
       } catch (problem) {
         if (!(problem instanceof LuaError)) throw problem;
         this.pushWord(state, types.function, this.raise);
-        // Level 2 adds the line of the script that has called the function.
+        // Error level 2 adds the line of the script that called the function.
         this.push(state, [problem.message, 2]);
         module._lua_call(state, 2, 0);
         return 0;
@@ -224,7 +225,7 @@ export class LuaMachine {
     return values;
   }
 
-  /** Returns the number at a stack index, also if a string spells it. */
+  /** Returns the number at a stack index, converting a numeric string as Lua does. */
   number(state: number, index: number): number | undefined {
     if (index > this.count(state)) return undefined;
     const slot = this.slot(state, index);
@@ -248,7 +249,8 @@ export class LuaMachine {
   /** Pushes up to 16 values, since Lua guarantees a C function 20 free slots. Returns their number. */
   push(state: number, values: readonly LuaValue[]): number {
     const { module } = this;
-    // Tables are filled one after the other, so that nesting takes no stack. Each is reachable from a pushed value by then.
+    // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
+    // already reachable from a pushed value when it is filled.
     const empty: [address: number, content: LuaTable][] = [];
     for (const value of values) this.pushOne(state, value, empty);
     for (const [address, content] of empty) {
@@ -276,7 +278,7 @@ export class LuaMachine {
     } else this.pushWord(state, types.nil, 0);
   }
 
-  /** Returns the address of the new slot. */
+  /** Pushes a raw value with the given type tag, and returns the address of its stack slot. */
   private pushWord(state: number, type: number, word: number): number {
     const { HEAPU32 } = this.module;
     const slot = this.word(state + layout.state.top);
@@ -288,7 +290,8 @@ export class LuaMachine {
 
   private pushString(state: number, text: string): void {
     if (text.includes('\0')) {
-      // lua_pushstring ends at a zero byte, but a string literal may contain one.
+      // `lua_pushstring` stops at a zero byte, so such a string is loaded as a Lua string literal
+      // instead.
       this.load(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
       this.module._lua_call(state, 0, 1);
     } else
@@ -351,7 +354,10 @@ export class LuaMachine {
     );
   }
 
-  /** The order is that of Lua's `next`: first the array part, then the nodes of the hash part. */
+  /**
+   * Copies a table in the order of Lua's `next`: first the array part, then the nodes of the hash
+   * part.
+   */
   private copyTable(address: number, copying: Copying): LuaValue {
     const { parents, depthMax } = copying;
     if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
@@ -388,13 +394,16 @@ export class LuaMachine {
     return this.module.HEAPU32[address >> 2] ?? 0;
   }
 
-  /** A view of the memory becomes empty when the memory grows. */
+  /**
+   * Returns a view of Lua's memory. The view is recreated when needed, because growing the memory
+   * detaches it.
+   */
   private bytes(): Buffer {
     if (this.heap.length === 0) this.heap = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
     return this.heap;
   }
 
-  /** The build has shortened the names of its exports. */
+  /** Finds an export of the build by its class, because the build has minified the export names. */
   private findExport<T>(kind: new () => T): T {
     const found = Object.values(this.module.asm).find((part): part is T => part instanceof kind);
     if (found === undefined) throw new Error(`the build of Lua exports no ${kind.name}`);
@@ -406,7 +415,7 @@ function escapeCharacter(character: string): string {
   return character === '\r' ? '\\r' : `\\${character}`;
 }
 
-/** Beyond the limit a script fails with "not enough memory". */
+/** Caps the growth of Lua's memory. Beyond the limit, a script fails with "not enough memory". */
 function limitGrowth(memory: Memory): void {
   const grow = memory.grow.bind(memory);
   memory.grow = (pages) => {

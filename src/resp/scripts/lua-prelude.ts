@@ -1,9 +1,11 @@
 /**
- * The sandbox of scripts, written in Lua. A script runs as a coroutine, so that other scripts run while it waits for the
- * reply of a command. The code returns one function, which lua-thread.ts calls for each request.
+ * The script sandbox, written in Lua. Each script runs as a coroutine, so other scripts can run
+ * while it waits for the reply to a command. The prelude returns one function, which lua-thread.ts
+ * calls for each request.
  *
- * A run cannot leave anything behind (D64). Every table that it can reach was created for it: its globals, and a
- * read-only proxy of each library. The real globals are empty, and code of a script never runs outside its coroutines.
+ * A script cannot leave any state behind (D64). Every table that a script can reach was created for
+ * that execution: its globals, and a read-only proxy of each library. The real globals are empty,
+ * and a script's code never runs outside its own coroutines.
  */
 import { redisVersion } from '../commands/server/info.js';
 
@@ -15,9 +17,9 @@ local create, resume, status, yield = coroutine.create, coroutine.resume, corout
 local sethook, getinfo, byte, format = debug.sethook, debug.getinfo, string.byte, string.format
 local collectgarbage, error, loadstring, next, pcall = collectgarbage, error, loadstring, next, pcall
 local rawget, select, setfenv, setmetatable, tostring, type = rawget, select, setfenv, setmetatable, tostring, type
--- The thread defines these: the first returns the name and run of the request, and the second its other values.
+-- lua-thread.ts defines these functions. nextRequest returns the request's kind and id, and receive its other values.
 local nextRequest, receive = nextRequest, receive
--- A coroutine yields this value first when it asks the node for something.
+-- A coroutine yields this marker as its first value when it calls into the node.
 local asked = newproxy()
 local runs, current, hasRunEnded = {}, nil, false
 local tooManySteps = format('over the limit of %d steps: do less in one script', ticksMax * tickSteps)
@@ -53,7 +55,7 @@ local function raising(name)
   end
 end
 
--- Passes on what a nested coroutine asks. With a handler it also passes on what the coroutine yields.
+-- Forwards a nested coroutine's calls into the node. With an error handler, ordinary yields are forwarded too.
 local function settle(co, handler, ok, first, ...)
   if ok and status(co) == 'suspended' and (handler or first == asked) then
     return settle(co, handler, resume(co, yield(first, ...)))
@@ -73,7 +75,7 @@ local function handled(handler, ok, ...)
   return false, handler((...))
 end
 
--- Lua 5.1 cannot yield across pcall, so a function that may ask runs in a coroutine instead. A C function cannot ask.
+-- Lua 5.1 cannot yield across pcall, so a Lua function runs in a coroutine instead. A C function never calls the node.
 local function protect(f, handler, ...)
   if type(f) == 'function' and getinfo(f, 'S').what == 'C' then return handled(handler, pcall(f, ...)) end
   local co = thread(f)
@@ -129,7 +131,7 @@ local functions = {
   xpcall = function(f, handler) return protect(f, handler) end,
   pcall = function(f, ...) return protect(f, textOf, ...) end,
   loadstring = function(text, name)
-    -- Code that was compiled elsewhere could break the interpreter.
+    -- Precompiled bytecode is rejected, because it could corrupt the interpreter.
     if byte(text) == 27 then return nil, 'attempt to load compiled code' end
     local f, problem = loadstring(text, name)
     if not f then return nil, problem end
@@ -155,7 +157,7 @@ for name in next, realGlobals do realGlobals[name] = nil end
 
 local function refuse() error('Attempt to modify a readonly table', 2) end
 
--- getmetatable returns the shown value instead of the metatable.
+-- Returns a read-only proxy of a table. For the proxy, getmetatable returns the second argument.
 local function readonly(known, shown)
   return setmetatable({}, { __index = known, __newindex = refuse, __metatable = shown or false })
 end

@@ -1,6 +1,6 @@
 /**
- * The thread of scripts. It answers the requests of lua.ts one after the other, each by running a script until it ends
- * or asks the node for something.
+ * The worker thread that runs Lua. The thread serves the requests of lua.ts one at a time, each by
+ * running a script until the script finishes or calls back into the node.
  */
 import { parentPort } from 'node:worker_threads';
 import { messageOf } from '../../errors.js';
@@ -15,11 +15,11 @@ export interface LuaScript {
   readonly source: string;
   readonly keys: readonly string[];
   readonly words: readonly string[];
-  /** A number from 0 to below 1, which seeds math.random. */
+  /** A random number in the range [0, 1), which seeds math.random. */
   readonly seed: number;
 }
 
-/** `run` tells apart the scripts that have started and not ended. */
+/** A request to the Lua thread. `run` identifies one execution among the scripts in flight. */
 export type LuaRequest = { readonly run: number } & (
   | { readonly kind: 'compile'; readonly source: string }
   | { readonly kind: 'start'; readonly script: LuaScript }
@@ -29,10 +29,13 @@ export type LuaRequest = { readonly run: number } & (
 
 export type LuaResult =
   | { readonly kind: 'value'; readonly value: LuaValue }
-  /** `line` is 0 if it is unknown. */
+  /** The script raised an error. `line` is 0 if the line number is unknown. */
   | { readonly kind: 'error'; readonly text: string; readonly line: number };
 
-/** The script waits for the reply of a function such as `redis.call`. */
+/**
+ * A script's call into the node, such as `redis.call`. The script is suspended until it receives
+ * the reply.
+ */
 export interface LuaQuestion {
   readonly kind: 'question';
   readonly name: string;
@@ -48,7 +51,10 @@ export interface LuaCrash {
   readonly reason: string;
 }
 
-/** The node converts and sends a result by recursion. */
+/**
+ * Limits the nesting of a script's result, because the node converts and encodes the result
+ * recursively.
+ */
 const resultDepthMax = 200;
 
 class Interpreter {
@@ -67,7 +73,8 @@ class Interpreter {
         return machine.push(stack, compute(given, this.currentState()));
       });
     }
-    // Lua fetches the request itself: only then is a lack of memory an error that it can catch.
+    // Lua fetches the request through these functions, because Lua can catch an out-of-memory error
+    // only inside a protected call.
     machine.define('nextRequest', (stack) =>
       machine.push(stack, [this.request.kind, this.request.run]),
     );
@@ -98,7 +105,7 @@ class Interpreter {
   }
 }
 
-/** Returns what `receive` returns in the prelude. */
+/** Returns the values of a request that the prelude's `receive` function passes to Lua. */
 function listValues(request: LuaRequest): readonly LuaValue[] {
   switch (request.kind) {
     case 'compile':

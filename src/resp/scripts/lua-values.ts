@@ -1,7 +1,12 @@
-/** Lua values as JavaScript sees them, and Lua's rules for converting them. They can be sent between threads. */
+/**
+ * The JavaScript representation of Lua values, which can be sent between threads, and Lua's
+ * conversion rules.
+ */
 import { doubleText } from '../protocol/reply.js';
 
-/** A string has one character for each byte. `undefined` is nil, and `null` is `cjson.null`. */
+/**
+ * A Lua value. Strings hold one character per byte, `undefined` is nil, and `null` is `cjson.null`.
+ */
 export type LuaValue = string | number | boolean | null | undefined | LuaTable | LuaOpaque;
 export interface LuaTable extends ReadonlyMap<LuaValue, LuaValue> {}
 
@@ -10,24 +15,27 @@ export interface LuaOpaque {
   readonly type: 'function' | 'thread' | 'table';
 }
 
-/** A library function raises this as an error in the script that has called it. */
+/** A library function throws LuaError to raise an error in the calling script. */
 export class LuaError extends Error {
   override readonly name = 'LuaError';
 }
 
-/** The memory of the interpreter, which all scripts of a node share. It also limits each value that leaves Lua. */
+/**
+ * The memory limit of the interpreter, which all scripts of a node share. The same limit applies to
+ * each value that is copied out of Lua.
+ */
 export const memoryBytesMax = 64 * 2 ** 20;
 
 export const isTable = (value: LuaValue): value is LuaTable => value instanceof Map;
 
-/** Returns a table with the values at 1, 2 and so on. */
+/** Returns a Lua table that holds the values at the indexes 1, 2 and so on. */
 export function luaArray(values: readonly LuaValue[]): LuaTable {
   const table = new Map<LuaValue, LuaValue>();
   for (const value of values) table.set(table.size + 1, value);
   return table;
 }
 
-/** Returns what Lua's `type` returns. */
+/** Returns a value's type name, as Lua's `type` function does. */
 export function typeName(value: LuaValue): string {
   if (value === undefined) return 'nil';
   if (value === null) return 'userdata';
@@ -35,14 +43,17 @@ export function typeName(value: LuaValue): string {
   return typeof value === 'object' ? value.type : typeof value;
 }
 
-/** Formats like C's `%.14g`, as Lua does where it needs a string. */
+/** Formats a number like C's `%.14g`, as Lua does when it converts a number to a string. */
 export function formatNumber(value: number, digits = 14): string {
   return Object.is(value, -0) ? '-0' : doubleText(value, digits);
 }
 
 const numeral = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;
 
-/** Reads the number that begins at `at` like C's `strtod`, except for hexadecimal fractions. */
+/**
+ * Parses the number at the given offset like C's `strtod`, except that hexadecimal fractions are
+ * not supported.
+ */
 export function scanNumber(text: string, at: number): { value: number; end: number } | undefined {
   numeral.lastIndex = at;
   const [, sign, digits] = numeral.exec(text) ?? [];
@@ -51,7 +62,7 @@ export function scanNumber(text: string, at: number): { value: number; end: numb
   return { value: sign === '-' ? -size : size, end: numeral.lastIndex };
 }
 
-/** Lua accepts a string that spells a number wherever it needs a number. */
+/** Converts a value to a number. Like Lua, this function also accepts numeric strings. */
 export function toNumber(value: LuaValue): number | undefined {
   if (typeof value !== 'string') return typeof value === 'number' ? value : undefined;
   const text = value.trim();
@@ -59,7 +70,10 @@ export function toNumber(value: LuaValue): number | undefined {
   return found?.end === text.length ? found.value : undefined;
 }
 
-/** Converts like C's cast to a 64-bit `long` on x86: it drops the fraction, and what does not fit becomes the lowest value. */
+/**
+ * Converts like C's cast to a 64-bit `long` on x86: the fraction is dropped, and an out-of-range
+ * value becomes the minimum.
+ */
 export function toLong(value: number): bigint {
   return Math.abs(value) < 2 ** 63 ? BigInt(Math.trunc(value)) : -(2n ** 63n);
 }
@@ -69,7 +83,10 @@ export function toInt(value: number): number {
   return Math.abs(value) < 2 ** 63 ? value | 0 : 0;
 }
 
-/** The arguments of a library function, counted from 1. A wrong one raises the error that Lua's own functions raise. */
+/**
+ * The arguments of a library function, numbered from 1. An invalid argument raises the same error
+ * as in Lua's built-in functions.
+ */
 export class LuaArguments {
   readonly values: readonly LuaValue[];
   private readonly functionName: string;

@@ -1,10 +1,11 @@
 /**
- * Runs scripts in a thread of their own. Their steps are limited, but a single search for a pattern may never end. In the
- * thread of the node it would cost the node its leaderships, and then the next leader, where clients try again.
+ * Runs Lua scripts in a worker thread. The number of Lua instructions is limited, but a single
+ * pattern match may never finish. On the main thread, such a script would cost the node its
+ * leaderships, and then do the same to the next leader when the client retries.
  *
- * Such a script can only be stopped by ending the thread, which also loses the other scripts that have started in it. Each
- * of those is replayed in a new thread: it runs from its start, and gets the recorded replies of the calls that it had
- * made, so that no command runs twice (D65).
+ * A runaway script can be stopped only by terminating the thread, which also aborts the other
+ * scripts in flight. Each of those is replayed in a new thread: it restarts from the beginning and
+ * receives the recorded replies to its earlier calls, so that no command executes twice (D65).
  */
 import { isDeepStrictEqual } from 'node:util';
 import { Worker } from 'node:worker_threads';
@@ -21,19 +22,30 @@ import type {
 } from './lua-thread.js';
 import { isTable, type LuaValue } from './lua-values.js';
 
-/** A script holds up all other planned work on its slot. The time that it waits behind other scripts does not count. */
+/**
+ * The time limit of a script, which delays all other jobs on its slot. Time spent queued behind
+ * other scripts does not count.
+ */
 const scriptMsMax = 5000;
-/** A script whose calls and replies are larger is not replayed. */
+/** A script is not replayed if its recorded calls and replies exceed this size. */
 const recordedBytesMax = 8 * MiB;
 const replaysMax = 3;
 
-/** The request was lost with its thread, through the fault of another one. */
+/**
+ * The outcome of a request that was lost because another script caused the thread to be terminated.
+ */
 const lost = { kind: 'lost' } as const;
 
-/** `tookMs` begins when the thread has answered the requests before this one. */
+/**
+ * The outcome of a request to the Lua thread. `tookMs` excludes the time spent waiting for earlier
+ * requests.
+ */
 type Outcome = (LuaAnswer & { readonly tookMs: number }) | typeof lost;
 
-/** Nothing of the script counts, as it could not come to its end. */
+/**
+ * Creates the error for a script that was stopped before it finished. None of the script's writes
+ * are applied.
+ */
 function stopped(why: string): KvError {
   return invalid(`the script was stopped, and has changed nothing: ${why}`);
 }
@@ -48,7 +60,10 @@ function interrupted(): KvError {
 class LuaThread {
   hasEnded = false;
   private readonly worker = new Worker(new URL('./lua-thread.js', import.meta.url));
-  /** The thread answers requests in their order, so it is working on the first of these. */
+  /**
+   * The callbacks of the requests in flight. The thread answers in order, so it is working on the
+   * first request.
+   */
   private readonly pending: ((outcome: Outcome) => void)[] = [];
   private beganMs = 0;
   private cancel: Cancel | undefined;
@@ -64,7 +79,8 @@ class LuaThread {
     this.worker.on('error', (error) => {
       this.end(error.message);
     });
-    // This request does nothing. It takes the time that the thread needs to start, which no script is to be charged for.
+    // This no-op request absorbs the thread's startup time, so that the time does not count against
+    // the first script.
     void this.send({ kind: 'forget', run: 0 });
   }
 
@@ -89,7 +105,10 @@ class LuaThread {
     void this.worker.terminate();
   }
 
-  /** Waits for the next answer, if there is one to come. Otherwise the thread keeps no process alive. */
+  /**
+   * Restarts the timeout for the next answer. If no request is pending, the worker is unreferenced
+   * so that it does not keep the process alive.
+   */
   private watch(): void {
     this.cancel?.();
     this.cancel = undefined;
@@ -101,7 +120,8 @@ class LuaThread {
     this.worker.ref();
     this.beganMs = systemClock.monotonicMs();
     this.cancel = systemClock.after(scriptMsMax, () => {
-      // The answer may be there already, if it was the node's thread that was held up.
+      // The check waits until the end of the tick, because the answer may already be queued if the
+      // main thread was the one that stalled.
       systemClock.atEndOfTick(() => {
         if (this.pending[0] === next) this.end(`no answer within ${scriptMsMax} ms`);
       });
@@ -112,7 +132,10 @@ class LuaThread {
 let currentThread: LuaThread | undefined;
 let runs = 0;
 
-/** Calls `attempt` again with a new thread whenever it was lost. */
+/**
+ * Calls `attempt` with the current Lua thread, and retries with a new thread if the old one was
+ * terminated meanwhile.
+ */
 async function withThread(
   attempt: (thread: LuaThread, run: number) => Promise<Outcome>,
 ): Promise<LuaResult> {
@@ -131,7 +154,7 @@ export async function compileLua(source: string): Promise<string | undefined> {
   return result.kind === 'value' && typeof result.value === 'string' ? result.value : undefined;
 }
 
-/** Answers what a script asks. A rejection stops the script. */
+/** Handles a script's call into the node, such as `redis.call`. A rejection stops the script. */
 export type LuaHost = (name: string, values: readonly LuaValue[]) => Promise<LuaValue>;
 
 /** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
@@ -161,8 +184,9 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
 }
 
 /**
- * The calls of a script with their replies. A replay must make the same calls, and nearly always does, since it has the
- * same seed. It can differ if it depends on the addresses of tables or on the memory in use, and is then given up.
+ * Records a script's calls and their replies, so that the script can be replayed. A replay must
+ * make the same calls, and nearly always does because it has the same random seed. A script that
+ * depends on table addresses or memory usage may diverge, and its replay is then abandoned.
  */
 class RecordedCalls {
   private readonly host: LuaHost;

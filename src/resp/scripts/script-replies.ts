@@ -1,4 +1,4 @@
-/** Replies as scripts see them, and values of scripts as replies. */
+/** Converts between Redis replies and Lua values, following Redis' conversion rules. */
 import { isTable, luaArray, toLong, type LuaTable, type LuaValue } from './lua-values.js';
 import {
   array,
@@ -12,7 +12,10 @@ import {
   type RespVersion,
 } from '../protocol/reply.js';
 
-/** `version`: the one that the script has asked for. */
+/**
+ * Converts a command's reply to a Lua value. `version` is the protocol version that the script
+ * selected with `redis.setresp`.
+ */
 export function luaReply(reply: Reply, version: RespVersion): LuaValue {
   const inner = (each: Reply): LuaValue => luaReply(each, version);
   const field = (name: string, value: LuaValue): LuaTable => new Map([[name, value]]);
@@ -53,7 +56,10 @@ export function luaReply(reply: Reply, version: RespVersion): LuaValue {
   }
 }
 
-/** `version`: the one that the script has asked for. */
+/**
+ * Converts a script's return value to a reply. `version` is the protocol version that the script
+ * selected with `redis.setresp`.
+ */
 export function replyOf(value: LuaValue, version: RespVersion): Reply {
   const inner = (each: LuaValue): Reply => replyOf(each, version);
   if (typeof value === 'string') return bulk(Buffer.from(value, 'latin1'));

@@ -1,4 +1,7 @@
-/** A run of a script: what it calls works on the values of the keys that it was given. */
+/**
+ * Executes one Lua script. The commands that the script calls operate on the job's keyspace, and
+ * may access only the declared keys.
+ */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
 import { CommandError, keysOf, matchesArity, type Command } from '../command.js';
 import { doubleText, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
@@ -8,19 +11,21 @@ import { luaReply, replyOf } from './script-replies.js';
 
 export interface ScriptRun {
   readonly code: string;
-  /** Names the script in its errors. */
+  /** The script's SHA-1 hash, which identifies the script in error messages. */
   readonly hash: string;
   readonly keys: readonly Buffer[];
   readonly words: readonly Buffer[];
   readonly isReadOnly: boolean;
   readonly keyspace: Keyspace;
-  /** The commands that it may call. */
+  /** Looks up a command that the script calls, by its lower-case name. */
   readonly commandOf: (name: string) => Command | undefined;
 }
 
 const latin1 = (word: Buffer): string => word.toString('latin1');
 
-/** Rejects with KvError if the script has to be stopped. */
+/**
+ * Executes a script and returns its reply. Rejects with KvError if the script had to be stopped.
+ */
 export async function runScript(run: ScriptRun): Promise<Reply> {
   const { code, hash, keys, words, keyspace } = run;
   const host = new ScriptHost(run);
@@ -34,7 +39,7 @@ export async function runScript(run: ScriptRun): Promise<Reply> {
 }
 
 class ScriptHost {
-  /** The form of replies that the script wants. */
+  /** The protocol version that the script selected with `redis.setresp`. */
   version: RespVersion = 2;
   private readonly run: ScriptRun;
   private readonly names: ReadonlySet<string>;

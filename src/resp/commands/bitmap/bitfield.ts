@@ -1,4 +1,6 @@
-/** BITFIELD: integers of any number of bits inside a string. */
+/**
+ * BITFIELD and BITFIELD_RO, which treat a string as an array of integers of arbitrary bit width.
+ */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { longIn, parseLong, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
@@ -12,11 +14,11 @@ const define = createCommandBuilder('bitmap');
 interface Field {
   readonly isSigned: boolean;
   readonly bits: number;
-  /** Place of its first bit. */
+  /** The offset of the field's first bit in the string. */
   readonly at: number;
 }
 
-/** What becomes of a number that does not fit. */
+/** The overflow policy, which decides what happens to a number that does not fit its field. */
 type Overflow = 'WRAP' | 'SAT' | 'FAIL';
 
 interface FieldOperation {
@@ -78,7 +80,10 @@ function write(value: Buffer, { bits, at }: Field, number: bigint): void {
     setBitAt(value, bit, rest % 2n === 1n ? 1 : 0);
 }
 
-/** The number as the field can hold it; undefined: it does not fit, and must not be changed. */
+/**
+ * Applies the overflow policy to a number. Returns undefined if the number does not fit and the
+ * policy is FAIL.
+ */
 function fitted(number: bigint, field: Field, overflow: Overflow): bigint | undefined {
   const { isSigned, bits } = field;
   const span = 2n ** BigInt(bits);
@@ -92,7 +97,8 @@ function fitted(number: bigint, field: Field, overflow: Overflow): bigint | unde
 function carryOut(value: Buffer, { kind, field, operand, overflow }: FieldOperation): Reply {
   const old = read(value, field);
   if (kind === 'GET') return integer(old);
-  // Redis takes a negative number for a field without a sign as one of 64 bits: too large, not too small.
+  // For an unsigned field, Redis reads a negative operand as an unsigned 64-bit number, so the
+  // operand overflows instead of underflowing.
   const given = field.isSigned ? operand : BigInt.asUintN(64, operand);
   const wanted = fitted(kind === 'SET' ? given : old + operand, field, overflow);
   if (wanted === undefined) return nil;

@@ -1,4 +1,7 @@
-/** Commands on the single bits of a string. Bit 0 is the highest of the first byte. */
+/**
+ * The bitmap commands, which address single bits of a string. Bit 0 is the most significant bit of
+ * the first byte.
+ */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
@@ -23,13 +26,16 @@ function setbit([key = none, place, word]: readonly Buffer[], keys: Keyspace): R
   return integer(old);
 }
 
-/** Bits from `from` to before `to`. */
+/** A range of bit offsets. `from` is inclusive and `to` is exclusive. */
 interface BitRange {
   readonly from: number;
   readonly to: number;
 }
 
-/** Places count bytes, or bits if `unit` says so; negative ones count from the end. */
+/**
+ * Converts an inclusive range of bytes (or bits, if `unit` is BIT) to bit offsets. Negative indexes
+ * count from the end.
+ */
 function rangeIn(value: Buffer, first: number, last: number, unit: string): BitRange {
   const bitsEach = unit === 'BIT' ? 1 : 8;
   const length = (value.byteLength * 8) / bitsEach;
@@ -65,7 +71,10 @@ function bitcount([key = none, ...range]: readonly Buffer[], keys: Keyspace): Re
   return integer(countOnes(value, rangeIn(value, first, last, unitIn(range[2]))));
 }
 
-/** The place of the first such bit; undefined: there is none. */
+/**
+ * Returns the offset of the first bit in the range that equals `bit`, or undefined if there is
+ * none.
+ */
 function firstBit(value: Buffer, bit: number, { from, to }: BitRange): number | undefined {
   const without = bit === 1 ? 0 : 255;
   for (let at = from; at < to;) {
@@ -86,7 +95,7 @@ function bitpos([key = none, word, ...range]: readonly Buffer[], keys: Keyspace)
   const unit = unitIn(range[2]);
   const last = range[1] === undefined ? -1 : integerIn(range[1]);
   const bits = rangeIn(value, first, last, unit);
-  // Zeros follow the string, unless the client has named an end.
+  // Unless the client gave an end offset, the string is treated as if zero bits followed it.
   const isOpen = bit === 0 && range.length < 2 && bits.from < bits.to;
   return integer(firstBit(value, bit, bits) ?? (isOpen ? bits.to : -1));
 }

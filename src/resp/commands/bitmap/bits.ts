@@ -1,4 +1,7 @@
-/** Single bits of a string. Bit 0 is the highest of the first byte, and zeros follow the last one. */
+/**
+ * Reads and writes single bits of a string. Bit 0 is the most significant bit of the first byte,
+ * and bits past the end read as 0.
+ */
 import { parseLong } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
 import { stringBytesMax } from '../support/strings.js';
@@ -7,14 +10,17 @@ export function bitAt(value: Buffer, at: number): 0 | 1 {
   return ((value[Math.floor(at / 8)] ?? 0) >> (7 - (at % 8))) & 1 ? 1 : 0;
 }
 
-/** The value must have the byte of this bit. */
+/** Sets one bit in place. The buffer must be long enough to contain the bit. */
 export function setBitAt(value: Buffer, at: number, bit: 0 | 1): void {
   const mask = 128 >> (at % 8);
   const byte = value.readUInt8(Math.floor(at / 8));
   value.writeUInt8(bit === 1 ? byte | mask : byte & ~mask, Math.floor(at / 8));
 }
 
-/** The place of a bit. With `fieldBits`, `#3` is the place of the fourth field of so many bits. */
+/**
+ * Parses a bit offset. If `fieldBits` is given, `#3` means the offset of the fourth field of that
+ * width.
+ */
 export function bitPlaceIn(word: Buffer | undefined, fieldBits?: number): number {
   const text = word?.toString('latin1') ?? '';
   const isField = fieldBits !== undefined && text.startsWith('#');

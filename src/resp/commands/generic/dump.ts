@@ -1,6 +1,8 @@
 /**
- * DUMP and RESTORE: a value as bytes that only Quorate reads. Layout: type (its name and a blank), the value as its
- * record holds it, CRC-32 of both.
+ * DUMP and RESTORE, which serialise a value in a format that only Quorate reads.
+ *
+ * A payload consists of the type name, a space, the value in its record encoding, and a CRC-32 of
+ * all preceding bytes.
  */
 import { crc32 } from 'node:zlib';
 import { decodeCollection, inMemory } from '../../../shard/values/collections.js';
@@ -27,13 +29,16 @@ async function encode(value: Value): Promise<Buffer> {
   return Buffer.concat([body, sum]);
 }
 
-/** A payload of Redis ends with its RDB version in two bytes, which is small, and a checksum of eight. */
+/**
+ * Guesses whether Redis produced the payload. Redis' payloads end with a small 2-byte RDB version
+ * and an 8-byte checksum.
+ */
 function isFromRedis(payload: Buffer): boolean {
   const version = payload.byteLength > 10 ? payload.readUInt16LE(payload.byteLength - 10) : 0;
   return version > 0 && version < 0x100;
 }
 
-/** Rejects with CommandError. */
+/** Decodes and validates a DUMP payload. Rejects with CommandError if the payload is invalid. */
 async function decode(payload: Buffer): Promise<Value> {
   const body = payload.subarray(0, -sumBytes);
   const isWhole =
@@ -51,7 +56,10 @@ async function decode(payload: Buffer): Promise<Value> {
   return value;
 }
 
-/** The same value, member by member: who makes such bytes by hand may give them twice, or in any order. */
+/**
+ * Rebuilds a sorted set member by member, because a forged payload may contain duplicate or
+ * unsorted members.
+ */
 async function rebuilt(value: Collection): Promise<Collection> {
   if (value.type !== 'zset') return value;
   const sorted = new SortedSetValue();

@@ -1,4 +1,4 @@
-/** Commands on the expiry of keys. */
+/** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { upper } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
@@ -8,7 +8,10 @@ import { createCommandBuilder, none } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
-/** Whether the key gets the new moment; `old` is 0 if it does not expire. */
+/**
+ * For each option of EXPIRE, decides whether the new expiry time applies. `old` is 0 if the key has
+ * no expiry.
+ */
 const conditions: Readonly<Record<string, (moment: number, old: number) => boolean>> = {
   NX: (_, old) => old === 0,
   XX: (_, old) => old !== 0,
@@ -47,7 +50,10 @@ function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
   return integer(1);
 }
 
-/** -1: the key does not expire; -2: there is none. */
+/**
+ * Creates the handler of TTL or a related command, which replies -1 for a key without expiry and -2
+ * for a missing key.
+ */
 const createTtlHandler =
   (unitMs: number, from: (keys: Keyspace) => number): SlotHandler =>
   ([key = none], keys) => {

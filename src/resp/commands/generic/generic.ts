@@ -1,4 +1,4 @@
-/** Commands on keys of any type: names and types. */
+/** The generic commands, which work on keys of any type, such as DEL, EXISTS, RENAME and TYPE. */
 import { decodeCollection, inMemory } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../../shard/values/value.js';
@@ -21,7 +21,7 @@ import { sortCommands } from './sort.js';
 
 const define = createCommandBuilder('generic');
 
-/** A key counts as often as it is named. */
+/** Counts the keys that exist. As in Redis, a key that is named twice counts twice. */
 function exists(words: readonly Buffer[], keys: Keyspace): Reply {
   return integer(words.filter((key) => keys.get(key) !== undefined).length);
 }
@@ -30,7 +30,10 @@ function del(words: readonly Buffer[], keys: Keyspace): Reply {
   return integer(words.filter((key) => keys.delete(key)).length);
 }
 
-/** Returns false if `isNew` demands that there is no such key, and there is one. */
+/**
+ * Renames a key. Returns false, and changes nothing, if `onlyIfAbsent` is set and the destination
+ * exists.
+ */
 function renameKey(
   [from = none, to = none]: readonly Buffer[],
   keys: Keyspace,
@@ -68,7 +71,10 @@ async function copy(
   return integer(1);
 }
 
-/** Collections are changed in place, so each key needs its own. */
+/**
+ * Returns a deep copy of a value. Collections are modified in place, so two keys must never share
+ * one.
+ */
 async function copyOf(value: Value): Promise<Value> {
   if (Buffer.isBuffer(value)) return value;
   return decodeCollection(value.type, (await inMemory(value)).encode());

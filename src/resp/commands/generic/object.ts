@@ -1,4 +1,4 @@
-/** OBJECT: what clients ask of the inner form of a value. */
+/** OBJECT, which reports the internal encoding that Redis would use for a value. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
 import { parseLong, upper, wrongNumber } from '../../protocol/arguments.js';
@@ -22,7 +22,10 @@ const help = [
   '    These lines.',
 ];
 
-/** Redis' defaults: the short form of a collection has no more elements, and no longer ones. */
+/**
+ * Redis' default limits for its compact encodings: the number of elements per type, and the size of
+ * one element.
+ */
 const [hashSizeMax, setSizeMax, sortedSetSizeMax, elementBytesMax] = [512, 512, 128, 64];
 const embeddedBytesMax = 44;
 

@@ -1,8 +1,11 @@
 /**
- * Cursors of SCAN. Clients want a number, which cannot hold a key: it has the hash slot, and a hash of the place in it and
- * of the slots that the scan covers. The node remembers both for the latest numbers that it gave out. For others it looks
- * for the key in its slot. If none matches, it begins that slot again and covers all slots behind it: a key may come twice
- * then, and none is left out.
+ * Maps scan positions to the numeric cursors of SCAN.
+ *
+ * Clients expect a number, which is too small to hold a key. A cursor therefore combines the hash
+ * slot with a hash of the position in that slot and of the slots that the scan covers. The node
+ * remembers the positions of its most recent cursors. For any other cursor, it searches the slot
+ * for a key with that hash. If no key matches, the scan restarts that slot and covers all later
+ * slots. SCAN may then return a key twice, but never skips one.
  */
 import { createHash } from 'node:crypto';
 import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
@@ -13,7 +16,7 @@ const hashBits = 38;
 const hashRange = 2 ** hashBits;
 const rememberedMax = 10_000;
 
-/** Where a scan continues. */
+/** The storage cursor at which a scan resumes, and the slots that the scan covers. */
 export interface ScanPlace {
   readonly cursor: Uint8Array | undefined;
   readonly slots: readonly SlotSpan[];
@@ -31,19 +34,24 @@ export class ScanCursors {
     return cursor;
   }
 
-  /** Undefined: the number is not remembered. */
+  /**
+   * Returns the state of a recent cursor, or undefined if this node does not remember the cursor.
+   */
   find(cursor: number): ScanPlace | undefined {
     return this.places.get(cursor);
   }
 }
 
-/** Undefined for a number that no scan gives out. */
+/** Returns the hash slot that a cursor encodes, or undefined if the cursor is out of range. */
 export function slotOfCursor(cursor: number): Slot | undefined {
   const place = Math.floor(cursor / hashRange);
   return place < slotCount ? slot(place) : undefined;
 }
 
-/** Returns the function that numbers the positions in a scan of these slots. It never gives 0, which ends a scan. */
+/**
+ * Returns a function that maps positions in a scan of these slots to cursors. No cursor is 0,
+ * because 0 ends a scan.
+ */
 export function cursorNumbers(slots: readonly SlotSpan[]): (position: ScanPosition) => number {
   const salt = countSlots(slots) === slotCount ? '' : sha1(textOfSpans(slots));
   return (position) => {

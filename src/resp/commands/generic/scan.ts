@@ -1,4 +1,4 @@
-/** SCAN and KEYS: the keys of all shards, slot by slot. */
+/** SCAN, KEYS and RANDOMKEY, which iterate over the keyspace slot by slot. */
 import { randomInt } from 'node:crypto';
 import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
 import { behindKey } from '../../../slots/pins.js';
@@ -14,9 +14,9 @@ import { createCommandBuilder } from '../support/command-builder.js';
 const define = createCommandBuilder('generic');
 
 const countMax = 10_000;
-/** KEYS answers in one piece. */
+/** KEYS returns all matches in one reply, so their number is limited. */
 const keysMax = 100_000;
-/** Keys next to each other that RANDOMKEY chooses from. */
+/** RANDOMKEY picks one of this many consecutive keys. */
 const drawnFrom = 32;
 const nothing = new Uint8Array();
 
@@ -38,8 +38,9 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
 }
 
 /**
- * The scan's own cursor behind a number that this node or another one gave out. Only keys with the prefix of the pattern
- * are compared: otherwise a made-up number would tell whether a key exists that the user may not read.
+ * Resolves a numeric SCAN cursor, which this node or another one issued, to a scan position. Only
+ * keys with the pattern's prefix are compared. Otherwise a forged cursor could reveal the existence
+ * of a key that the user may not read.
  */
 async function placeOf(
   number: number,
@@ -80,7 +81,10 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
   return array(found.map(bulk));
 }
 
-/** One of the keys behind a random place, or one of the first if there is none behind it. */
+/**
+ * Picks one of the keys that follow a random slot. If no key follows that slot, picks one of the
+ * first keys.
+ */
 async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const place = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
   for (const cursor of [place, undefined])

@@ -1,4 +1,7 @@
-/** SORT: the elements of a list, a set or a sorted set in another order. Other keys have no part in it. */
+/**
+ * SORT and SORT_RO, which sort the elements of a list, set or sorted set. BY and GET patterns that
+ * refer to other keys are rejected.
+ */
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongType, type Keyspace } from '../../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../../shard/values/value.js';
@@ -11,7 +14,7 @@ const define = createCommandBuilder('generic');
 
 const notSortable = "ERR One or more scores can't be converted into double";
 
-/** Number of words of each option, with its name. */
+/** The number of arguments that each option occupies, including the option's name. */
 const wordsOf: Readonly<Record<string, number>> = {
   ASC: 1,
   DESC: 1,
@@ -23,7 +26,7 @@ const wordsOf: Readonly<Record<string, number>> = {
 };
 
 interface Option {
-  /** Empty: it is none. */
+  /** The option's name in upper case, or '' if the option is unknown or incomplete. */
   readonly name: string;
   readonly values: readonly Buffer[];
 }
@@ -45,12 +48,12 @@ function optionsIn(words: readonly Buffer[]): readonly Option[] {
 interface Order {
   readonly isDescending: boolean;
   readonly isByText: boolean;
-  /** The elements keep the order that they have. */
+  /** True if sorting is skipped, as for `BY nosort`. */
   readonly isKept: boolean;
   readonly offset: number;
-  /** Negative: all. */
+  /** The number of elements to return. A negative count means all elements. */
   readonly count: number;
-  /** How often each element is in the reply. */
+  /** The number of times that each element appears in the reply: once per `GET #` option. */
   readonly copies: number;
   readonly store: Buffer | undefined;
 }
@@ -83,7 +86,7 @@ async function sorted(key: Buffer, order: Order, keys: Keyspace): Promise<readon
   if (value === undefined) return [];
   const elements = await elementsOf(value);
   if (!order.isKept) return inOrder(elements, order);
-  // A set has no order that a list could keep.
+  // A set has no defined order, so its members are sorted as text before they are stored in a list.
   if (typeOf(value) === 'set' && order.store !== undefined)
     return inOrder(elements, { ...order, isByText: true });
   return order.isDescending ? elements.toReversed() : elements;
@@ -96,7 +99,10 @@ async function elementsOf(value: Value): Promise<readonly Buffer[]> {
   return (await value.select({})).map(({ member }) => member);
 }
 
-/** By number, or by bytes; elements with equal numbers by their bytes, too. */
+/**
+ * Sorts elements numerically, or bytewise for ALPHA. Elements with equal numbers are ordered
+ * bytewise.
+ */
 function inOrder(
   elements: readonly Buffer[],
   { isByText, isDescending }: Order,
@@ -113,7 +119,10 @@ function inOrder(
   return isDescending ? sorted.reverse() : sorted;
 }
 
-/** With GET each element comes as often as GET does. */
+/**
+ * Limits the size of SORT's result, which repeated GET options would otherwise multiply without
+ * bound.
+ */
 const elementsMax = 1_000_000;
 
 async function sort([key = none, ...words]: readonly Buffer[], keys: Keyspace): Promise<Reply> {

@@ -1,4 +1,7 @@
-/** Commands on places: members of sorted sets whose score says where they are. */
+/**
+ * The geospatial commands. A geospatial index is a sorted set whose scores are the geohashes of its
+ * members' coordinates.
+ */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Cut, Scored } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
@@ -28,7 +31,7 @@ import { zadd } from '../zset/members.js';
 
 const define = createCommandBuilder('geo');
 
-/** Members that are looked at together. */
+/** A search reads this many members at a time. */
 const pageLength = 500;
 
 interface Found extends Scored {
@@ -64,7 +67,7 @@ async function placesOf(
   return places;
 }
 
-/** 17 digits behind the point, none of them a needless 0. */
+/** Formats a coordinate with 17 decimal places, without trailing zeros. */
 function degrees(value: number): Reply {
   return { kind: 'double', value, text: value.toFixed(17).replace(/\.?0+$/, '') };
 }
@@ -91,7 +94,7 @@ async function centerOf(from: Place | Buffer, key: Buffer, keys: Keyspace): Prom
   return place;
 }
 
-/** Members in the area of a search, and some around it. */
+/** Yields, page by page, all members inside the search area and some members near it. */
 async function* membersAround(
   set: SortedSetValue,
   shape: Shape,
@@ -152,7 +155,7 @@ async function answer(
   keys: Keyspace,
   { name, storing, target: ownTarget }: SearchForm,
 ): Promise<Reply> {
-  // The type counts before the options.
+  // As in Redis, a wrong type is reported before an invalid option.
   keys.find(key, 'zset');
   const search = geoSearch(words, storing);
   const { shown, target = ownTarget, storesDistance } = search;
@@ -176,7 +179,10 @@ async function answer(
   );
 }
 
-/** GEORADIUS and GEORADIUSBYMEMBER: a GEOSEARCH whose first words have no names. */
+/**
+ * Defines GEORADIUS or GEORADIUSBYMEMBER and its read-only variant. Both rewrite their positional
+ * arguments as options of GEOSEARCH.
+ */
 function radiusCommand(name: string, from: string, fromLength: number): readonly SlotCommand[] {
   const optionsAt = 1 + fromLength + 2;
   const createHandler =

@@ -1,6 +1,8 @@
 /**
- * Places on the earth as scores of sorted sets, as in Redis: the map is halved 26 times in each direction. The bits of
- * the longitude and those of the latitude take turns, so near places mostly have near scores.
+ * Geohash encoding, which maps coordinates to sorted-set scores exactly as Redis does.
+ *
+ * Longitude and latitude are each quantised to 26 bits. The bits are interleaved (a Z-order curve),
+ * so nearby points usually have close scores.
  */
 export interface Place {
   readonly longitude: number;
@@ -10,10 +12,10 @@ export interface Place {
 export type Range = readonly [min: number, max: number];
 
 export const longitudes: Range = [-180, 180];
-/** Beyond, the usual map of the world ends. */
+/** The latitude limits of the Web Mercator projection, which Redis uses too. */
 export const latitudes: Range = [-85.05112878, 85.05112878];
 const steps = 26;
-/** In each direction. */
+/** The number of grid cells along each axis. */
 export const cells = 2 ** steps;
 export const earthRadiusM = 6_372_797.560856;
 const letters = '0123456789bcdefghjkmnpqrstuvwxyz';
@@ -24,12 +26,14 @@ export function scoreOf({ longitude, latitude }: Place, latitudeRange = latitude
 
 export function scoreOfCell(x: number, y: number): number {
   let score = 0;
-  // The last place of a range has a cell of its own, so there is a bit more.
+  // The maximum coordinate falls into an extra cell, so the loop covers one more bit.
   for (let bit = 0; bit <= steps; bit++) score += (bitOf(y, bit) + 2 * bitOf(x, bit)) * 4 ** bit;
   return score;
 }
 
-/** The middle of the cell. Undefined: no place has such a score. */
+/**
+ * Decodes a score to the center of its cell. Returns undefined if the score is not a valid geohash.
+ */
 export function placeOf(score: number): Place | undefined {
   if (score < 0 || score >= 4 ** (steps + 1)) return undefined;
   let [x, y] = [0, 0];
@@ -40,7 +44,7 @@ export function placeOf(score: number): Place | undefined {
   return { longitude: middleOf(x, longitudes), latitude: middleOf(y, latitudes) };
 }
 
-/** The name of the place on the web: 11 letters. There latitudes go up to the poles. */
+/** Returns the standard 11-character geohash string, whose latitude range extends to the poles. */
 export function geohashText(place: Place): string {
   const score = BigInt(scoreOf(place, [-90, 90]));
   const places = Array.from({ length: 10 }, (_, at) => (score >> BigInt(47 - 5 * at)) & 31n);
@@ -50,7 +54,7 @@ export function geohashText(place: Place): string {
 export function distanceM(one: Place, other: Place): number {
   const [from, to] = [radians(one.latitude), radians(other.latitude)];
   const v = Math.sin((radians(other.longitude) - radians(one.longitude)) / 2);
-  // More exact on one meridian.
+  // For two points on the same meridian, the arc length is more exact than the haversine formula.
   if (v === 0) return earthRadiusM * Math.abs(to - from);
   const u = Math.sin((to - from) / 2);
   const a = u * u + Math.cos(from) * Math.cos(to) * v * v;

@@ -1,6 +1,6 @@
 /**
- * Where a search looks for places: in cells of the map that cover its area. The places of a cell have neighbouring
- * scores, so the search reads a few ranges of them.
+ * Covers the area of a geospatial search with geohash cells. The points of one cell have
+ * consecutive scores, so a search needs to read only a few score ranges.
  */
 import type { Shape } from './search-options.js';
 import {
@@ -15,13 +15,18 @@ import {
   type Range,
 } from './geohash.js';
 
-/** Scores from the first number to below the second. */
+/** A range of scores. `from` is inclusive and `to` is exclusive. */
 export type ScoreSpan = readonly [from: number, to: number];
 
-/** Cells on each side of an area: more would fit it better, but each can be a range of its own. */
+/**
+ * The most cells that cover an area along one axis. More cells would fit the area better, but each
+ * may need its own range read.
+ */
 const sideMax = 4;
 
-/** In their order. All places in the shape have such scores, and some around it. */
+/**
+ * Returns sorted score ranges that contain every point inside the shape, and some points near it.
+ */
 export function scoresAround(shape: Shape, center: Place): readonly ScoreSpan[] {
   const { up, across } = extentOf(shape, center);
   const { longitude, latitude } = center;
@@ -34,32 +39,44 @@ export function scoresAround(shape: Shape, center: Place): readonly ScoreSpan[] 
   return joined(spans.sort(([left], [right]) => left - right));
 }
 
-/** How far away from the center a place inside can be, in degrees. */
+/**
+ * Returns how far a point inside the shape can be from the center, in degrees of latitude and of
+ * longitude.
+ */
 function extentOf(shape: Shape, { latitude }: Place): { up: number; across: number } {
   const [height, width] =
     shape.kind === 'circle'
       ? [shape.radiusM, shape.radiusM]
       : [shape.heightM / 2, shape.widthM / 2];
   const up = height / earthRadiusM;
-  // A way along a parallel crosses most meridians near the pole.
+  // A given east-west distance spans the most degrees of longitude at the latitude that is closest
+  // to the pole.
   const farthest = Math.min(radians(Math.abs(latitude)) + up, radians(latitudes[1]));
   const half = Math.sin(Math.min(width / earthRadiusM, Math.PI) / 2) / Math.cos(farthest);
   const across = 2 * Math.asin(Math.min(half, 1));
   return { up: up / radians(1), across: across / radians(1) };
 }
 
-/** The first and the last cell of a range, and one more on each side: distances are rounded. */
+/**
+ * Returns the first and last cell of a coordinate range, widened by one cell on each side to allow
+ * for rounding errors.
+ */
 function cellsIn([min, max]: Range, all: Range): readonly Range[] {
   const first = cellOf(Math.max(min, all[0]), all) - 1;
   const last = cellOf(Math.min(max, all[1]), all) + 1;
   const inside: Range = [Math.max(first, 0), Math.min(last, cells - 1)];
-  // Scores beyond the map count as its edge. No place of GEOADD has them but that edge itself.
+  // Scores beyond the grid decode to its edge, so a range that touches the edge includes them.
+  // GEOADD produces such scores only for points exactly on the edge.
   return last < cells ? [inside] : [inside, [cells, 2 * cells - 1]];
 }
 
-/** Larger cells until a few cover all columns and rows. */
+/**
+ * Doubles the cell size until a few cells cover the given columns and rows, and returns the score
+ * ranges of these cells.
+ */
 function spansOf([left, right]: Range, [bottom, top]: Range): readonly ScoreSpan[] {
-  // From 2 on: the highest scores are too large for single steps.
+  // The cell size starts at 2, because the highest scores exceed 2^53 and cannot represent a step
+  // of 1.
   let side = 2;
   const count = (first: number, last: number): number =>
     Math.floor(last / side) - Math.floor(first / side) + 1;

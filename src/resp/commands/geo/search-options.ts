@@ -1,4 +1,4 @@
-/** What GEOSEARCH looks for: the words behind its key. GEORADIUS is read in the same form. */
+/** Parses the options of GEOSEARCH. GEORADIUS rewrites its arguments to the same form. */
 import { floatIn, integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
 import { distanceM, latitudes, longitudes, type Place } from './geohash.js';
@@ -8,22 +8,22 @@ export type Shape =
   | { readonly kind: 'box'; readonly widthM: number; readonly heightM: number };
 
 export interface GeoSearch {
-  /** A place, or a member that has one. */
+  /** The center of the search: either coordinates, or the name of a member. */
   from: Place | Buffer | undefined;
   shape: Shape | undefined;
-  /** Unit of distances in replies. */
+  /** The unit of the distances in the reply, in meters. */
   unitM: number;
   count: number | undefined;
-  /** The first ones found do, instead of the nearest. */
+  /** True for the ANY option, which returns the first matches found instead of the nearest ones. */
   isAny: boolean;
   order: 'ASC' | 'DESC' | undefined;
   readonly shown: Set<string>;
-  /** Key for the result. */
+  /** The key in which the result is stored. */
   target: Buffer | undefined;
   storesDistance: boolean;
 }
 
-/** Where the result can go: nowhere, to a key among the options, or to one that the command has already. */
+/** Says whether a command stores its result: never, if a STORE option names a key, or always. */
 export type Storing = 'never' | 'byOption' | 'always';
 
 const units: Readonly<Record<string, number>> = { M: 1, KM: 1000, FT: 0.3048, MI: 1609.34 };
@@ -47,7 +47,10 @@ export function placeIn(longitudeWord?: Buffer, latitudeWord?: Buffer): Place {
   );
 }
 
-/** The distance of a place that is inside; undefined: it is not. */
+/**
+ * Returns a point's distance from the center in meters, or undefined if the point is outside the
+ * shape.
+ */
 export function distanceInside(shape: Shape, center: Place, place: Place): number | undefined {
   const distance = distanceM(center, place);
   if (shape.kind === 'circle') return distance <= shape.radiusM ? distance : undefined;
@@ -103,7 +106,10 @@ function readOption(search: GeoSearch, name: string, next: () => Buffer, storing
   } else throw new CommandError(syntaxError);
 }
 
-/** A circle of one size, its radius, or a box of two. */
+/**
+ * Parses the sizes of a search area: one size is the radius of a circle, and two are the width and
+ * height of a box.
+ */
 function shapeIn([first, second]: readonly Buffer[], unit: Buffer): Shape {
   if (second === undefined) {
     const radius = floatIn(first, 'ERR need numeric radius');

@@ -1,4 +1,7 @@
-/** Commands that estimate how many different elements there are. */
+/**
+ * The HyperLogLog commands PFADD, PFCOUNT and PFMERGE, which estimate the number of distinct
+ * elements.
+ */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';

@@ -1,28 +1,37 @@
 /**
- * HyperLogLog: estimates how many different elements it has seen, with a standard error of 0.81 %. The bytes are those of
- * Redis, in its two forms, so a string can be taken along from there.
+ * A HyperLogLog sketch, which estimates the number of distinct elements with a standard error of
+ * 0.81 %.
+ *
+ * An element's hash selects a register, which keeps the longest run of zero bits seen so far. The
+ * dense and sparse encodings match those of Redis, so values can be copied from Redis.
  */
 const registerCount = 16_384;
 const indexBits = 14n;
-/** The hash has so many bits for the length of a run of zeros. */
+/** The number of hash bits in which a run of zeros is counted. */
 const runBits = 50;
 const headerBytes = 16;
 const denseBytes = headerBytes + (registerCount * 6) / 8;
-/** A longer sparse form takes more time than it saves space. */
+/** Beyond this size, the sparse encoding costs more time than its saving of space is worth. */
 const sparseBytesMax = 3_000;
-/** The largest number that the sparse form can hold. */
+/** The largest register value that the sparse encoding can hold. */
 const sparseValueMax = 32;
 const magic = 'HYLL';
 
 export class HyperLogLog {
-  /** Each has the longest run of zeros among its elements, plus one; 0: it has none. */
+  /**
+   * Each register holds the longest run of zeros among its elements' hashes, plus one. An unused
+   * register holds 0.
+   */
   private readonly registers: Uint8Array;
 
   constructor(registers: Uint8Array = new Uint8Array(registerCount)) {
     this.registers = registers;
   }
 
-  /** Undefined: these bytes are no HyperLogLog. Throws RangeError for a damaged one. */
+  /**
+   * Decodes a sketch. Returns undefined if the bytes are not a HyperLogLog, and throws RangeError
+   * if they are a corrupt one.
+   */
   static decode(bytes: Buffer): HyperLogLog | undefined {
     const form = bytes[4];
     if (bytes.byteLength < headerBytes || bytes.toString('latin1', 0, 4) !== magic)
@@ -37,7 +46,8 @@ export class HyperLogLog {
     const header = Buffer.alloc(headerBytes);
     header.write(magic);
     header[4] = sparse === undefined ? 0 : 1;
-    // The last 8 bytes can hold an estimate. This bit says that they do not.
+    // The last 8 bytes of the header cache the cardinality. Setting their top bit marks the cache
+    // as invalid.
     header[headerBytes - 1] = 128;
     return Buffer.concat([header, sparse ?? toDense(this.registers)]);
   }
@@ -55,7 +65,10 @@ export class HyperLogLog {
     for (const [index, run] of other.registers.entries()) this.raise(index, run);
   }
 
-  /** Estimates by the numbers of registers with equal runs (Ertl 2017, "New cardinality estimation algorithms"). */
+  /**
+   * Estimates the cardinality from the histogram of register values (Ertl 2017, "New cardinality
+   * estimation algorithms").
+   */
   count(): number {
     const histogram = new Array<number>(runBits + 2).fill(0);
     for (const run of this.registers) histogram[run] = (histogram[run] ?? 0) + 1;
@@ -63,7 +76,8 @@ export class HyperLogLog {
     let sum = registerCount * tau(1 - share(runBits + 1));
     for (let run = runBits; run >= 1; run--) sum = (sum + (histogram[run] ?? 0)) / 2;
     sum += registerCount * sigma(share(0));
-    // Registers that a client has filled by hand may stand for any number of elements.
+    // The estimate is capped, because a client can forge registers that represent any number of
+    // elements.
     return Math.min(Math.round(registerCount ** 2 / (2 * Math.LN2 * sum)), Number.MAX_SAFE_INTEGER);
   }
 
@@ -74,7 +88,10 @@ export class HyperLogLog {
   }
 }
 
-/** Corrects for registers whose run has reached the end of the hash. */
+/**
+ * Computes Ertl's correction for saturated registers, whose run of zeros reached the end of the
+ * hash.
+ */
 function tau(share: number): number {
   if (share === 0 || share === 1) return 0;
   let [x, weight, sum, before] = [share, 1, 1 - share, 0];
@@ -85,7 +102,7 @@ function tau(share: number): number {
   return sum / 3;
 }
 
-/** Corrects for registers without elements. */
+/** Computes Ertl's correction for unused registers. */
 function sigma(share: number): number {
   if (share === 1) return Infinity;
   let [x, weight, sum, before] = [share, 1, share, 0];
@@ -97,7 +114,7 @@ function sigma(share: number): number {
   return sum;
 }
 
-/** 6 bits for each register, the low ones first. */
+/** Decodes the dense encoding, which packs 6 bits per register, least significant bits first. */
 function fromDense(bytes: Buffer): Uint8Array {
   return Uint8Array.from({ length: registerCount }, (_, index) => {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
@@ -111,15 +128,19 @@ function toDense(registers: Uint8Array): Buffer {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
     const bits = run << shift;
     bytes[at] = (bytes[at] ?? 0) | (bits & 255);
-    // The last register ends with the last byte.
+    // The next byte is written only if bits spill into it, because no byte follows the last
+    // register.
     if (bits > 255) bytes[at + 1] = bits >> 8;
   }
   return bytes;
 }
 
 /**
- * Runs of equal registers: 00nnnnnn are n + 1 zeros, 01nnnnnn nnnnnnnn the same with 14 bits, and 1vvvvvnn are n + 1
- * registers that hold v + 1.
+ * Decodes the sparse encoding, a run-length encoding of the registers:
+ *
+ * - `00nnnnnn` stands for n + 1 zero registers.
+ * - `01nnnnnn nnnnnnnn` is the same with a 14-bit n.
+ * - `1vvvvvnn` stands for n + 1 registers with the value v + 1.
  */
 function fromSparse(bytes: Buffer): Uint8Array {
   const registers = new Uint8Array(registerCount);
@@ -137,7 +158,10 @@ function fromSparse(bytes: Buffer): Uint8Array {
   return registers;
 }
 
-/** Undefined: this form cannot hold them, or would be too long. */
+/**
+ * Returns the sparse encoding, or undefined if a register is too large for it or the result would
+ * be too long.
+ */
 function toSparse(registers: Uint8Array): Buffer | undefined {
   const bytes: number[] = [];
   for (let index = 0; index < registerCount;) {
@@ -154,7 +178,10 @@ function toSparse(registers: Uint8Array): Buffer | undefined {
   return Buffer.from(bytes);
 }
 
-/** MurmurHash64A with Redis' seed: elements that were counted there are known here. */
+/**
+ * Computes MurmurHash64A with Redis' seed, so that an element maps to the same register as in
+ * Redis.
+ */
 function murmur64(bytes: Buffer): bigint {
   const factor = 0xc6a4a7935bd1e995n;
   const times = (value: bigint): bigint => BigInt.asUintN(64, value * factor);

@@ -1,10 +1,11 @@
 /**
- * Parameters of CONFIG, as tools and clients ask for them. Those of Redis' encodings can be set, and change nothing
- * here: Quorate has a layout of its own.
+ * The parameters of CONFIG GET and CONFIG SET, which exist for compatibility with tools and
+ * clients. The parameters of Redis' encodings can be set, but have no effect, because Quorate has
+ * its own storage layout.
  */
 import type { Glob } from '../../protocol/glob.js';
 
-/** With Redis' defaults. */
+/** The settable parameters, with Redis' default values. */
 const encodings = {
   'hash-max-listpack-entries': '512',
   'hash-max-listpack-value': '64',
@@ -14,7 +15,7 @@ const encodings = {
   'zset-max-listpack-entries': '128',
   'zset-max-listpack-value': '64',
 };
-/** What they say of this server is always so. */
+/** The read-only parameters, whose values are true of every Quorate node. */
 const fixed = {
   appendfsync: 'always',
   appendonly: 'yes',
@@ -30,7 +31,10 @@ const fixed = {
 export class Parameters {
   private values: ReadonlyMap<string, string> = new Map(Object.entries({ ...fixed, ...encodings }));
 
-  /** By their names of today and by those before them. */
+  /**
+   * Returns the parameters that match any pattern, under both their current (listpack) and legacy
+   * (ziplist) names.
+   */
   find(patterns: readonly Glob[]): readonly (readonly [name: string, value: string])[] {
     const named = [...this.values].flatMap(([name, value]) =>
       [...new Set([name, name.replace('listpack', 'ziplist')])].map(
@@ -40,7 +44,10 @@ export class Parameters {
     return named.filter(([name]) => patterns.some((pattern) => pattern.matches(Buffer.from(name))));
   }
 
-  /** Sets all, or none: then it returns the error. */
+  /**
+   * Sets all parameters atomically. If any pair is invalid, changes nothing and returns the error
+   * message.
+   */
   set(pairs: Iterable<readonly [name: string, value: string]>): string | undefined {
     const values = new Map(this.values);
     for (const [given, value] of pairs) {

@@ -1,13 +1,13 @@
-/** INFO: facts about this node, in sections. */
+/** INFO, which reports the state of this node in sections. */
 import type { CommandStats } from '../../../observe/command-counts.js';
 import type { CommandContext, Section } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 
-/** The version whose behaviour clients may expect. */
+/** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
 export const redisVersion = '7.0.15';
 
 const everything = ['all', 'everything'];
-/** Told only when it is asked for. */
+/** INFO includes this long section only on request. */
 const longSection = 'commandstats';
 
 export function info(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
@@ -17,7 +17,8 @@ export function info(words: readonly Buffer[], context: CommandContext): Reply |
   const isWanted = (section: string): boolean =>
     isAll || wanted.includes(section) || (isDefault && section !== longSection);
   const reply = (keys?: number): Reply => {
-    // Like Redis, INFO has no line for an empty database. No shard counts its keys that expire.
+    // As in Redis, an empty database has no line. `expires` is always 0, because shards do not
+    // count their keys with a TTL.
     const Keyspace: Section = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
     const sections = Object.entries({ ...sectionsOf(context), Keyspace });
     const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
@@ -26,7 +27,7 @@ export function info(words: readonly Buffer[], context: CommandContext): Reply |
   return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
 }
 
-/** The totals of the section Stats. */
+/** Returns the command totals for the Stats section of INFO. */
 export function commandTotals(
   counted: Iterable<readonly [command: string, figures: CommandStats]>,
 ): Section {
@@ -35,11 +36,14 @@ export function commandTotals(
     processed += calls;
     errors += rejected + failed;
   }
-  // Nothing is ever evicted.
+  // Quorate never evicts keys.
   return { total_commands_processed: processed, total_error_replies: errors, evicted_keys: 0 };
 }
 
-/** The time of a command is that from its arrival to its reply. */
+/**
+ * Returns the Commandstats section of INFO. A command's time is measured from its arrival to its
+ * reply.
+ */
 export function commandStatistics(
   counted: Iterable<readonly [command: string, figures: CommandStats]>,
 ): Section {

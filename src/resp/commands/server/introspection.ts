@@ -45,7 +45,10 @@ function command([subcommand, ...args]: readonly Buffer[], table: CommandTable):
   }
 }
 
-/** Answers COMMAND LIST, whose words may be `FILTERBY PATTERN p`. No command belongs to a module or an ACL category. */
+/**
+ * Handles COMMAND LIST and its option `FILTERBY PATTERN p`. No command belongs to a module or an
+ * ACL category.
+ */
 function commandList(words: readonly Buffer[], table: CommandTable): readonly string[] {
   const [option, filter, value] = words;
   const all = [...table.keys()];
@@ -63,7 +66,10 @@ function commandInfo(name: Buffer, table: CommandTable): Reply {
   return command === undefined ? nil : describeCommand(command);
 }
 
-/** Clients of Redis Cluster ask for the keys of a command with the flag `movablekeys`. */
+/**
+ * Handles COMMAND GETKEYS, which Redis Cluster clients send for commands with the flag
+ * `movablekeys`.
+ */
 function commandGetKeys(words: Argv, table: CommandTable): Reply {
   const [name, first] = words;
   if (first === undefined) throw wrongNumber('command|getkeys');

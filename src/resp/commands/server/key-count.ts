@@ -1,6 +1,7 @@
 /**
- * The number of keys for INFO. Counting asks the leader of every shard, but clients send INFO to see whether a node is
- * ready, so it must be answered also while a shard has no leader. The last known count stands in then.
+ * Provides the key count for INFO. Counting needs the leader of every shard, but clients use INFO
+ * as a readiness check, so INFO must also answer while a shard has no leader. In that case the last
+ * known count is used.
  */
 import type { Clock } from '../../../observe/clock.js';
 
@@ -10,7 +11,9 @@ export class KeyCount {
   private readonly clock: Clock;
   private readonly count: () => Promise<number>;
   private known: number | undefined;
-  /** Resolves when the running count ends or is overdue. All callers share it. */
+  /**
+   * Resolves when the count in flight finishes or times out. Concurrent callers share this promise.
+   */
   private counting: Promise<void> | undefined;
 
   constructor(clock: Clock, count: () => Promise<number>) {
@@ -18,7 +21,7 @@ export class KeyCount {
     this.count = count;
   }
 
-  /** Resolves with undefined if no count has succeeded yet. */
+  /** Refreshes and returns the key count. Resolves to undefined if no count has succeeded yet. */
   async read(): Promise<number | undefined> {
     await (this.counting ??= this.refresh());
     return this.known;

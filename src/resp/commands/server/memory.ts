@@ -1,4 +1,4 @@
-/** MEMORY USAGE: how much room a key takes in the store. */
+/** MEMORY USAGE, which reports how many bytes a key takes in storage. */
 import { upper, wrongNumber } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, nil } from '../../protocol/reply.js';
@@ -6,7 +6,7 @@ import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
 
-/** Head of the record, with its revision and expiry. */
+/** The size of a record's header, which holds the revision and the expiry time. */
 const headBytes = 24;
 
 const memory: SlotHandler = ([action, key, ...samples], keys) => {
@@ -14,7 +14,7 @@ const memory: SlotHandler = ([action, key, ...samples], keys) => {
     throw new CommandError(
       `ERR unknown subcommand '${action?.toString('latin1').slice(0, 128) ?? ''}'. Try MEMORY USAGE.`,
     );
-  // SAMPLES and a number change nothing: the size is known.
+  // The SAMPLES option is accepted and ignored, because the exact size is known.
   if (key === undefined || (samples.length !== 0 && samples.length !== 2))
     throw wrongNumber('memory|usage');
   const value = keys.get(key);

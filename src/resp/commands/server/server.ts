@@ -1,4 +1,4 @@
-/** Commands on the server as a whole: its parameters, and all keys at once. */
+/** The server commands, such as CONFIG, DBSIZE, FLUSHALL and TIME. */
 import { toKvError } from '../../../wire/status.js';
 import {
   isFlushMode,
@@ -24,7 +24,7 @@ import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
 
-/** Keys that are deleted at the same time. */
+/** FLUSHALL deletes this many keys concurrently. */
 const flushedAtOnce = 1000;
 
 function config(words: readonly Buffer[], { parameters, resetCounts }: CommandContext): Reply {
@@ -51,7 +51,10 @@ function config(words: readonly Buffer[], { parameters, resetCounts }: CommandCo
   }
 }
 
-/** Deletes the keys that are there when their turn comes. */
+/**
+ * Handles FLUSHALL and FLUSHDB by scanning and deleting page by page. The command is not atomic, so
+ * keys written meanwhile may survive.
+ */
 async function flushall(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
   const { store, mayFlush } = context;
   if (!isFlushMode(words)) throw new CommandError(syntaxError);

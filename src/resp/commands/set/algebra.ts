@@ -1,4 +1,4 @@
-/** Intersections, unions and differences of sets. */
+/** The set commands that compute intersections, unions and differences. */
 import { newCollection } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
@@ -16,7 +16,10 @@ import { createCommandBuilder, none } from '../support/command-builder.js';
 
 const define = createCommandBuilder('set');
 
-/** Up to `countMax` members of the first set that all others have, or, if `have` is false, none of them. */
+/**
+ * Returns up to `countMax` members of the first set that are in all other sets or, if `mustContain`
+ * is false, in none of them.
+ */
 async function sifted(
   [first, ...others]: readonly SetValue[],
   have: boolean,
@@ -76,7 +79,7 @@ async function sintercard(words: readonly Buffer[], keys: Keyspace): Promise<Rep
     limit = countIn(words[at + 1], 0, "ERR LIMIT can't be negative");
   }
   const sets = keysBehindCount(0)(words).map((key) => setOf(keys, key));
-  // A limit of 0 is none.
+  // LIMIT 0 means no limit.
   return integer((await intersection(sets, limit === 0 ? Infinity : limit)).size);
 }
 

@@ -1,11 +1,14 @@
-/** What commands on sets have in common. */
+/** Helpers that the set commands share. */
 import { newCollection } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 import { none } from '../support/command-builder.js';
 
-/** The set of a key that is read or made smaller; an empty one where there is none. */
+/**
+ * Returns the set at a key, or an empty set if the key is missing. The key is not created, so
+ * callers may only read or delete members.
+ */
 export function setOf(keys: Keyspace, key = none): SetValue {
   return keys.find(key, 'set') ?? newCollection('set');
 }

@@ -1,4 +1,4 @@
-/** Commands on sets. */
+/** The set commands, such as SADD, SMEMBERS and SPOP. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { countIn, integerIn, syntaxError } from '../../protocol/arguments.js';
@@ -26,7 +26,7 @@ async function srem([key, ...members]: readonly Buffer[], keys: Keyspace): Promi
   return integer(removed);
 }
 
-/** 1 for each of the members that the set has, 0 for others. */
+/** Returns the reply 1 for each given member that is in the set, and 0 for each that is not. */
 async function memberships(
   [key, ...members]: readonly Buffer[],
   keys: Keyspace,
@@ -43,7 +43,7 @@ async function smove(
 ): Promise<Reply> {
   const source = keys.find(from, 'set');
   if (source === undefined) return integer(0);
-  // Throws for another type before anything has changed.
+  // This lookup throws if the destination has the wrong type, before anything has changed.
   keys.find(to, 'set');
   if (!(await source.has(member))) return integer(0);
   if (!from.equals(to)) {

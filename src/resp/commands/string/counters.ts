@@ -1,4 +1,4 @@
-/** Commands that count in strings. */
+/** The counter commands, such as INCR, which treat a string as a number. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { isLong, longIn, notFloat, parseLong } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';

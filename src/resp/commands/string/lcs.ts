@@ -1,4 +1,4 @@
-/** LCS: the longest common subsequence of two strings. */
+/** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
@@ -7,24 +7,28 @@ import { createCommandBuilder, none } from '../support/command-builder.js';
 
 const define = createCommandBuilder('string');
 
-/** Pairs of places that are compared: 64 MiB of memory, and some 0.1 s in which the node does nothing else. */
+/**
+ * The largest table that LCS may fill. A table of this size takes 64 MiB, and blocks the event loop
+ * for about 0.1 s.
+ */
 const pairsMax = 2 ** 24;
 
-/** Bytes that both strings have, from these places on. */
+/** A run of bytes that both strings contain, with its offset in each string. */
 interface Match {
   readonly inOne: number;
   readonly inTwo: number;
   readonly length: number;
 }
 
-/** Matches from the last to the first. */
+/** Returns the runs that make up the longest common subsequence, from the last to the first. */
 function matchesOf(one: Buffer, two: Buffer): readonly Match[] {
   const width = two.byteLength + 1;
   if ((one.byteLength + 1) * width > pairsMax)
     throw new CommandError(
       `ERR LCS compares strings with a product of lengths up to ${pairsMax}: use shorter ones`,
     );
-  // At (i, j): the length for the first i bytes of one string and the first j of the other.
+  // Cell (i, j) holds the LCS length of the first i bytes of one string and the first j bytes of
+  // the other.
   const lengths = new Uint32Array((one.byteLength + 1) * width);
   const lengthAt = (i: number, j: number): number => lengths[i * width + j] ?? 0;
   for (let i = 1; i <= one.byteLength; i++)

@@ -1,4 +1,4 @@
-/** Commands on strings that the leader of the slot carries out. */
+/** The string commands, such as GET, SET, MGET and APPEND. */
 import type { WriteOperation } from '../../../shard/apply/command.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { integerIn, syntaxError, upper, wrongNumber } from '../../protocol/arguments.js';
@@ -20,7 +20,7 @@ import { checkLength, keepExpiry, padded } from '../support/strings.js';
 const define = createCommandBuilder('string');
 
 const timeForms: readonly string[] = ['EX', 'PX', 'EXAT', 'PXAT'] satisfies TimeForm[];
-/** Only one of each group may be there. */
+/** The options within each of these groups are mutually exclusive. */
 const exclusive = [
   ['NX', 'XX'],
   ['KEEPTTL', 'PERSIST', ...timeForms],
@@ -30,7 +30,7 @@ const pairs = [1, -1, 2] as const;
 
 const valueOf = (value: Buffer | undefined): Reply => (value === undefined ? nil : bulk(value));
 
-/** Options by name, each with its argument if it has one. */
+/** Maps each given option to its argument, or to undefined if the option takes none. */
 type Options = ReadonlyMap<string, Buffer | undefined>;
 
 function optionsIn(words: readonly Buffer[], flags: readonly string[]): Options {
@@ -46,7 +46,7 @@ function optionsIn(words: readonly Buffer[], flags: readonly string[]): Options 
   return options;
 }
 
-/** The moment of expiry that the options name; undefined: they name none. */
+/** Returns the expiry time that the options specify, or undefined if they specify none. */
 function expiryIn(options: Options, command: string, { nowMs }: Keyspace): number | undefined {
   for (const form of ['EX', 'PX', 'EXAT', 'PXAT'] as const)
     if (options.has(form)) return laterMomentIn(options.get(form), { form, nowMs, command });
@@ -65,7 +65,7 @@ function set([key = none, value = none, ...words]: readonly Buffer[], keys: Keys
   return isReturned ? old : ok;
 }
 
-/** A moment that has passed leaves no value. */
+/** Stores a string with an expiry time. An expiry time in the past deletes the key. */
 function store(keys: Keyspace, key: Buffer, value: Buffer, expiresAtMs = 0): void {
   keys.set(key, value);
   keys.setExpiry(key, expiresAtMs);
@@ -99,7 +99,7 @@ function setrange([key = none, place, bytes = none]: readonly Buffer[], keys: Ke
   return integer(value.byteLength);
 }
 
-/** Bytes from `first` to `last`, both included; negative places count from the end. */
+/** Returns the bytes in an inclusive range. Negative offsets count from the end. */
 function getrange([key = none, from, to]: readonly Buffer[], keys: Keyspace): Reply {
   const [first, last] = [integerIn(from), integerIn(to)];
   const value = keys.find(key, 'string') ?? none;
@@ -108,7 +108,10 @@ function getrange([key = none, from, to]: readonly Buffer[], keys: Keyspace): Re
   return bulk(value.subarray(place(first), place(last) + 1));
 }
 
-/** Sets all keys, or none if one of them exists and `isNew` demands that there is none. */
+/**
+ * Sets all key-value pairs. Returns false, and sets none, if `onlyIfAbsent` is set and any of the
+ * keys exists.
+ */
 function setAll(words: readonly Buffer[], keys: Keyspace, isNew: boolean): boolean {
   if (words.length % 2 === 1) throw wrongNumber(isNew ? 'msetnx' : 'mset');
   const isKey = (_: Buffer, at: number): boolean => at % 2 === 0;

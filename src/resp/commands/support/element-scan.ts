@@ -1,4 +1,7 @@
-/** HSCAN, SSCAN and ZSCAN. All of a small collection comes in one page. */
+/**
+ * The shared implementation of HSCAN, SSCAN and ZSCAN. A small collection is returned in a single
+ * page.
+ */
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import type { CollectionType, Values } from '../../../shard/values/value.js';
 import { CommandError, type SlotHandler } from '../../command.js';
@@ -6,12 +9,12 @@ import { array, bulk } from '../../protocol/reply.js';
 import { scanOptions } from './scan-options.js';
 import { none } from './command-builder.js';
 
-/** What MATCH looks at, and what comes with it. */
+/** An element's name, which MATCH tests, followed by its value or score if it has one. */
 type Element = readonly [name: Uint8Array, ...rest: Uint8Array[]];
 
 interface Page {
   readonly elements: readonly Element[];
-  /** Cursor of the next page; 0: the scan is at its end. */
+  /** The cursor of the next page, or 0 if the scan is complete. */
   readonly next: number;
 }
 
@@ -23,7 +26,7 @@ export function elementScan<T extends CollectionType>(
     if (!/^([+-]?\d{1,20})?$/.test(cursor?.toString('latin1') ?? ''))
       throw new CommandError('ERR invalid cursor');
     const collection = keys.find(key, type);
-    // Redis does not look at the options then.
+    // For a missing key, Redis does not validate the options either.
     if (collection === undefined) return reply({ elements: [], next: 0 });
     const { glob, count } = scanOptions(options, false);
     const { elements, next } = await pageOf(collection, Math.max(0, Number(cursor)), count);

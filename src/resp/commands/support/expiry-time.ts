@@ -1,18 +1,23 @@
-/** Moments of expiry among the words of a command. */
+/** Parses the expiry times in the arguments of commands such as SET and EXPIRE. */
 import { isLong, longIn } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
 
-/** Seconds or milliseconds, from now on or since 1970. */
+/**
+ * The format of an expiry time: seconds (EX) or milliseconds (PX), relative to now or as Unix time
+ * (AT).
+ */
 export type TimeForm = 'EX' | 'PX' | 'EXAT' | 'PXAT';
 
 interface MomentOptions {
   readonly form: TimeForm;
   readonly nowMs: number;
-  /** Name of the command, for the error. */
+  /** The name of the command, which appears in the error message. */
   readonly command: string;
 }
 
-/** A moment in ms since 1970. It is never 0, which stands for no expiry. */
+/**
+ * Parses an expiry time to Unix milliseconds. The result is at least 1, because 0 means no expiry.
+ */
 export function momentIn(
   word: Buffer | undefined,
   { form, nowMs, command }: MomentOptions,
@@ -24,7 +29,7 @@ export function momentIn(
   return Math.min(Math.max(1, Number(moment)), Number.MAX_SAFE_INTEGER);
 }
 
-/** The same for commands that take no moment of the past: 0 and less is a mistake. */
+/** Parses an expiry time for commands such as SETEX, which reject an argument of 0 or less. */
 export function laterMomentIn(word: Buffer | undefined, options: MomentOptions): number {
   if (longIn(word) <= 0n) throw invalid(options.command);
   return momentIn(word, options);

@@ -1,7 +1,9 @@
 /**
- * The keys that clients look for at this node, page by page: those of all shards, or with cluster mode those of its own
- * slots, because such clients ask every master. A walk finishes the slots that it began with, even if another node leads
- * them by then (rule D68).
+ * Iterates over keys page by page, for SCAN, KEYS, RANDOMKEY and FLUSHALL.
+ *
+ * On the plain port a scan covers all shards. In cluster mode it covers only this node's slots,
+ * because cluster clients scan every master. A scan finishes the slots that it started with, even
+ * if another node leads them by then (rule D68).
  */
 import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
 import type { ScanPage } from '../../../shard/shard.js';
@@ -12,9 +14,9 @@ import type { CommandContext } from '../../command.js';
 export interface Walk {
   readonly slots: readonly SlotSpan[];
   readonly prefix?: Uint8Array;
-  /** The place where it begins; without it the first key. */
+  /** The position at which the scan resumes. Without a cursor, the scan starts at the first key. */
   readonly cursor?: Uint8Array | undefined;
-  /** Keys in a page. */
+  /** The most keys in one page. */
   readonly lengthMax: number;
 }
 
@@ -24,7 +26,7 @@ const nothing = new Uint8Array();
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
 
-/** The slots of a walk that begins now. */
+/** Returns the slots that a scan covers if it starts now. */
 export function slotsToWalk({ cluster }: Sources): readonly SlotSpan[] {
   return cluster?.ownSlots() ?? allSlots;
 }

@@ -1,14 +1,18 @@
 /**
- * Numbers with fractions as Redis counts with them: 64 bits of precision (x87 long double), rounded to the nearest, and
- * to the even one in the middle. Sums of short decimals are therefore short: 0.1 + 0.2 is 0.3.
+ * Emulates the x87 `long double` that Redis uses for INCRBYFLOAT: a 64-bit mantissa, rounded half
+ * to even. With this precision, sums of short decimals print as short decimals: 0.1 + 0.2 gives
+ * 0.3.
  */
 const precisionBits = 64;
-/** Values from 2^16384 on are infinite. */
+/** Values of 2^16384 or more overflow to infinity. */
 const exponentEnd = 16_384;
 const fractionDigits = 17;
-/** Redis takes no longer text. */
+/** Redis rejects a number whose text has this length or more. */
 const textLengthEnd = 5 * 1024;
-/** Powers of ten beyond are infinite or 0, whatever the digits before them. */
+/**
+ * A number whose decimal exponent is beyond this limit would overflow to infinity or underflow to
+ * 0.
+ */
 const powerMax = 5_000;
 
 export class LongDouble {
@@ -22,7 +26,7 @@ export class LongDouble {
     this.exponent = excess > 0 ? exponent + excess : exponent;
   }
 
-  /** Undefined: the text is no number, or one that is out of range. */
+  /** Parses a decimal number. Returns undefined if the text is not a number, or is out of range. */
   static parse(text: string): LongDouble | undefined {
     if (text.length >= textLengthEnd) return undefined;
     const infinite = /^([+-]?)inf(inity)?$/i.exec(text);
@@ -38,13 +42,14 @@ export class LongDouble {
     return value.isFinite ? value : undefined;
   }
 
-  /** digits * 10^scale. */
+  /** Returns digits * 10^scale, correctly rounded. */
   private static fromDecimal(digits: bigint, scale: number): LongDouble {
     if (scale >= 0) return new LongDouble(digits * 10n ** BigInt(scale), 0);
     const divisor = 10n ** BigInt(-scale);
     const shift = Math.max(0, bitsOf(divisor) - bitsOf(digits) + precisionBits + 2);
     const dividend = digits << BigInt(shift);
-    // A last bit stands for all that the division leaves over: rounding needs to know whether there is anything.
+    // A sticky bit records whether the division left a remainder, which correct rounding depends
+    // on.
     const rest = dividend % divisor === 0n ? 0n : digits < 0n ? -1n : 1n;
     return new LongDouble((dividend / divisor) * 2n + rest, -shift - 1);
   }
@@ -53,7 +58,7 @@ export class LongDouble {
     return bitsOf(this.mantissa) + this.exponent <= exponentEnd;
   }
 
-  /** Undefined: the sum is infinite, or no number. */
+  /** Returns the sum, or undefined if the sum would be infinite or NaN. */
   plus(other: LongDouble): LongDouble | undefined {
     const exponent = Math.min(this.exponent, other.exponent);
     const [one, two] = [this, other].map(
@@ -63,7 +68,7 @@ export class LongDouble {
     return this.isFinite && other.isFinite && sum.isFinite ? sum : undefined;
   }
 
-  /** 17 digits behind the point, without zeros at the end. */
+  /** Formats the number with 17 decimal places, without trailing zeros. */
   toString(): string {
     const scaled = this.mantissa * 10n ** BigInt(fractionDigits);
     const { exponent } = this;
@@ -78,7 +83,7 @@ function bitsOf(value: bigint): number {
   return value === 0n ? 0 : (value < 0n ? -value : value).toString(2).length;
 }
 
-/** value / 2^bits, rounded to the nearest, and to the even one in the middle. */
+/** Returns value / 2^bits, rounded half to even. */
 function shiftedRight(value: bigint, bits: number): bigint {
   const half = 1n << BigInt(bits - 1);
   const floor = value >> BigInt(bits);

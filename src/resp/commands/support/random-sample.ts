@@ -1,35 +1,41 @@
-/** The choice of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER where they name a count. */
+/** Random sampling for the count argument of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER. */
 import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { nameOf } from '../../../shard/values/packed.js';
 import { CommandError } from '../../command.js';
 
 const chosenBytesMax = 16 * MiB;
-/** What an element takes beside its bytes until the reply is sent. */
+/** The estimated memory overhead of one sampled element until the reply is sent. */
 const elementBytes = 64;
 
-/** Below this the whole collection is read at once. */
+/**
+ * A collection of up to this many elements is read whole, instead of being sampled element by
+ * element.
+ */
 const smallLength = 1000;
 
-/** A collection of which some elements are chosen. */
+/** A collection from which elements can be sampled. */
 export interface Choosable<T> {
   readonly size: number;
   readonly byteLength: number;
-  /** An element by chance, which is a number from 0 to below 1. */
+  /** Picks the element that corresponds to a random number in the range [0, 1). */
   readonly one: (chance: number) => Awaitable<T | undefined>;
   readonly all: () => Awaitable<readonly T[]>;
-  /** Tells elements apart. */
+  /** Returns the bytes that identify an element, which are used to detect duplicates. */
   readonly nameOf: (element: T) => Buffer;
 }
 
-/** So many different elements as Redis counts them: below 0 exactly so many, and one may come several times. */
+/**
+ * Samples elements as Redis does. A positive count returns up to that many distinct elements. A
+ * negative count samples with replacement, and returns exactly -count elements.
+ */
 export async function randomChoice<T>(
   from: Choosable<T>,
   count: number,
   random: () => number,
 ): Promise<readonly T[]> {
   if (count >= 0 || from.size === 0) return randomSome(from, count, random);
-  // The same few elements could fill any memory.
+  // Sampling with replacement could repeat a few elements until memory runs out.
   if (-count * (from.byteLength / from.size + elementBytes) > chosenBytesMax)
     throw new CommandError(
       `ERR value is out of range: so many elements take more than ${chosenBytesMax} bytes, ask for fewer`,
@@ -44,7 +50,7 @@ export async function randomChoice<T>(
   return chosen;
 }
 
-/** Up to `count` different ones. */
+/** Samples up to `count` distinct elements. */
 export async function randomSome<T>(
   from: Choosable<T>,
   count: number,
@@ -52,7 +58,8 @@ export async function randomSome<T>(
 ): Promise<readonly T[]> {
   if (isWorthReading(from, count)) return sifted(await from.all(), count, random);
   const chosen = new Map<string, T>();
-  // A few elements have a much smaller chance than others: they must not be waited for.
+  // The number of tries is bounded, because some elements are much less likely to be picked than
+  // others.
   for (let tries = 0; chosen.size < count && tries < 20 * count; tries++)
     for (const element of present(await from.one(random())))
       chosen.set(nameOf(from.nameOf(element)), element);
@@ -65,7 +72,10 @@ const present = <T>(element: T | undefined): readonly T[] =>
 const isWorthReading = ({ size }: { readonly size: number }, count: number): boolean =>
   size <= smallLength || count > size / 4;
 
-/** Each has the chance that is left: those still wanted among those still to come. */
+/**
+ * Selection sampling: picks each element with the probability (elements still wanted) / (elements
+ * remaining).
+ */
 function sifted<T>(all: readonly T[], count: number, random: () => number): readonly T[] {
   let wanted = count;
   return all.filter((_, at) => {

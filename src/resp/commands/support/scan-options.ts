@@ -1,17 +1,17 @@
-/** MATCH, COUNT and TYPE behind the cursor of SCAN, HSCAN, SSCAN and ZSCAN. */
+/** Parses the MATCH, COUNT and TYPE options of SCAN, HSCAN, SSCAN and ZSCAN. */
 import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
 import { Glob } from '../../protocol/glob.js';
 
 const countDefault = 10;
-/** As long as a key may be. */
+/** A pattern may be as long as the longest key. */
 const patternBytesMax = 4096;
 const everything = new Glob(Buffer.from('*'));
 
 export interface ScanOptions {
   readonly glob: Glob;
   readonly count: number;
-  /** The type of keys, in lower case; undefined: any. */
+  /** The TYPE filter in lower case, or undefined to match all types. */
   readonly type: string | undefined;
 }
 
@@ -20,7 +20,10 @@ export function globOf(pattern: Buffer): Glob {
   return new Glob(pattern);
 }
 
-/** Throws CommandError for a long pattern, because a compiled one takes hundreds of bytes for each of its own. */
+/**
+ * Throws CommandError if a pattern is too long. A compiled pattern takes hundreds of bytes of
+ * memory per byte of source.
+ */
 export function checkPattern(pattern: Buffer): void {
   if (pattern.byteLength > patternBytesMax)
     throw new CommandError(`ERR pattern is over the limit of ${patternBytesMax} bytes`);

@@ -1,4 +1,4 @@
-/** Members of sorted sets with their scores: in replies, and stored as a new set. */
+/** Helpers that turn members with scores into a reply or into a new sorted set. */
 import { compareScored, type Scored } from '../../../shard/values/score-order.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
@@ -13,14 +13,17 @@ export function pairOf({ member, score }: Scored): readonly [Reply, Reply] {
   return [bulk(member), double(score)];
 }
 
-/** Replaces whatever the key held by a sorted set of these members. Returns their number. */
+/**
+ * Replaces the key's value with a sorted set of these members, and replies with their number. An
+ * empty result deletes the key.
+ */
 export async function store(
   keys: Keyspace,
   key: Buffer,
   members: readonly Scored[],
 ): Promise<Reply> {
   const set = new SortedSetValue();
-  // In their order each one goes to the end.
+  // The members are inserted in sorted order, so that each insertion is an append.
   for (const { member, score } of members.toSorted(compareScored)) await set.set(member, score);
   if (set.size > 0) keys.set(key, set);
   else keys.delete(key);

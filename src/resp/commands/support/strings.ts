@@ -1,10 +1,10 @@
-/** What commands on the bytes of a string have in common. */
+/** Helpers that the string, bitmap and HyperLogLog commands share. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { CommandError } from '../../command.js';
 
 /**
- * No node can be told to take larger values. A node refuses by its own limit what a command has made; this one stops a
- * command that would fill the memory before.
+ * The upper bound of the configurable value size. A node checks its own limit only after a command
+ * has built the value, so this earlier check keeps a command from exhausting memory.
  */
 export const stringBytesMax = 64 * 1024 * 1024;
 
@@ -13,12 +13,12 @@ export function checkLength(bytes: number): void {
     throw new CommandError('ERR string exceeds maximum allowed size (proto-max-bulk-len)');
 }
 
-/** Gives the key a string, and leaves its expiry as it is. */
+/** Stores a string at the key, and keeps the key's expiry time. */
 export function keepExpiry(keys: Keyspace, key: Buffer, value: Buffer): void {
   keys.set(key, value, keys.expiryOf(key));
 }
 
-/** A copy of the string with zeros up to `length`, if it is shorter. */
+/** Returns a copy of the string, padded with zero bytes to at least `length` bytes. */
 export function padded(value: Buffer, length: number): Buffer {
   const copy = Buffer.alloc(Math.max(value.byteLength, length));
   value.copy(copy);

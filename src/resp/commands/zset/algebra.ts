@@ -1,4 +1,7 @@
-/** Unions, intersections and differences of sorted sets. Sets take part, too: each member has the score 1. */
+/**
+ * The sorted-set commands that compute unions, intersections and differences. A plain set may be an
+ * input, and its members then have the score 1.
+ */
 import { WrongType, type Keyspace } from '../../../shard/values/keyspace.js';
 import { compareScored, type Scored } from '../../../shard/values/score-order.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
@@ -23,20 +26,23 @@ interface Source {
   readonly weight: number;
 }
 
-/** Makes one score of two. */
+/** Combines two scores of the same member, as the AGGREGATE option specifies. */
 type Aggregate = (left: number, right: number) => number;
 
 interface Options {
   weights: readonly number[];
   aggregate: Aggregate;
   withScores: boolean;
-  /** As many members are enough. */
+  /** The LIMIT option of ZINTERCARD: the intersection stops after this many members. */
   countMax: number;
 }
 
 type Combine = (sources: readonly Source[], options: Options) => Promise<readonly Scored[]>;
 
-/** Infinity less infinity, and 0 times infinity. */
+/**
+ * Replaces NaN by 0, as Redis does. NaN results from infinity minus infinity, and from 0 times
+ * infinity.
+ */
 const orZero = (score: number): number => (Number.isNaN(score) ? 0 : score);
 
 const sum: Aggregate = (left, right) => orZero(left + right);
@@ -60,7 +66,10 @@ async function scoreIn({ value, weight }: Source, member: Buffer): Promise<numbe
   return score === undefined ? undefined : score * weight;
 }
 
-/** The order in which scores are added up decides how they are rounded. */
+/**
+ * Sorts the inputs by size, as Redis does. The order in which scores are added affects
+ * floating-point rounding.
+ */
 const smallestFirst = (sources: readonly Source[]): Source[] =>
   sources.toSorted((left, right) => left.value.size - right.value.size);
 
@@ -104,7 +113,7 @@ const subtract: Combine = async ([first, ...others]) => {
   return left;
 };
 
-/** The values of the keys that follow their number. */
+/** Parses `numkeys key [key ...]`, and returns the values of these keys. */
 function valuesIn(name: string, words: readonly Buffer[], keys: Keyspace): Source['value'][] {
   const count = integerIn(words[0]);
   if (count < 1) throw new CommandError(`ERR at least 1 input key is needed for '${name}' command`);
@@ -117,7 +126,10 @@ function valuesIn(name: string, words: readonly Buffer[], keys: Keyspace): Sourc
   });
 }
 
-/** `names`: the options that the command has. */
+/**
+ * Parses the options that follow the keys. `allowedNames` lists the options that the command
+ * accepts.
+ */
 function optionsIn(words: readonly Buffer[], names: readonly string[], sources: number): Options {
   const options: Options = { weights: [], aggregate: sum, withScores: false, countMax: Infinity };
   for (let at = 0; at < words.length; at++) {

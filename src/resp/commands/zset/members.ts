@@ -1,4 +1,7 @@
-/** Commands on single members of sorted sets: by name, at random, and at the ends. */
+/**
+ * The sorted-set commands that address members by name, at random, or at either end, such as ZADD,
+ * ZRANDMEMBER and ZPOPMIN.
+ */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Scored } from '../../../shard/values/score-order.js';
 import { scoredOf, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
@@ -46,7 +49,7 @@ function checkFlags(flags: ReadonlySet<string>, pairs: number): void {
     throw new CommandError('ERR INCR option supports a single increment-element pair');
 }
 
-/** The score that a member gets; undefined: it stays as it is. */
+/** Returns a member's score after ZADD, or undefined if the flags prevent the update. */
 function scoreAfter(
   old: number | undefined,
   given: number,
@@ -138,7 +141,7 @@ interface PopRequest {
   readonly count: number;
 }
 
-/** What ZMPOP is asked for. `words`: without its name. */
+/** Parses the arguments of ZMPOP. */
 function popRequest(words: readonly Buffer[]): PopRequest {
   const behind = countIn(words[0], 1, 'ERR numkeys should be greater than 0') + 1;
   const [endWord, option, countWord, ...rest] = words.slice(behind);
@@ -152,7 +155,10 @@ function popRequest(words: readonly Buffer[]): PopRequest {
   return { names: keysBehindCount(0)(words), end, count };
 }
 
-/** Takes members from the first key that has a sorted set. Undefined: there is none. */
+/**
+ * Pops members from the first key that holds a sorted set. Returns undefined if none of the keys
+ * exists.
+ */
 async function popFirst(
   { names, end, count }: PopRequest,
   keys: Keyspace,
@@ -164,7 +170,7 @@ async function popFirst(
   return undefined;
 }
 
-/** The reply of ZMPOP. */
+/** Executes a parsed ZMPOP or BZMPOP, and builds its reply. */
 async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
   const popped = await popFirst(request, keys);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);

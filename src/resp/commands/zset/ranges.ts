@@ -1,4 +1,7 @@
-/** Commands on ranges of sorted sets: by rank, by score, and by the bytes of members that have one score. */
+/**
+ * The sorted-set commands that address a range by rank, by score or lexicographically, such as
+ * ZRANGE and ZCOUNT.
+ */
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import {
   beforeAll,
@@ -25,11 +28,14 @@ interface RangeOptions {
   isReversed?: boolean;
   withScores?: boolean;
   offset?: number;
-  /** Below 0: all. */
+  /** The count of the LIMIT option. A negative count means all members. */
   count?: number;
 }
 
-/** `fixed`: what the name of the command says already. */
+/**
+ * Parses the options of a range command. `implied` holds the options that the command's name
+ * implies, such as REV for ZREVRANGE.
+ */
 function optionsIn(words: readonly Buffer[], fixed: RangeOptions, isStored: boolean): RangeOptions {
   const options = { ...fixed };
   for (let at = 0; at < words.length; at++) {
@@ -53,15 +59,15 @@ function optionsIn(words: readonly Buffer[], fixed: RangeOptions, isStored: bool
   return options;
 }
 
-/** An end of a range by bytes, among the members of a score. */
+/** Returns one bound of a lexicographical range, among the members that have the given score. */
 type LexCut = (score: number) => Cut;
 
-/** Says which members of a set are in a range. */
+/** Resolves a parsed range against a sorted set, and returns which members to select. */
 type Range = (set: SortedSetValue) => Awaitable<Selection>;
 
 const [exclusive, inclusive] = Buffer.from('([');
 
-/** E.g. `1.5`, `(1.5` without that score itself, or `-inf`. */
+/** Parses a score bound, such as `1.5` (inclusive), `(1.5` (exclusive) or `-inf`. */
 function scoreCut(word: Buffer, isLast: boolean): Cut {
   const isExclusive = word[0] === exclusive;
   const score = floatIn(isExclusive ? word.subarray(1) : word, 'ERR min or max is not a float');
@@ -69,8 +75,8 @@ function scoreCut(word: Buffer, isLast: boolean): Cut {
 }
 
 /**
- * E.g. `[member`, `(member` without that one itself, `-` before all members, or `+` behind them. `score`: the one that
- * all members have.
+ * Parses a lexicographical bound: `[member` (inclusive), `(member` (exclusive), `-` (before all
+ * members) or `+` (after all members).
  */
 function lexCut(word: Buffer, isLast: boolean): LexCut {
   const text = word.toString('latin1');
@@ -83,7 +89,7 @@ function lexCut(word: Buffer, isLast: boolean): LexCut {
   return (score) => ({ score, member, isBehind: isLast !== isExclusive });
 }
 
-/** Ranks from 0; those below 0 count from the end. */
+/** Parses an inclusive range of zero-based ranks. Negative ranks count from the end. */
 function rankRange([firstWord, lastWord]: readonly Buffer[], isReversed: boolean): Range {
   const [first, last] = [integerIn(firstWord), integerIn(lastWord)];
   return ({ size }) => {
@@ -93,7 +99,10 @@ function rankRange([firstWord, lastWord]: readonly Buffer[], isReversed: boolean
   };
 }
 
-/** In reversed order the upper end comes first. */
+/**
+ * Parses the two bounds of a range. For a reversed range by score or by member, the upper bound
+ * comes first.
+ */
 function rangeIn(
   ends: readonly Buffer[],
   { order = 'rank', isReversed = false, offset = 0, count = -1 }: RangeOptions,
@@ -113,7 +122,10 @@ function rangeIn(
   };
 }
 
-/** As in Redis: members of other scores keep their places, and are compared by their bytes alone. */
+/**
+ * Resolves a lexicographical range when scores may differ. As in Redis, members stay in score
+ * order, but only their bytes are compared with the bounds.
+ */
 function byBytes(all: readonly Scored[], from: LexCut, to: LexCut): ScoreRange {
   const first = all.findIndex((each) => !isBefore(each, from(each.score)));
   const rest = first < 0 ? [] : all.slice(first);

@@ -1,4 +1,4 @@
-/** Commands on sorted sets. */
+/** Collects the sorted-set commands of this directory. */
 import type { SlotCommand } from '../../command.js';
 import { algebraCommands } from './algebra.js';
 import { memberCommands } from './members.js';
