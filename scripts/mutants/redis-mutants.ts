@@ -27,7 +27,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'pipeline-of-gone-client-runs',
     breaks: 'The commands behind a blocking one run after their client has gone (D66)',
     file: 'src/resp/connection/connection.ts',
-    find: 'if (reply === silence) this.isLeaving = true;',
+    find: 'if (reply === noReply) this.isClosing = true;',
     replace: '',
     checks: [unblocking],
   },
@@ -68,7 +68,7 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     breaks: 'SCAN leaves out the slots that the node has stopped leading (D68)',
     file: 'src/resp/commands/generic/scan.ts',
     find: '{ slots, prefix: glob.prefix, cursor, lengthMax }',
-    replace: '{ slots: slotsToWalk(context), prefix: glob.prefix, cursor, lengthMax }',
+    replace: '{ slots: listSlotsToScan(context), prefix: glob.prefix, cursor, lengthMax }',
     checks: [keyPages],
   },
   {
@@ -91,8 +91,8 @@ export const redisMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'publish-overtakes-write',
     breaks: 'PUBLISH overtakes the write before it (D69)',
     file: 'src/resp/connection/connection.ts',
-    find: 'isAlone || publishes ? undefined : slots',
-    replace: 'isAlone ? undefined : slots',
+    find: 'runsAlone || publishes ? undefined : slots',
+    replace: 'runsAlone ? undefined : slots',
     checks: [order],
   },
 ];

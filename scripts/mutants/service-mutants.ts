@@ -92,8 +92,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'exec-over-a-watched-change',
     breaks: 'EXEC carries out its commands although a watched key has changed',
     file: 'src/resp/execution/slot-job.ts',
-    find: 'if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;',
-    replace: 'void wanted;',
+    find: 'if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;',
+    replace: 'void expectedReply;',
     checks: [tests('resp/connection/transaction')],
   },
   {

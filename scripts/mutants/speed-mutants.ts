@@ -115,7 +115,7 @@ export const speedMutants: readonly Mutant[] = [
     section: 'service',
     breaks: 'A Redis command overtakes the one before it on its slot',
     file: 'src/resp/connection/slot-order.ts',
-    find: 'return [];\n    this.listOnly();',
+    find: 'return [];\n    this.indexSoleCommand();',
     replace: 'return [];',
     checks: [tests('resp/connection/slot-order')],
   },

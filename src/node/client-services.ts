@@ -17,9 +17,9 @@ import type { NodeComponents } from './node-parts.js';
 import type { Slot } from '../slots/slot.js';
 import { startOf } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';
-import { commandMethod } from '../resp/execution/command-service.js';
-import { Messages } from '../resp/pubsub/broker.js';
-import { Relay } from '../resp/pubsub/relay.js';
+import { createCommandMethod } from '../resp/execution/command-service.js';
+import { PubSubBroker } from '../resp/pubsub/broker.js';
+import { PubSubRelay } from '../resp/pubsub/relay.js';
 
 export interface ClientServicesOptions {
   readonly components: NodeComponents;
@@ -35,7 +35,7 @@ export class ClientServices {
   readonly streamMethods: StreamMethods;
   readonly dispatch: Dispatch;
   /** Between the Redis clients of all nodes. */
-  readonly messages: Messages;
+  readonly messages: PubSubBroker;
   private readonly options: ClientServicesOptions;
 
   constructor(options: ClientServicesOptions) {
@@ -48,12 +48,12 @@ export class ClientServices {
     const kv = new KvService({ dispatch, limits });
     const batches = new BatchService({ dispatch, limits, clock, deadlines });
     const scans = new ScanService({ dispatch, limits, clock, deadlines });
-    const relay = new Relay({
+    const relay = new PubSubRelay({
       calls: components.infrastructure.forwarder,
       addresses: () => this.listPeerClientAddresses(),
       clock,
     });
-    const messages = new Messages((message) => {
+    const messages = new PubSubBroker((message) => {
       relay.send(message);
     });
     this.messages = messages;
@@ -64,7 +64,7 @@ export class ClientServices {
       ...kv.unaryMethods,
       [rpc.batch.path, batches.unary] as const,
       [rpc.scanPage.path, scans.unaryPage] as const,
-      [rpc.command.path, commandMethod({ dispatch, limits, messages })] as const,
+      [rpc.command.path, createCommandMethod({ dispatch, limits, broker: messages })] as const,
     ]);
     this.streamMethods = {
       scan: (request, sink) => scans.scan(request, sink),

@@ -8,10 +8,10 @@ import { packageVersion } from '../config/package-version.js';
 import type { LocalShard } from '../cluster/local-shards.js';
 import type { ShardRecord } from '../meta/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
-import type { Section } from '../resp/command.js';
+import type { InfoSection } from '../resp/command.js';
 import { KeyCount } from '../resp/commands/server/key-count.js';
-import { commandStatistics, commandTotals } from '../resp/commands/server/info.js';
-import { Parameters } from '../resp/commands/server/config-parameters.js';
+import { buildCommandStatsSection, buildStatsSection } from '../resp/commands/server/info.js';
+import { ConfigParameters } from '../resp/commands/server/config-parameters.js';
 import { RespListener, type RespListenerOptions } from '../resp/connection/resp-listener.js';
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { Store } from '../resp/execution/store.js';
@@ -72,18 +72,18 @@ export class RedisPorts {
         deadlines,
         atEndOfTick: host.beforePass.bind(host),
       }),
-      messages: services.messages,
-      cursors: new ScanCursors(),
-      parameters: new Parameters(),
+      broker: services.messages,
+      scanCursors: new ScanCursors(),
+      parameters: new ConfigParameters(),
       accessControl: components.accessControl,
-      mayFlush: config.redisFlush,
+      isFlushEnabled: config.redisFlush,
       countKeys: () => services.countKeys(),
       wallMs: () => clock.wallMs(),
       onCommand: (name) => meters.startRedisCommand(name),
-      onMalformed: (name) => {
+      onArityError: (name) => {
         meters.commandCounts.addMalformed(name);
       },
-      resetCounts: () => {
+      resetStats: () => {
         meters.commandCounts.reset();
       },
       info: () => this.buildInfoSections(),
@@ -101,8 +101,8 @@ export class RedisPorts {
     this.isOpen = true;
     this.stopChecks = this.options.components.clock.every(permissionCheckIntervalMs, () => {
       if (!this.options.components.accessControl.isEnabled) return;
-      this.plain?.checkRights();
-      this.cluster?.checkRights();
+      this.plain?.recheckPermissions();
+      this.cluster?.recheckPermissions();
     });
   }
 
@@ -126,7 +126,7 @@ export class RedisPorts {
     await Promise.all([this.plain?.close(), this.cluster?.close()]);
   }
 
-  private buildInfoSections(): Readonly<Record<string, Section>> {
+  private buildInfoSections(): Readonly<Record<string, InfoSection>> {
     const { user, system } = process.cpuUsage();
     const { clock, infrastructure } = this.options.components;
     const figures = [...infrastructure.meters.commandCounts.stats()];
@@ -147,8 +147,8 @@ export class RedisPorts {
         maxmemory_policy: 'noeviction',
       },
       CPU: { used_cpu_sys: system / 1e6, used_cpu_user: user / 1e6 },
-      Stats: commandTotals(figures),
-      Commandstats: commandStatistics(figures),
+      Stats: buildStatsSection(figures),
+      Commandstats: buildCommandStatsSection(figures),
     };
   }
 
@@ -202,8 +202,8 @@ export class RedisPorts {
       own: { node, redisAddress },
       view,
       peers: () => transport.peers(),
-      leaderOf: (shard) => this.findLeader(shard),
-      directoryOf: (other) =>
+      findLeader: (shard) => this.findLeader(shard),
+      findDirectoryId: (other) =>
         other === node ? identity.directoryId : identity.findDirectoryId(other),
     });
   }
@@ -243,9 +243,9 @@ export class RedisPorts {
         argumentBytesMax: limits.valueBytesMax,
         commandBytesMax: limits.requestBytesMax + commandOverheadBytes,
         argumentsMax: limits.batchLengthMax,
-        runningMax,
+        keysInFlightMax: runningMax,
         unreadBytesMax,
-        unfinished: { bytes: 0, bytesMax: unfinishedBytesMax, exemptBytes },
+        inputBudget: { bytes: 0, bytesMax: unfinishedBytesMax, exemptBytes },
       },
       allUnreadBytesMax,
       context: { ...this.context, ...context, keyCount },

@@ -40,33 +40,37 @@ export const commands: ReadonlyMap<string, Command> = new Map(
 
 /** Looks up a command by its name as a client sent it, in any letter case. */
 export function findCommand(name: Buffer | undefined): Command | undefined {
-  return commands.get(nameOf(name));
+  return commands.get(parseCommandName(name));
 }
 
 /**
  * Formats the error for an unknown command. The message starts like Redis' own, because clients
  * match on the prefix.
  */
-export function unknownCommand(words: readonly Buffer[]): string {
-  const [name = '', ...rest] = words.map((word) => word.toString('latin1').slice(0, 128));
-  const quoted = rest.slice(0, 10).map((word) => `'${word}' `);
+export function formatUnknownCommandError(argv: readonly Buffer[]): string {
+  const [name = '', ...rest] = argv.map((arg) => arg.toString('latin1').slice(0, 128));
+  const quoted = rest.slice(0, 10).map((arg) => `'${arg}' `);
   return `ERR unknown command '${name}', with args beginning with: ${quoted.join('')}(COMMAND LIST has all)`;
 }
 
 /**
  * Caches the most recently parsed command name, because the next command usually has the same name.
  */
-let last = { spelling: '', name: '' };
+let lastParsedName = { spelling: '', name: '' };
 
 /** Returns a command's name in lower case. */
-export function nameOf(word: Buffer | undefined): string {
-  if (word === undefined) return '';
-  let same = 0;
-  if (word.length === last.spelling.length)
-    while (same < word.length && word[same] === last.spelling.charCodeAt(same)) same++;
-  if (same > 0 && same === word.length) return last.name;
-  const spelling = word.toString('latin1');
+export function parseCommandName(arg: Buffer | undefined): string {
+  if (arg === undefined) return '';
+  let matchedLength = 0;
+  if (arg.length === lastParsedName.spelling.length)
+    while (
+      matchedLength < arg.length &&
+      arg[matchedLength] === lastParsedName.spelling.charCodeAt(matchedLength)
+    )
+      matchedLength++;
+  if (matchedLength > 0 && matchedLength === arg.length) return lastParsedName.name;
+  const spelling = arg.toString('latin1');
   const name = spelling.toLowerCase();
-  if (commands.has(name)) last = { spelling, name };
+  if (commands.has(name)) lastParsedName = { spelling, name };
   return name;
 }

@@ -10,15 +10,15 @@ import type { Keyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
 import type { Reply, RespVersion } from './protocol/reply.js';
 import type { KeyCount } from './commands/server/key-count.js';
-import type { Listening } from './pubsub/subscriptions.js';
-import type { Messages } from './pubsub/broker.js';
+import type { Subscriptions } from './pubsub/subscriptions.js';
+import type { PubSubBroker } from './pubsub/broker.js';
 import type { Login } from './connection/login.js';
-import type { Parameters } from './commands/server/config-parameters.js';
+import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Store } from './execution/store.js';
 
 /** One section of the INFO reply, which maps field names to values. */
-export type Section = Readonly<Record<string, string | number>>;
+export type InfoSection = Readonly<Record<string, string | number>>;
 
 /** The MULTI and WATCH state of a connection. */
 export interface TransactionState {
@@ -26,49 +26,49 @@ export interface TransactionState {
   discard(): Reply;
   unwatch(): void;
   /** Discards the queued commands, and unwatches all keys. */
-  forget(): void;
+  reset(): void;
 }
 
 /** The state of a client's connection that commands may read and change. */
-export interface Caller {
-  readonly isGone: boolean;
+export interface ClientState {
+  readonly isDisconnected: boolean;
   readonly id: number;
   version: RespVersion;
   name: string;
   /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
-  readonly listening: Listening;
+  readonly subscriptions: Subscriptions;
   /** True if the connection closes after the pending replies are sent. */
-  isLeaving: boolean;
+  isClosing: boolean;
   readonly transaction: TransactionState;
   readonly login: Login;
   /**
    * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
    */
-  readonly unblocked: AbortSignal | undefined;
+  readonly unblockSignal: AbortSignal | undefined;
   /**
    * The reply that an aborted blocking command returns, unless the command has already popped an
    * element.
    */
-  readonly farewell: Reply;
+  readonly unblockReply: Reply;
 }
 
 export interface CommandContext {
   readonly store: Pick<
     Store,
-    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'perform' | 'monotonicMs'
+    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
-  readonly messages: Messages;
+  readonly broker: PubSubBroker;
   /** The SCAN cursors that this node remembers, shared by all connections. */
-  readonly cursors: ScanCursors;
-  readonly caller: Caller;
+  readonly scanCursors: ScanCursors;
+  readonly client: ClientState;
   /**
    * The Redis Cluster view. This field is undefined on the plain port, whose clients do not use
    * cluster mode.
    */
   readonly cluster?: ClusterTopology | undefined;
   /** Returns this node's sections of the INFO reply. */
-  readonly info: () => Readonly<Record<string, Section>>;
+  readonly info: () => Readonly<Record<string, InfoSection>>;
   /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
   readonly keyCount?: KeyCount;
   readonly wallMs: () => number;
@@ -83,15 +83,15 @@ export interface CommandContext {
    */
   readonly onCommand?: (name: string) => (error: string) => void;
   /** Called when a command is rejected for having the wrong number of arguments. */
-  readonly onMalformed?: (name: string) => void;
+  readonly onArityError?: (name: string) => void;
   /** Resets the command statistics that INFO reports. */
-  readonly resetCounts?: () => void;
+  readonly resetStats?: () => void;
   /** The parameters of CONFIG GET and CONFIG SET, shared by all connections. */
-  readonly parameters: Parameters;
+  readonly parameters: ConfigParameters;
   /** Authenticates users. If this field is absent, no permissions are checked. */
   readonly accessControl?: AccessControl | undefined;
   /** True if FLUSHALL and FLUSHDB are enabled. */
-  readonly mayFlush: boolean;
+  readonly isFlushEnabled: boolean;
   /** Counts the keys of all shards. Rejects with KvError. */
   readonly countKeys: () => Promise<number>;
 }
@@ -253,11 +253,14 @@ export function matchesArity({ arity }: Command, { length }: Argv): boolean {
 }
 
 /** Returns the keys in a command's argv. */
-export function keysOf({ keys, findKeys }: Command, words: readonly Buffer[]): readonly Buffer[] {
-  if (findKeys !== undefined) return findKeys(words);
+export function extractKeys(
+  { keys, findKeys }: Command,
+  argv: readonly Buffer[],
+): readonly Buffer[] {
+  if (findKeys !== undefined) return findKeys(argv);
   const { 0: first, 1: last, 2: step } = keys;
   if (first === 0) return [];
-  if (first === last) return words.slice(first, first + 1);
-  const end = last < 0 ? words.length + last : last;
-  return words.filter((_, at) => at >= first && at <= end && (at - first) % step === 0);
+  if (first === last) return argv.slice(first, first + 1);
+  const end = last < 0 ? argv.length + last : last;
+  return argv.filter((_, index) => index >= first && index <= end && (index - first) % step === 0);
 }

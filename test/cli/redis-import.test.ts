@@ -49,7 +49,7 @@ async function withLedis(run: (store: Store, url: string) => Promise<void>): Pro
     });
     socket.on('data', (piece) => {
       for (const read of reader.push(piece)) {
-        const command = read.kind === 'command' ? read.words.join(' ') : read.kind;
+        const command = read.kind === 'command' ? read.argv.join(' ') : read.kind;
         const answer = ledisAnswers[command] ?? (/^.?(KEY)?EXISTS /.test(command) ? 0 : undefined);
         const reply = answer === undefined ? error(`ERR not found: ${command}`) : replyOf(answer);
         socket.write(encodeReply(reply, 2));

@@ -2,13 +2,13 @@
 import { defaultLimits } from '../../src/config/limits.js';
 import { KvError } from '../../src/errors.js';
 import { encodeReply } from '../../src/resp/protocol/reply.js';
-import { workRequest } from '../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../src/resp/execution/slot-job.js';
 import { Call, type ServedShard } from './served-shard.js';
 
 /** Runs a Redis command on the shard, and returns the last line of its reply, or the code of its error. */
 export async function run(served: ServedShard, line: string): Promise<string> {
   const commands = [line.split(' ').map((word) => Buffer.from(word))];
-  const { work, isRead } = workRequest({ commands, version: 2 }, defaultLimits);
+  const { work, isRead } = buildJobRequest({ commands, version: 2 }, defaultLimits);
   try {
     const [reply] = await (isRead
       ? served.shard.look(work)

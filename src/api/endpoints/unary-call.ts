@@ -244,7 +244,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     this.unreadBytes = 0;
   }
 
-  /** Ends the call once; false when it has ended already. `replyBytes`: if it has a reply. */
+  /** Ends the call once; false when it has ended already. `estimateReplyBytes`: if it has a reply. */
   private leave(replyBytes?: number): boolean {
     if (this.ended) return false;
     this.ended = true;

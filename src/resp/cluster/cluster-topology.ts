@@ -27,12 +27,12 @@ export interface ClusterTopologyOptions {
   readonly view: Pick<ClusterView, 'topology' | 'findOwningShard'>;
   readonly peers: () => readonly Peer[];
   /** Returns the shard's leader, as far as this node knows. */
-  readonly leaderOf: (shard: ShardRecord) => number | undefined;
+  readonly findLeader: (shard: ShardRecord) => number | undefined;
   /**
    * Returns the unique id of a node's data directory, or undefined if this node has never been
    * connected to that node.
    */
-  readonly directoryOf: (node: number) => Uint8Array | undefined;
+  readonly findDirectoryId: (node: number) => Uint8Array | undefined;
 }
 
 export interface Master extends Address {
@@ -49,7 +49,7 @@ export class ClusterTopology {
     this.clock = options.clock;
   }
 
-  get own(): number {
+  get ownNodeId(): number {
     return this.options.own.node;
   }
 
@@ -57,36 +57,36 @@ export class ClusterTopology {
    * Returns the node that serves a slot's commands, or undefined while the slot's shard has no
    * reachable leader.
    */
-  serverOf(slot: Slot): Address | 'here' | undefined {
-    const { view, leaderOf, peers } = this.options;
+  findServer(slot: Slot): Address | 'here' | undefined {
+    const { view, findLeader, peers } = this.options;
     const shard = view.findOwningShard(slot);
     if (shard === undefined) return undefined;
-    const leader = leaderOf(shard);
-    if (leader === this.own) return 'here';
+    const leader = findLeader(shard);
+    if (leader === this.ownNodeId) return 'here';
     const peer = peers().find(({ node, connected }) => node === leader && connected);
     // A node without a replica may have a stale view of the leader. Such a node forwards the
     // command, and thereby learns the new leader.
-    if (peer === undefined) return this.hasReplicaOf(slot) ? undefined : 'here';
+    if (peer === undefined) return this.hasLocalReplica(slot) ? undefined : 'here';
     return peer.redisAddress ?? 'here';
   }
 
-  hasReplicaOf(slot: Slot): boolean {
+  hasLocalReplica(slot: Slot): boolean {
     const replicas = this.options.view.findOwningShard(slot)?.replicas ?? [];
-    return replicas.some(({ node }) => node === this.own);
+    return replicas.some(({ node }) => node === this.ownNodeId);
   }
 
   /**
    * Returns all nodes that clients can reach, sorted by node id. Together these nodes cover all
    * slots.
    */
-  masters(): readonly Master[] {
-    const { view, leaderOf } = this.options;
+  listMasters(): readonly Master[] {
+    const { view, findLeader } = this.options;
     const { topology } = view;
     const nodes = this.nodes();
     const servers = new Map<number, number | undefined>();
     const spans = new Map<number | undefined, SlotSpan[]>();
     for (const shard of topology.shards) {
-      const leader = leaderOf(shard);
+      const leader = findLeader(shard);
       const replicas = new Set<number>(shard.replicas.map(({ node }) => node));
       const server =
         nodes.find(({ node }) => node === leader) ??
@@ -96,38 +96,38 @@ export class ClusterTopology {
     }
     for (const range of topology.slots) {
       const server = servers.get(range.shard);
-      const others = spans.get(server);
-      if (others === undefined) spans.set(server, [range]);
-      else others.push(range);
+      const serverSpans = spans.get(server);
+      if (serverSpans === undefined) spans.set(server, [range]);
+      else serverSpans.push(range);
     }
-    return nodes.map((each) => ({ ...each, slots: joinSpans(spans.get(each.node) ?? []) }));
+    return nodes.map((node) => ({ ...node, slots: joinSpans(spans.get(node.node) ?? []) }));
   }
 
   /** Returns the hash slots that this node advertises to Redis Cluster clients. */
-  ownSlots(): readonly SlotSpan[] {
-    return this.masters().find(({ node }) => node === this.own)?.slots ?? [];
+  listOwnSlots(): readonly SlotSpan[] {
+    return this.listMasters().find(({ node }) => node === this.ownNodeId)?.slots ?? [];
   }
 
   /** Returns whether every shard has a known leader. */
-  get isWhole(): boolean {
-    const { view, leaderOf } = this.options;
-    return view.topology.shards.every((shard) => leaderOf(shard) !== undefined);
+  get hasAllLeaders(): boolean {
+    const { view, findLeader } = this.options;
+    return view.topology.shards.every((shard) => findLeader(shard) !== undefined);
   }
 
   /**
    * Returns the node's Redis Cluster id: 40 hexadecimal digits that are unique and independent of
    * the node's address.
    */
-  idOf(node: number): string {
-    const directory = this.options.directoryOf(node) ?? String(node);
+  getRedisNodeId(node: number): string {
+    const directory = this.options.findDirectoryId(node) ?? String(node);
     const hash = createHash('sha1').update(this.options.view.topology.clusterId).update(directory);
     return hash.digest('hex');
   }
 
   private nodes(): readonly (Address & { readonly node: number })[] {
-    const { own, peers } = this.options;
-    const reachable = peers().filter(({ connected }) => connected);
-    return [own, ...reachable]
+    const { own: ownNodeId, peers } = this.options;
+    const connectedPeers = peers().filter(({ connected }) => connected);
+    return [ownNodeId, ...connectedPeers]
       .flatMap(({ node, redisAddress }) =>
         redisAddress === undefined ? [] : [{ node, ...redisAddress }],
       )

@@ -8,19 +8,19 @@
 import { isPin } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import type { ClusterTopology } from './cluster-topology.js';
-import { keysOf, type Command, type CommandContext } from '../command.js';
+import { extractKeys, type Command, type CommandContext } from '../command.js';
 import { error, type Reply } from '../protocol/reply.js';
-import { patienceMs } from '../execution/store.js';
+import { leaderWaitMs } from '../execution/store.js';
 
-const lookEveryMs = 15;
+const leaderPollIntervalMs = 15;
 
 /**
  * A redirect reply, `here` if this node serves the command, or `nowhere` if the slot has no leader.
  */
-type Way = Reply | 'here' | 'nowhere';
+type Route = Reply | 'here' | 'nowhere';
 
-const crossSlot = error("CROSSSLOT Keys in request don't hash to the same slot");
-const noLeader = error(
+const crossSlotError = error("CROSSSLOT Keys in request don't hash to the same slot");
+const noLeaderError = error(
   'CLUSTERDOWN Hash slot not served: its shard has no leader, and nothing was applied',
 );
 
@@ -29,59 +29,61 @@ const noLeader = error(
  * node. The result is a promise only if the node must wait for a leader, because commands without
  * keys must execute synchronously.
  */
-export function redirect(
+export function findRedirect(
   command: Command,
-  words: readonly Buffer[],
-  { cluster, store, caller }: CommandContext,
+  argv: readonly Buffer[],
+  { cluster, store, client: caller }: CommandContext,
 ): Reply | Promise<Reply | undefined> | undefined {
-  const keys = cluster === undefined ? [] : keysOf(command, words);
+  const keys = cluster === undefined ? [] : extractKeys(command, argv);
   const [first] = keys;
   if (cluster === undefined || first === undefined) return undefined;
-  const home = slotOf(first);
-  if (keys.some((key) => slotOf(key) !== home)) return crossSlot;
-  const isFollowed = caller.readsReplicas && command.flags.includes('readonly');
-  const look = (): Way => {
+  const hashSlot = slotOf(first);
+  if (keys.some((key) => slotOf(key) !== hashSlot)) return crossSlotError;
+  const isReplicaRead = caller.readsReplicas && command.flags.includes('readonly');
+  const findRoute = (): Route => {
     // The slot is looked up on every attempt, because pins can change during the wait. A command
     // goes to a pin only if that pin holds all of its keys.
-    const ofFirst = store.slotOf(first);
-    const slot = keys.every((key) => key === first || store.slotOf(key) === ofFirst)
-      ? ofFirst
-      : home;
-    return isFollowed && cluster.hasReplicaOf(slot) ? 'here' : wayTo(cluster, home, slot);
+    const firstKeySlot = store.slotOf(first);
+    const slot = keys.every((key) => key === first || store.slotOf(key) === firstKeySlot)
+      ? firstKeySlot
+      : hashSlot;
+    return isReplicaRead && cluster.hasLocalReplica(slot)
+      ? 'here'
+      : routeToSlot(cluster, hashSlot, slot);
   };
-  const way = look();
-  if (way === 'nowhere') return waitFor(look, cluster.clock, caller);
-  return way === 'here' ? undefined : way;
+  const route = findRoute();
+  if (route === 'nowhere') return waitForLeader(findRoute, cluster.clock, caller);
+  return route === 'here' ? undefined : route;
 }
 
-async function waitFor(
-  look: () => Way,
+async function waitForLeader(
+  findRoute: () => Route,
   clock: ClusterTopology['clock'],
-  caller: CommandContext['caller'],
+  caller: CommandContext['client'],
 ): Promise<Reply | undefined> {
-  const untilMs = clock.monotonicMs() + patienceMs;
-  while (clock.monotonicMs() < untilMs) {
+  const deadlineMs = clock.monotonicMs() + leaderWaitMs;
+  while (clock.monotonicMs() < deadlineMs) {
     await new Promise<void>((resolve) => {
-      clock.after(lookEveryMs, resolve);
+      clock.after(leaderPollIntervalMs, resolve);
     });
     // A client that has disconnected may already have resent the command to another node.
-    if (caller.isGone) break;
-    const way = look();
-    if (way !== 'nowhere') return way === 'here' ? undefined : way;
+    if (caller.isDisconnected) break;
+    const route = findRoute();
+    if (route !== 'nowhere') return route === 'here' ? undefined : route;
   }
-  return noLeader;
+  return noLeaderError;
 }
 
 /**
  * Finds the route for keys of `hashSlot` that are stored in `slot`, which is either the hash slot
  * itself or one of its pins.
  */
-function wayTo(cluster: ClusterTopology, home: Slot, slot: Slot): Way {
-  const server = cluster.serverOf(slot);
+function routeToSlot(cluster: ClusterTopology, hashSlot: Slot, slot: Slot): Route {
+  const server = cluster.findServer(slot);
   if (server === 'here') return 'here';
-  const master = isPin(slot) ? cluster.serverOf(home) : server;
+  const master = isPin(slot) ? cluster.findServer(hashSlot) : server;
   if (server === undefined || master === undefined) return 'nowhere';
   // ASK redirects only this command, so the client keeps its route to the rest of the hash slot.
-  const [word, { host, port }] = master === 'here' ? ['ASK', server] : ['MOVED', master];
-  return error(`${word} ${home} ${host}:${port}`);
+  const [errorCode, { host, port }] = master === 'here' ? ['ASK', server] : ['MOVED', master];
+  return error(`${errorCode} ${hashSlot} ${host}:${port}`);
 }

@@ -15,7 +15,7 @@ const define = createCommandBuilder('cluster');
 const pageLength = 10_000;
 const noPrefix = new Uint8Array();
 
-const map = (fields: Readonly<Record<string, Reply>>): Reply => ({
+const mapReply = (fields: Readonly<Record<string, Reply>>): Reply => ({
   kind: 'map',
   entries: Object.entries(fields).map(([name, value]) => [bulk(name), value]),
 });
@@ -24,16 +24,21 @@ const map = (fields: Readonly<Record<string, Reply>>): Reply => ({
  * Returns the cluster topology. On a port without cluster mode, throws CommandError with Redis'
  * message.
  */
-function clusterOf({ cluster }: CommandContext): ClusterTopology {
+function requireCluster({ cluster }: CommandContext): ClusterTopology {
   if (cluster === undefined)
     throw new CommandError('ERR This instance has cluster support disabled');
   return cluster;
 }
 
 function slots(cluster: ClusterTopology): Reply {
-  const ranges = cluster.masters().flatMap((master) => {
+  const ranges = cluster.listMasters().flatMap((master) => {
     const { host, port, node } = master;
-    const server = array([bulk(host), integer(port), bulk(cluster.idOf(node)), map({})]);
+    const server = array([
+      bulk(host),
+      integer(port),
+      bulk(cluster.getRedisNodeId(node)),
+      mapReply({}),
+    ]);
     return master.slots.map(({ first, last }) => ({ first, last, server }));
   });
   return array(
@@ -43,13 +48,13 @@ function slots(cluster: ClusterTopology): Reply {
   );
 }
 
-function shards(cluster: ClusterTopology): Reply {
-  const described = ({ host, port, node, slots: spans }: Master): Reply =>
-    map({
+function clusterShards(cluster: ClusterTopology): Reply {
+  const describeMaster = ({ host, port, node, slots: spans }: Master): Reply =>
+    mapReply({
       slots: array(spans.flatMap(({ first, last }) => [integer(first), integer(last)])),
       nodes: array([
-        map({
-          id: bulk(cluster.idOf(node)),
+        mapReply({
+          id: bulk(cluster.getRedisNodeId(node)),
           port: integer(port),
           ip: bulk(host),
           endpoint: bulk(host),
@@ -59,27 +64,27 @@ function shards(cluster: ClusterTopology): Reply {
         }),
       ]),
     });
-  return array(cluster.masters().map(described));
+  return array(cluster.listMasters().map(describeMaster));
 }
 
 /**
  * Handles CLUSTER NODES, which prints one line per node. The cluster bus port is reported as 0,
  * because Quorate has none.
  */
-function nodes(cluster: ClusterTopology): Reply {
-  const lines = cluster.masters().map(({ host, port, node, slots: spans }) => {
-    const flags = node === cluster.own ? 'myself,master' : 'master';
+function clusterNodes(cluster: ClusterTopology): Reply {
+  const lines = cluster.listMasters().map(({ host, port, node, slots: spans }) => {
+    const flags = node === cluster.ownNodeId ? 'myself,master' : 'master';
     const ranges = spans.map(({ first, last }) => (first === last ? first : `${first}-${last}`));
-    const place = `${cluster.idOf(node)} ${host}:${port}@0 ${flags} -`;
-    return `${[place, 0, 0, node, 'connected', ...ranges].join(' ')}\n`;
+    const nodeFields = `${cluster.getRedisNodeId(node)} ${host}:${port}@0 ${flags} -`;
+    return `${[nodeFields, 0, 0, node, 'connected', ...ranges].join(' ')}\n`;
   });
   return bulk(lines.join(''));
 }
 
-function info(cluster: ClusterTopology): Reply {
-  const masters = cluster.masters();
+function clusterInfo(cluster: ClusterTopology): Reply {
+  const masters = cluster.listMasters();
   const fields = {
-    cluster_state: cluster.isWhole ? 'ok' : 'fail',
+    cluster_state: cluster.hasAllLeaders ? 'ok' : 'fail',
     cluster_slots_assigned: slotCount,
     cluster_slots_ok: masters.reduce((sum, { slots: spans }) => sum + countSlots(spans), 0),
     cluster_slots_pfail: 0,
@@ -87,14 +92,14 @@ function info(cluster: ClusterTopology): Reply {
     cluster_known_nodes: masters.length,
     cluster_size: masters.filter(({ slots: spans }) => spans.length > 0).length,
     cluster_current_epoch: Math.max(...masters.map(({ node }) => node)),
-    cluster_my_epoch: cluster.own,
+    cluster_my_epoch: cluster.ownNodeId,
   };
   const lines = Object.entries(fields).map(([name, value]) => `${name}:${value}\r\n`);
   return bulk(lines.join(''));
 }
 
 /** Yields the keys of a slot, page by page. */
-async function* keysIn(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
+async function* scanSlotKeys(slot: Slot, { store }: CommandContext): AsyncGenerator<Uint8Array[]> {
   let cursor: Uint8Array | undefined;
   for (let isDone = false; !isDone;) {
     const page = await store.scan({ prefix: noPrefix, slot, cursor, lengthMax: pageLength });
@@ -103,80 +108,89 @@ async function* keysIn(slot: Slot, { store }: CommandContext): AsyncGenerator<Ui
   }
 }
 
-async function countKeys([word]: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const slot = slotNumber(numberFrom(word, slotCount - 1, 'ERR Invalid slot'));
+async function countKeysInSlot([arg]: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const slot = slotNumber(parseBoundedInteger(arg, slotCount - 1, 'ERR Invalid slot'));
   let count = 0;
-  for await (const page of keysIn(slot, context)) count += page.length;
+  for await (const page of scanSlotKeys(slot, context)) count += page.length;
   return integer(count);
 }
 
-async function getKeys([word, most]: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const mistake = 'ERR Invalid slot or number of keys';
-  const slot = slotNumber(numberFrom(word, slotCount - 1, mistake));
-  const lengthMax = Math.min(pageLength, numberFrom(most, Number.MAX_SAFE_INTEGER, mistake));
+async function getKeysInSlot(
+  [arg, countArg]: readonly Buffer[],
+  context: CommandContext,
+): Promise<Reply> {
+  const errorMessage = 'ERR Invalid slot or number of keys';
+  const slot = slotNumber(parseBoundedInteger(arg, slotCount - 1, errorMessage));
+  const lengthMax = Math.min(
+    pageLength,
+    parseBoundedInteger(countArg, Number.MAX_SAFE_INTEGER, errorMessage),
+  );
   const keys: Uint8Array[] = [];
-  for await (const page of keysIn(slot, context)) {
+  for await (const page of scanSlotKeys(slot, context)) {
     keys.push(...page);
     if (keys.length >= lengthMax) break;
   }
   return array(keys.slice(0, lengthMax).map(bulk));
 }
 
-function numberFrom(word: Buffer | undefined, max: number, mistake: string): number {
-  const number = Number(word?.toString('latin1') || NaN);
+function parseBoundedInteger(arg: Buffer | undefined, max: number, errorMessage: string): number {
+  const number = Number(arg?.toString('latin1') || NaN);
   if (Number.isInteger(number) && number >= 0 && number <= max) return number;
-  throw new CommandError(mistake);
+  throw new CommandError(errorMessage);
 }
 
 interface Subcommand {
-  readonly words: number;
-  readonly run: (
+  readonly argCount: number;
+  readonly execute: (
     cluster: ClusterTopology,
-    words: readonly Buffer[],
+    argCount: readonly Buffer[],
     context: CommandContext,
   ) => Reply | Promise<Reply>;
 }
 
 const subcommands: ReadonlyMap<string, Subcommand> = new Map<string, Subcommand>([
-  ['slots', { words: 0, run: slots }],
-  ['shards', { words: 0, run: shards }],
-  ['nodes', { words: 0, run: nodes }],
-  ['info', { words: 0, run: info }],
-  ['myid', { words: 0, run: (cluster) => bulk(cluster.idOf(cluster.own)) }],
-  ['keyslot', { words: 1, run: (_, [key]) => integer(slotOf(key ?? noPrefix)) }],
-  ['countkeysinslot', { words: 1, run: (_, words, context) => countKeys(words, context) }],
-  ['getkeysinslot', { words: 2, run: (_, words, context) => getKeys(words, context) }],
+  ['slots', { argCount: 0, execute: slots }],
+  ['shards', { argCount: 0, execute: clusterShards }],
+  ['nodes', { argCount: 0, execute: clusterNodes }],
+  ['info', { argCount: 0, execute: clusterInfo }],
+  ['myid', { argCount: 0, execute: (cluster) => bulk(cluster.getRedisNodeId(cluster.ownNodeId)) }],
+  ['keyslot', { argCount: 1, execute: (_, [key]) => integer(slotOf(key ?? noPrefix)) }],
+  [
+    'countkeysinslot',
+    { argCount: 1, execute: (_, args, context) => countKeysInSlot(args, context) },
+  ],
+  ['getkeysinslot', { argCount: 2, execute: (_, args, context) => getKeysInSlot(args, context) }],
 ]);
 
-function cluster([action, ...words]: readonly Buffer[], context: CommandContext) {
-  const topology = clusterOf(context);
-  const name = action?.toString('latin1').slice(0, 128) ?? '';
+function cluster([subcommandArg, ...args]: readonly Buffer[], context: CommandContext) {
+  const topology = requireCluster(context);
+  const name = subcommandArg?.toString('latin1').slice(0, 128) ?? '';
   const subcommand = subcommands.get(name.toLowerCase());
   if (subcommand === undefined)
     return error(
       `ERR unknown subcommand '${name}'. Try CLUSTER ${[...subcommands.keys()].join(', ').toUpperCase()}. ` +
         'Nodes and slots are changed with the command quorate',
     );
-  if (words.length !== subcommand.words)
+  if (args.length !== subcommand.argCount)
     return error(`ERR wrong number of arguments for 'cluster|${name.toLowerCase()}' command`);
-  return subcommand.run(topology, words, context);
+  return subcommand.execute(topology, args, context);
 }
 
 function readonly(_: readonly Buffer[], context: CommandContext): Reply {
-  clusterOf(context);
-  context.caller.readsReplicas = true;
+  requireCluster(context);
+  context.client.readsReplicas = true;
   return ok;
 }
 
 function readwrite(_: readonly Buffer[], context: CommandContext): Reply {
-  clusterOf(context);
-  context.caller.readsReplicas = false;
+  requireCluster(context);
+  context.client.readsReplicas = false;
   return ok;
 }
 
 /** ASKING has no effect, because the node that owns a pinned key serves that key in any case. */
 function asking(_: readonly Buffer[], context: CommandContext): Reply {
-  clusterOf(context);
+  requireCluster(context);
   return ok;
 }
 

@@ -1,8 +1,8 @@
 /** The connection commands, such as HELLO, AUTH, CLIENT and PING. */
-import { integerIn, upper, wrongNumber } from '../protocol/arguments.js';
+import { parseIntegerArg, toUpperCase, arityError } from '../protocol/arguments.js';
 import {
   CommandError,
-  type Caller,
+  type ClientState,
   type CommandContext,
   type NodeCommand,
   type NodeHandler,
@@ -13,20 +13,20 @@ import { createCommandBuilder } from './support/command-builder.js';
 
 const define = createCommandBuilder('connection');
 
-function hello(words: readonly Buffer[], { caller, cluster }: CommandContext): Reply {
-  const [version, ...options] = words.map((word) => word.toString('latin1').toUpperCase());
+function hello(args: readonly Buffer[], { client: caller, cluster }: CommandContext): Reply {
+  const [version, ...options] = args.map((arg) => arg.toString('latin1').toUpperCase());
   if (version !== undefined && version !== '2' && version !== '3')
     return error('NOPROTO unsupported protocol version');
-  for (let at = 0; at < options.length; at++) {
-    if (options[at] === 'SETNAME' && at + 1 < options.length)
-      caller.name = words[++at + 1]?.toString('utf8') ?? '';
-    else if (options[at] === 'AUTH' && at + 2 < options.length) {
-      const reply = auth(words.slice(at + 2, at + 4), { caller });
+  for (let index = 0; index < options.length; index++) {
+    if (options[index] === 'SETNAME' && index + 1 < options.length)
+      caller.name = args[++index + 1]?.toString('utf8') ?? '';
+    else if (options[index] === 'AUTH' && index + 2 < options.length) {
+      const reply = auth(args.slice(index + 2, index + 4), { client: caller });
       if (reply.kind === 'error') return reply;
-      at += 2;
+      index += 2;
     } else throw new CommandError('ERR syntax error in HELLO');
   }
-  if (!isKnown(caller)) return error(helloNeedsAuth);
+  if (!isAuthenticated(caller)) return error(helloNeedsAuthError);
   if (version !== undefined) caller.version = version === '3' ? 3 : 2;
   const fields: Readonly<Record<string, Reply>> = {
     server: bulk('redis'),
@@ -44,13 +44,13 @@ function hello(words: readonly Buffer[], { caller, cluster }: CommandContext): R
 }
 
 /** Client libraries recognise this exact message, and then continue without authentication. */
-const noPassword =
+const noPasswordError =
   'ERR AUTH <password> called without any password configured for the default user. ' +
   'Are you sure your configuration is correct?';
 
-const wrongPassword = error('WRONGPASS invalid username-password pair or user is disabled.');
+const wrongPasswordError = error('WRONGPASS invalid username-password pair or user is disabled.');
 
-const helloNeedsAuth =
+const helloNeedsAuthError =
   'NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> ' +
   'option can be used to authenticate the client and select the RESP protocol version at the same time';
 
@@ -59,16 +59,16 @@ const helloNeedsAuth =
  * any password, as in Redis. The token is kept, and takes effect once access control is turned on.
  */
 function auth(
-  words: readonly Buffer[],
-  { caller: { login } }: Pick<CommandContext, 'caller'>,
+  args: readonly Buffer[],
+  { client: { login } }: Pick<CommandContext, 'client'>,
 ): Reply {
-  const [first = '', second] = words.map((word) => word.toString('latin1'));
-  if (!login.isNeeded && second === undefined) return error(noPassword);
+  const [first = '', second] = args.map((arg) => arg.toString('latin1'));
+  if (!login.isRequired && second === undefined) return error(noPasswordError);
   const [user, token] = second === undefined ? ['default', first] : [first, second];
-  return login.enter(user, token) ? ok : wrongPassword;
+  return login.authenticate(user, token) ? ok : wrongPasswordError;
 }
 
-function isKnown({ login }: Caller): boolean {
+function isAuthenticated({ login }: ClientState): boolean {
   try {
     login.access();
     return true;
@@ -82,59 +82,59 @@ function isKnown({ login }: Caller): boolean {
  * error.
  */
 async function clientUnblock(
-  [id, word]: readonly Buffer[],
+  [id, arg]: readonly Buffer[],
   { unblock }: CommandContext,
 ): Promise<Reply> {
-  const client = integerIn(id);
-  const reason = word === undefined ? 'TIMEOUT' : upper(word);
+  const clientId = parseIntegerArg(id);
+  const reason = arg === undefined ? 'TIMEOUT' : toUpperCase(arg);
   if (reason !== 'TIMEOUT' && reason !== 'ERROR')
     throw new CommandError('ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR');
   const reply =
     reason === 'ERROR' ? error('UNBLOCKED client unblocked via CLIENT UNBLOCK') : nilArray;
-  return integer((await unblock?.(client, reply)) === true ? 1 : 0);
+  return integer((await unblock?.(clientId, reply)) === true ? 1 : 0);
 }
 
-function client(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
-  const { caller } = context;
-  const [action = '', value = Buffer.alloc(0)] = words;
-  switch (action.toString('latin1').toUpperCase()) {
+function clientCommand(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const { client: caller } = context;
+  const [subcommand = '', clientName = Buffer.alloc(0)] = args;
+  switch (subcommand.toString('latin1').toUpperCase()) {
     case 'ID':
       return integer(caller.id);
     case 'GETNAME':
       return caller.name === '' ? nil : bulk(caller.name);
     case 'SETNAME':
-      if (/[^!-~]/.test(value.toString('latin1')))
+      if (/[^!-~]/.test(clientName.toString('latin1')))
         throw new CommandError(
           'ERR Client names cannot contain spaces, newlines or special characters.',
         );
-      caller.name = value.toString('latin1');
+      caller.name = clientName.toString('latin1');
       return ok;
     case 'SETINFO':
     case 'NO-EVICT':
     case 'NO-TOUCH':
       return ok;
     case 'UNBLOCK':
-      return clientUnblock(words.slice(1), context);
+      return clientUnblock(args.slice(1), context);
     case 'INFO':
-      return bulk(infoOf(caller));
+      return bulk(formatClientInfo(caller));
     default:
       throw new CommandError(
-        `ERR unknown subcommand '${action.toString('latin1').slice(0, 128)}'. Try CLIENT ID, GETNAME, SETNAME, UNBLOCK or INFO.`,
+        `ERR unknown subcommand '${subcommand.toString('latin1').slice(0, 128)}'. Try CLIENT ID, GETNAME, SETNAME, UNBLOCK or INFO.`,
       );
   }
 }
 
-const infoOf = ({ id, name, version }: Caller): string =>
+const formatClientInfo = ({ id, name, version }: ClientState): string =>
   `id=${id} name=${name} db=0 resp=${version}`;
 
-function ping(args: readonly Buffer[], { caller }: CommandContext): Reply {
+function ping(args: readonly Buffer[], { client: caller }: CommandContext): Reply {
   const reply = pingInScript(args);
-  const isSubscribed = caller.version === 2 && caller.listening.isActive;
+  const isSubscribed = caller.version === 2 && caller.subscriptions.isActive;
   return isSubscribed ? array([bulk('pong'), bulk(args[0] ?? '')]) : reply;
 }
 
 function pingInScript([message, ...extraArgs]: readonly Buffer[]): Reply {
-  if (extraArgs.length > 0) throw wrongNumber('ping');
+  if (extraArgs.length > 0) throw arityError('ping');
   return message === undefined ? { kind: 'status', text: 'PONG' } : bulk(message);
 }
 
@@ -145,18 +145,18 @@ const select: NodeHandler = ([database]) =>
     ? ok
     : error('ERR DB index is out of range: there is only 0');
 
-const quit: NodeHandler = (_, { caller }) => {
-  caller.isLeaving = true;
+const quit: NodeHandler = (_, { client: caller }) => {
+  caller.isClosing = true;
   return ok;
 };
 
-const reset: NodeHandler = (_, { caller }) => {
-  caller.transaction.forget();
-  caller.listening.endAll();
+const reset: NodeHandler = (_, { client: caller }) => {
+  caller.transaction.reset();
+  caller.subscriptions.unsubscribeAll();
   caller.version = 2;
   caller.name = '';
   caller.readsReplicas = false;
-  caller.login.leave();
+  caller.login.logOut();
   return { kind: 'status', text: 'RESET' };
 };
 
@@ -168,7 +168,7 @@ export const connectionCommands: readonly NodeCommand[] = [
   }),
   define.node('echo', 2, echo, { permission: 'user' }),
   define.node('hello', -1, hello, { permission: 'open', forbiddenInScripts: true }),
-  define.node('client', -2, client, {
+  define.node('client', -2, clientCommand, {
     permission: 'user',
     // CLIENT UNBLOCK interrupts another client's command.
     subcommandPermissions: new Map([['unblock', 'operate']]),

@@ -2,13 +2,20 @@
 import { newCollection } from '../../shard/values/collections.js';
 import type { Field, HashValue } from '../../shard/values/hash-value.js';
 import type { Keyspace } from '../../shard/values/keyspace.js';
-import { integerIn, isLong, longIn, notFloat, syntaxError, upper } from '../protocol/arguments.js';
+import {
+  parseIntegerArg,
+  fitsInLong,
+  parseLongArg,
+  notFloatError,
+  syntaxError,
+  toUpperCase,
+} from '../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../command.js';
 import { array, bulk, bulkOrNil, integer, ok, type Reply } from '../protocol/reply.js';
-import { elementScan } from './support/element-scan.js';
+import { createElementScanHandler } from './support/element-scan.js';
 import { LongDouble } from './support/long-double.js';
-import { randomChoice } from './support/random-sample.js';
-import { createCommandBuilder, none } from './support/command-builder.js';
+import { sampleElements } from './support/random-sample.js';
+import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
 
 const define = createCommandBuilder('hash');
 
@@ -16,63 +23,63 @@ const define = createCommandBuilder('hash');
  * Returns the hash at a key, or an empty hash if the key is missing. The key is not created, so
  * callers may only read or delete fields.
  */
-function hashOf(keys: Keyspace, key = none): HashValue {
-  return keys.find(key, 'hash') ?? newCollection('hash');
+function findHashOrEmpty(keyspace: Keyspace, key = emptyBuffer): HashValue {
+  return keyspace.find(key, 'hash') ?? newCollection('hash');
 }
 
 /** Sets the field-value pairs of HSET or HMSET. Returns the number of fields that were added. */
 async function setFields(
   name: string,
-  [key = none, ...fields]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, ...fields]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<number> {
   if (fields.length % 2 === 1)
     throw new CommandError(`ERR wrong number of arguments for '${name}' command`);
-  const hash = keys.open(key, 'hash');
+  const hash = keyspace.open(key, 'hash');
   let added = 0;
-  for (let at = 0; at < fields.length; at += 2)
-    if (await hash.set(fields[at] ?? none, fields[at + 1] ?? none)) added++;
+  for (let index = 0; index < fields.length; index += 2)
+    if (await hash.set(fields[index] ?? emptyBuffer, fields[index + 1] ?? emptyBuffer)) added++;
   return added;
 }
 
 async function hsetnx(
-  [key = none, field = none, value = none]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, field = emptyBuffer, value = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const hash = keys.open(key, 'hash');
+  const hash = keyspace.open(key, 'hash');
   if ((await hash.get(field)) !== undefined) return integer(0);
   await hash.set(field, value);
   return integer(1);
 }
 
-async function hdel([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const hash = hashOf(keys, key);
+async function hdel([key, ...fields]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  const hash = findHashOrEmpty(keyspace, key);
   let removed = 0;
   for (const field of fields) if (await hash.delete(field)) removed++;
   return integer(removed);
 }
 
 async function hincrby(
-  [key = none, field = none, increment]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const added = longIn(increment);
-  const hash = keys.open(key, 'hash');
+  const added = parseLongArg(increment);
+  const hash = keyspace.open(key, 'hash');
   const old = (await hash.get(field)) ?? Buffer.from('0');
-  const sum = longIn(old, 'ERR hash value is not an integer') + added;
-  if (!isLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
+  const sum = parseLongArg(old, 'ERR hash value is not an integer') + added;
+  if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
   await hash.set(field, Buffer.from(String(sum)));
   return integer(sum);
 }
 
 async function hincrbyfloat(
-  [key = none, field = none, increment]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, field = emptyBuffer, increment]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
   const added = LongDouble.parse(String(increment));
-  if (added === undefined) throw new CommandError(notFloat);
+  if (added === undefined) throw new CommandError(notFloatError);
   if (!added.isFinite) throw new CommandError('ERR value is NaN or Infinity');
-  const hash = keys.open(key, 'hash');
+  const hash = keyspace.open(key, 'hash');
   const old = LongDouble.parse(String((await hash.get(field)) ?? 0));
   if (old === undefined) throw new CommandError('ERR hash value is not a float');
   const sum = old.plus(added);
@@ -82,68 +89,73 @@ async function hincrbyfloat(
   return bulk(value);
 }
 
-async function hmget([key, ...fields]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const hash = hashOf(keys, key);
+async function hmget([key, ...fields]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  const hash = findHashOrEmpty(keyspace, key);
   const values: Reply[] = [];
   for (const field of fields) values.push(bulkOrNil(await hash.get(field)));
   return array(values);
 }
 
 async function hrandfield(
-  [key, word, ...options]: readonly Buffer[],
-  keys: Keyspace,
+  [key, arg, ...options]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const { random } = keys;
-  if (word === undefined) return bulkOrNil((await hashOf(keys, key).any(random()))?.[0]);
-  const count = integerIn(word);
-  const withValues = upper(options[0]) === 'WITHVALUES';
+  const { random } = keyspace;
+  if (arg === undefined)
+    return bulkOrNil((await findHashOrEmpty(keyspace, key).any(random()))?.[0]);
+  const count = parseIntegerArg(arg);
+  const withValues = toUpperCase(options[0]) === 'WITHVALUES';
   if (options.length > (withValues ? 1 : 0)) throw new CommandError(syntaxError);
-  const hash = hashOf(keys, key);
+  const hash = findHashOrEmpty(keyspace, key);
   const { size, byteLength } = hash;
   const source = {
     size,
     byteLength,
-    nameOf: ([name]: Field) => name,
-    one: (chance: number) => hash.any(chance),
-    all: () => hash.entries(),
+    getName: ([name]: Field) => name,
+    pickElement: (randomValue: number) => hash.any(randomValue),
+    listAll: () => hash.entries(),
   };
-  const fields = await randomChoice(source, count, random);
+  const fields = await sampleElements(source, count, random);
   return withValues
     ? { kind: 'pairs', entries: fields.map(([name, value]) => [bulk(name), bulk(value)]) }
     : array(fields.map(([name]) => bulk(name)));
 }
 
-const hget: SlotHandler = async ([key, field = none], keys) =>
-  bulkOrNil(await hashOf(keys, key).get(field));
+const hget: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+  bulkOrNil(await findHashOrEmpty(keyspace, key).get(field));
 
-const hexists: SlotHandler = async ([key, field = none], keys) =>
-  integer((await hashOf(keys, key).get(field)) === undefined ? 0 : 1);
+const hexists: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+  integer((await findHashOrEmpty(keyspace, key).get(field)) === undefined ? 0 : 1);
 
-const hstrlen: SlotHandler = async ([key, field = none], keys) =>
-  integer((await hashOf(keys, key).get(field))?.byteLength ?? 0);
+const hstrlen: SlotHandler = async ([key, field = emptyBuffer], keyspace) =>
+  integer((await findHashOrEmpty(keyspace, key).get(field))?.byteLength ?? 0);
 
-const hlen: SlotHandler = ([key], keys) => integer(hashOf(keys, key).size);
+const hlen: SlotHandler = ([key], keyspace) => integer(findHashOrEmpty(keyspace, key).size);
 
-const hkeys: SlotHandler = async ([key], keys) =>
-  array((await hashOf(keys, key).entries()).map(([name]) => bulk(name)));
+const hkeys: SlotHandler = async ([key], keyspace) =>
+  array((await findHashOrEmpty(keyspace, key).entries()).map(([name]) => bulk(name)));
 
-const hvals: SlotHandler = async ([key], keys) =>
-  array((await hashOf(keys, key).entries()).map(([, value]) => bulk(value)));
+const hvals: SlotHandler = async ([key], keyspace) =>
+  array((await findHashOrEmpty(keyspace, key).entries()).map(([, value]) => bulk(value)));
 
-const hgetall: SlotHandler = async ([key], keys) => ({
+const hgetall: SlotHandler = async ([key], keyspace) => ({
   kind: 'map',
-  entries: (await hashOf(keys, key).entries()).map(([name, value]) => [bulk(name), bulk(value)]),
+  entries: (await findHashOrEmpty(keyspace, key).entries()).map(([name, value]) => [
+    bulk(name),
+    bulk(value),
+  ]),
 });
 
-const hscan = elementScan('hash', async (hash, cursor, count) => {
+const hscan = createElementScanHandler('hash', async (hash, cursor, count) => {
   const { elements, next } = await hash.scan(cursor, count);
   return { elements: elements.map(({ name, content }) => [name, content]), next };
 });
 
-const hset: SlotHandler = async (words, keys) => integer(await setFields('hset', words, keys));
+const hset: SlotHandler = async (args, keyspace) =>
+  integer(await setFields('hset', args, keyspace));
 
-const hmset: SlotHandler = async (words, keys) => {
-  await setFields('hmset', words, keys);
+const hmset: SlotHandler = async (args, keyspace) => {
+  await setFields('hmset', args, keyspace);
   return ok;
 };
 

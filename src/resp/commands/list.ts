@@ -2,12 +2,12 @@
 import type { Keyspace } from '../../shard/values/keyspace.js';
 import type { ListValue } from '../../shard/values/list-value.js';
 import {
-  countIn,
-  integerIn,
-  keysBehindCount,
+  parseCountArg,
+  parseIntegerArg,
+  findKeysAfterCount,
   syntaxError,
-  timeoutIn,
-  upper,
+  parseTimeoutArg,
+  toUpperCase,
 } from '../protocol/arguments.js';
 import {
   allKeysButLast,
@@ -18,17 +18,21 @@ import {
   type SlotHandler,
 } from '../command.js';
 import { array, bulk, integer, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
-import { createCommandBuilder, none, type CommandOptions } from './support/command-builder.js';
+import {
+  createCommandBuilder,
+  emptyBuffer,
+  type CommandOptions,
+} from './support/command-builder.js';
 
 const define = createCommandBuilder('list');
 
-type End = 'LEFT' | 'RIGHT';
+type ListEnd = 'LEFT' | 'RIGHT';
 
 /** A search reads this many elements at a time, because the first match may come early. */
 const pageLength = 100;
 
-function endIn(word: Buffer | undefined): End {
-  const end = upper(word);
+function parseListEnd(arg: Buffer | undefined): ListEnd {
+  const end = toUpperCase(arg);
   if (end === 'LEFT' || end === 'RIGHT') return end;
   throw new CommandError(syntaxError);
 }
@@ -36,14 +40,22 @@ function endIn(word: Buffer | undefined): End {
 /**
  * Pushes elements as if one by one, so the last argument ends up outermost. Returns the new length.
  */
-async function push(list: ListValue, end: End, elements: readonly Buffer[]): Promise<number> {
+async function pushElements(
+  list: ListValue,
+  end: ListEnd,
+  elements: readonly Buffer[],
+): Promise<number> {
   if (end === 'LEFT') await list.splice(0, 0, elements.toReversed());
   else await list.splice(list.size, 0, elements);
   return list.size;
 }
 
 /** Pops up to `count` elements, and returns them outermost first. */
-async function pop(list: ListValue, end: End, count: number): Promise<readonly Buffer[]> {
+async function popElements(
+  list: ListValue,
+  end: ListEnd,
+  count: number,
+): Promise<readonly Buffer[]> {
   const length = Math.min(count, list.size);
   if (end === 'LEFT') return list.splice(0, length);
   return (await list.splice(list.size - length, length)).toReversed();
@@ -52,16 +64,20 @@ async function pop(list: ListValue, end: End, count: number): Promise<readonly B
 /**
  * Parses a list index, where a negative index counts from the end. The result may be out of range.
  */
-function placeIn({ size }: ListValue, word: Buffer | undefined): number {
-  const place = integerIn(word);
-  return place < 0 ? size + place : place;
+function parseIndex({ size }: ListValue, arg: Buffer | undefined): number {
+  const index = parseIntegerArg(arg);
+  return index < 0 ? size + index : index;
 }
 
 /**
  * Converts the inclusive range `first..last` to a half-open range within the list. Negative indexes
  * count from the end.
  */
-function rangeOf(size: number, first: number, last: number): readonly [from: number, to: number] {
+function clampRange(
+  size: number,
+  first: number,
+  last: number,
+): readonly [from: number, to: number] {
   const from = Math.max(0, first < 0 ? size + first : first);
   const to = Math.min(size, (last < 0 ? size + last : last) + 1);
   return from < to ? [from, to] : [0, 0];
@@ -71,10 +87,10 @@ function rangeOf(size: number, first: number, last: number): readonly [from: num
  * Yields the indexes of the elements that equal `wanted`, searching at most `lengthMax` elements
  * from one end.
  */
-async function* placesOf(
+async function* findIndexes(
   list: ListValue,
   wanted: Buffer,
-  { from = 'LEFT', lengthMax = Infinity }: { readonly from?: End; readonly lengthMax?: number },
+  { from = 'LEFT', lengthMax = Infinity }: { readonly from?: ListEnd; readonly lengthMax?: number },
 ): AsyncGenerator<number> {
   const { size } = list;
   const end = Math.min(size, lengthMax);
@@ -82,8 +98,10 @@ async function* placesOf(
     const length = Math.min(pageLength, end - seen);
     const start = from === 'LEFT' ? seen : size - seen - length;
     const page = await list.slice(start, start + length);
-    const places = page.flatMap((element, at) => (element.equals(wanted) ? [start + at] : []));
-    yield* from === 'LEFT' ? places : places.reverse();
+    const indexes = page.flatMap((element, offset) =>
+      element.equals(wanted) ? [start + offset] : [],
+    );
+    yield* from === 'LEFT' ? indexes : indexes.reverse();
   }
 }
 
@@ -93,22 +111,22 @@ async function collect<T>(values: AsyncIterable<T>, countMax: number): Promise<T
   return found;
 }
 
-async function popCommand(
-  [key = none, word, more]: readonly Buffer[],
-  keys: Keyspace,
-  end: End,
+async function executePop(
+  [key = emptyBuffer, arg, extraArgs]: readonly Buffer[],
+  keyspace: Keyspace,
+  end: ListEnd,
 ): Promise<Reply> {
-  if (more !== undefined)
+  if (extraArgs !== undefined)
     throw new CommandError(
       `ERR wrong number of arguments for '${end === 'LEFT' ? 'lpop' : 'rpop'}' command`,
     );
   const count =
-    word === undefined
+    arg === undefined
       ? undefined
-      : countIn(word, 0, 'ERR value is out of range, must be positive');
-  const list = keys.find(key, 'list');
+      : parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
+  const list = keyspace.find(key, 'list');
   if (list === undefined) return count === undefined ? nil : nilArray;
-  const popped = (await pop(list, end, count ?? 1)).map(bulk);
+  const popped = (await popElements(list, end, count ?? 1)).map(bulk);
   return count === undefined ? (popped[0] ?? nil) : array(popped);
 }
 
@@ -116,54 +134,55 @@ async function popCommand(
  * Pops an element from one list and pushes it onto another. The source and destination may be the
  * same list.
  */
-async function move(
-  [source = none, target = none]: readonly Buffer[],
-  keys: Keyspace,
-  [from, to]: readonly [from: End, to: End],
+async function moveElement(
+  [source = emptyBuffer, target = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
+  [from, to]: readonly [from: ListEnd, to: ListEnd],
 ): Promise<Reply> {
-  const list = keys.find(source, 'list');
+  const list = keyspace.find(source, 'list');
   if (list === undefined) return nil;
-  const other = keys.open(target, 'list');
-  const moved = await pop(list, from, 1);
-  await push(other, to, moved);
-  return bulk(moved[0] ?? none);
+  const other = keyspace.open(target, 'list');
+  const moved = await popElements(list, from, 1);
+  await pushElements(other, to, moved);
+  return bulk(moved[0] ?? emptyBuffer);
 }
 
 interface PopRequest {
-  readonly names: readonly Buffer[];
-  readonly end: End;
+  readonly keys: readonly Buffer[];
+  readonly end: ListEnd;
   readonly count: number;
 }
 
 /** Parses the arguments of LMPOP. */
-function popRequest(words: readonly Buffer[]): PopRequest {
-  const length = countIn(words[0], 1, 'ERR numkeys should be greater than 0');
-  const [where, option, number, ...more] = words.slice(length + 1);
-  const end = endIn(where);
+function parseMultiPop(args: readonly Buffer[]): PopRequest {
+  const length = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0');
+  const [where, option, number, ...extraArgs] = args.slice(length + 1);
+  const end = parseListEnd(where);
   let count = 1;
   if (option !== undefined) {
-    if (upper(option) !== 'COUNT' || number === undefined) throw new CommandError(syntaxError);
-    count = countIn(number, 1, 'ERR count should be greater than 0');
-    if (more.length > 0) throw new CommandError(syntaxError);
+    if (toUpperCase(option) !== 'COUNT' || number === undefined)
+      throw new CommandError(syntaxError);
+    count = parseCountArg(number, 1, 'ERR count should be greater than 0');
+    if (extraArgs.length > 0) throw new CommandError(syntaxError);
   }
-  return { names: words.slice(1, length + 1), end, count };
+  return { keys: args.slice(1, length + 1), end, count };
 }
 
 /** Pops from the first key that holds a list. Returns undefined if none of the keys exists. */
-async function popFirst(
-  { names, end, count }: PopRequest,
-  keys: Keyspace,
+async function popFromFirstKey(
+  { keys: names, end, count }: PopRequest,
+  keyspace: Keyspace,
 ): Promise<readonly [key: Reply, elements: readonly Reply[]] | undefined> {
   for (const key of names) {
-    const list = keys.find(key, 'list');
-    if (list !== undefined) return [bulk(key), (await pop(list, end, count)).map(bulk)];
+    const list = keyspace.find(key, 'list');
+    if (list !== undefined) return [bulk(key), (await popElements(list, end, count)).map(bulk)];
   }
   return undefined;
 }
 
 /** Executes a parsed LMPOP or BLMPOP, and builds its reply. */
-async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
-  const popped = await popFirst(request, keys);
+async function executeMultiPop(request: PopRequest, keyspace: Keyspace): Promise<Reply> {
+  const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1])]);
 }
 
@@ -174,182 +193,193 @@ interface PositionOptions {
   lengthMax: number;
 }
 
-function positionOptions(words: readonly Buffer[]): PositionOptions {
+function parseLposOptions(args: readonly Buffer[]): PositionOptions {
   const options: PositionOptions = { rank: 1, count: undefined, lengthMax: Infinity };
-  for (let at = 0; at < words.length; at += 2) {
-    const [name, value] = [upper(words[at]), words[at + 1]];
+  for (let offset = 0; offset < args.length; offset += 2) {
+    const [name, value] = [toUpperCase(args[offset]), args[offset + 1]];
     if (value === undefined) throw new CommandError(syntaxError);
-    if (name === 'RANK') options.rank = integerIn(value);
-    else if (name === 'COUNT') options.count = countIn(value, 0, "ERR COUNT can't be negative");
+    if (name === 'RANK') options.rank = parseIntegerArg(value);
+    else if (name === 'COUNT')
+      options.count = parseCountArg(value, 0, "ERR COUNT can't be negative");
     else if (name === 'MAXLEN')
-      options.lengthMax = countIn(value, 0, "ERR MAXLEN can't be negative") || Infinity;
+      options.lengthMax = parseCountArg(value, 0, "ERR MAXLEN can't be negative") || Infinity;
     else throw new CommandError(syntaxError);
-    if (options.rank === 0) throw new CommandError(rankIsZero);
+    if (options.rank === 0) throw new CommandError(zeroRankError);
   }
   return options;
 }
 
-const rankIsZero =
+const zeroRankError =
   "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... " +
   'or use negative to start from the end of the list';
 
 async function lpos(
-  [key = none, element = none, ...words]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, element = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const { rank, count, lengthMax } = positionOptions(words);
-  const list = keys.find(key, 'list');
+  const { rank, count, lengthMax } = parseLposOptions(args);
+  const list = keyspace.find(key, 'list');
   const skipped = Math.abs(rank) - 1;
   const found =
     list === undefined
       ? []
       : await collect(
-          placesOf(list, element, { from: rank < 0 ? 'RIGHT' : 'LEFT', lengthMax }),
+          findIndexes(list, element, { from: rank < 0 ? 'RIGHT' : 'LEFT', lengthMax }),
           skipped + (count === 0 ? Infinity : (count ?? 1)),
         );
-  const places = found.slice(skipped).map(integer);
-  return count === undefined ? (places[0] ?? nil) : array(places);
+  const indexes = found.slice(skipped).map(integer);
+  return count === undefined ? (indexes[0] ?? nil) : array(indexes);
 }
 
 async function linsert(
-  [key = none, where, pivot = none, element = none]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, where, pivot = emptyBuffer, element = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const side = upper(where);
+  const side = toUpperCase(where);
   if (side !== 'BEFORE' && side !== 'AFTER') throw new CommandError(syntaxError);
-  const list = keys.find(key, 'list');
+  const list = keyspace.find(key, 'list');
   if (list === undefined) return integer(0);
-  const [place] = await collect(placesOf(list, pivot, {}), 1);
-  if (place === undefined) return integer(-1);
-  await list.splice(side === 'BEFORE' ? place : place + 1, 0, [element]);
+  const [index] = await collect(findIndexes(list, pivot, {}), 1);
+  if (index === undefined) return integer(-1);
+  await list.splice(side === 'BEFORE' ? index : index + 1, 0, [element]);
   return integer(list.size);
 }
 
 async function lrem(
-  [key = none, word, element = none]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, arg, element = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const count = integerIn(word);
-  const list = keys.find(key, 'list');
+  const count = parseIntegerArg(arg);
+  const list = keyspace.find(key, 'list');
   if (list === undefined) return integer(0);
   const from = count < 0 ? 'RIGHT' : 'LEFT';
-  const places = await collect(placesOf(list, element, { from }), Math.abs(count) || Infinity);
-  if (from === 'RIGHT') places.reverse();
+  const indexes = await collect(findIndexes(list, element, { from }), Math.abs(count) || Infinity);
+  if (from === 'RIGHT') indexes.reverse();
   // Each half of the list is spliced separately, so that the elements between matches near the two
   // ends need not move.
   const middle = list.size / 2;
-  await removePlaces(
+  await removeIndexes(
     list,
-    places.filter((place) => place >= middle),
+    indexes.filter((index) => index >= middle),
   );
-  await removePlaces(
+  await removeIndexes(
     list,
-    places.filter((place) => place < middle),
+    indexes.filter((index) => index < middle),
   );
-  return integer(places.length);
+  return integer(indexes.length);
 }
 
 /**
  * Removes the elements at the given ascending indexes in one splice, so that the elements between
  * them move only once.
  */
-async function removePlaces(list: ListValue, places: readonly number[]): Promise<void> {
-  const [first = 0, last = first - 1] = [places[0], places.at(-1)];
+async function removeIndexes(list: ListValue, indexes: readonly number[]): Promise<void> {
+  const [first = 0, last = first - 1] = [indexes[0], indexes.at(-1)];
   const between = await list.slice(first, last + 1);
-  const removed = new Set(places);
-  const kept = between.filter((_, at) => !removed.has(first + at));
+  const removed = new Set(indexes);
+  const kept = between.filter((_, offset) => !removed.has(first + offset));
   await list.splice(first, between.length, kept);
 }
 
-async function lindex([key = none, word]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const list = keys.find(key, 'list');
+async function lindex(
+  [key = emptyBuffer, arg]: readonly Buffer[],
+  keyspace: Keyspace,
+): Promise<Reply> {
+  const list = keyspace.find(key, 'list');
   if (list === undefined) return nil;
-  const place = placeIn(list, word);
-  const [found] = place < 0 ? [] : await list.slice(place, place + 1);
+  const index = parseIndex(list, arg);
+  const [found] = index < 0 ? [] : await list.slice(index, index + 1);
   return found === undefined ? nil : bulk(found);
 }
 
 async function lset(
-  [key = none, word, value = none]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, arg, value = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const list = keys.find(key, 'list');
+  const list = keyspace.find(key, 'list');
   if (list === undefined) throw new CommandError('ERR no such key');
-  const place = placeIn(list, word);
-  if (place < 0 || place >= list.size) throw new CommandError('ERR index out of range');
-  await list.splice(place, 1, [value]);
+  const index = parseIndex(list, arg);
+  if (index < 0 || index >= list.size) throw new CommandError('ERR index out of range');
+  await list.splice(index, 1, [value]);
   return ok;
 }
 
 async function lrange(
-  [key = none, first, last]: readonly Buffer[],
-  keys: Keyspace,
+  [key = emptyBuffer, first, last]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const wanted = [integerIn(first), integerIn(last)] as const;
-  const list = keys.find(key, 'list');
+  const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
+  const list = keyspace.find(key, 'list');
   return array(
-    list === undefined ? [] : (await list.slice(...rangeOf(list.size, ...wanted))).map(bulk),
+    list === undefined ? [] : (await list.slice(...clampRange(list.size, ...wanted))).map(bulk),
   );
 }
 
-async function ltrim([key = none, first, last]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const wanted = [integerIn(first), integerIn(last)] as const;
-  const list = keys.find(key, 'list');
+async function ltrim(
+  [key = emptyBuffer, first, last]: readonly Buffer[],
+  keyspace: Keyspace,
+): Promise<Reply> {
+  const wanted = [parseIntegerArg(first), parseIntegerArg(last)] as const;
+  const list = keyspace.find(key, 'list');
   if (list === undefined) return ok;
-  await list.trim(...rangeOf(list.size, ...wanted));
+  await list.trim(...clampRange(list.size, ...wanted));
   return ok;
 }
 
-function createPushHandler(end: End): SlotHandler {
-  return async ([key = none, ...elements], keys) =>
-    integer(await push(keys.open(key, 'list'), end, elements));
+function createPushHandler(end: ListEnd): SlotHandler {
+  return async ([key = emptyBuffer, ...elements], keyspace) =>
+    integer(await pushElements(keyspace.open(key, 'list'), end, elements));
 }
 
 /** Creates the handler of LPUSHX or RPUSHX, which push only onto an existing list. */
-function createPushxHandler(end: End): SlotHandler {
-  return async ([key = none, ...elements], keys) => {
-    const list = keys.find(key, 'list');
-    return integer(list === undefined ? 0 : await push(list, end, elements));
+function createPushxHandler(end: ListEnd): SlotHandler {
+  return async ([key = emptyBuffer, ...elements], keyspace) => {
+    const list = keyspace.find(key, 'list');
+    return integer(list === undefined ? 0 : await pushElements(list, end, elements));
   };
 }
 
 /** Creates the handler of BLPOP or BRPOP. The handler only validates the timeout, and replies nil to make the command block. */
-function createBlockingPopHandler(end: End): SlotHandler {
-  return async (words, keys) => {
-    timeoutIn(words.at(-1));
-    const popped = await popFirst({ names: words.slice(0, -1), end, count: 1 }, keys);
+function createBlockingPopHandler(end: ListEnd): SlotHandler {
+  return async (args, keyspace) => {
+    parseTimeoutArg(args.at(-1));
+    const popped = await popFromFirstKey({ keys: args.slice(0, -1), end, count: 1 }, keyspace);
     return popped === undefined ? nilArray : array([popped[0], ...popped[1]]);
   };
 }
 
-const lpop: SlotHandler = (words, keys) => popCommand(words, keys, 'LEFT');
+const lpop: SlotHandler = (args, keyspace) => executePop(args, keyspace, 'LEFT');
 
-const rpop: SlotHandler = (words, keys) => popCommand(words, keys, 'RIGHT');
+const rpop: SlotHandler = (args, keyspace) => executePop(args, keyspace, 'RIGHT');
 
-const llen: SlotHandler = ([key = none], keys) => integer(keys.find(key, 'list')?.size ?? 0);
+const llen: SlotHandler = ([key = emptyBuffer], keyspace) =>
+  integer(keyspace.find(key, 'list')?.size ?? 0);
 
-const rpoplpush: SlotHandler = (words, keys) => move(words, keys, ['RIGHT', 'LEFT']);
+const rpoplpush: SlotHandler = (args, keyspace) => moveElement(args, keyspace, ['RIGHT', 'LEFT']);
 
-const lmove: SlotHandler = ([source = none, target = none, from, to], keys) =>
-  move([source, target], keys, [endIn(from), endIn(to)]);
+const lmove: SlotHandler = ([source = emptyBuffer, target = emptyBuffer, from, to], keyspace) =>
+  moveElement([source, target], keyspace, [parseListEnd(from), parseListEnd(to)]);
 
-const lmpop: SlotHandler = (words, keys) => popSome(popRequest(words), keys);
+const lmpop: SlotHandler = (args, keyspace) => executeMultiPop(parseMultiPop(args), keyspace);
 
-const blmpop: SlotHandler = ([timeout, ...words], keys) => {
-  const request = popRequest(words);
-  timeoutIn(timeout);
-  return popSome(request, keys);
+const blmpop: SlotHandler = ([timeout, ...args], keyspace) => {
+  const request = parseMultiPop(args);
+  parseTimeoutArg(timeout);
+  return executeMultiPop(request, keyspace);
 };
 
-const blmove: SlotHandler = ([source = none, target = none, from, to, timeout], keys) => {
-  const ends = [endIn(from), endIn(to)] as const;
-  timeoutIn(timeout);
-  return move([source, target], keys, ends);
+const blmove: SlotHandler = (
+  [source = emptyBuffer, target = emptyBuffer, from, to, timeout],
+  keyspace,
+) => {
+  const ends = [parseListEnd(from), parseListEnd(to)] as const;
+  parseTimeoutArg(timeout);
+  return moveElement([source, target], keyspace, ends);
 };
 
-const brpoplpush: SlotHandler = (words, keys) => {
-  timeoutIn(words[2]);
-  return move(words, keys, ['RIGHT', 'LEFT']);
+const brpoplpush: SlotHandler = (args, keyspace) => {
+  parseTimeoutArg(args[2]);
+  return moveElement(args, keyspace, ['RIGHT', 'LEFT']);
 };
 
 const blockingPopOptions: CommandOptions<SlotCommand> = {
@@ -386,12 +416,12 @@ export const listCommands: readonly SlotCommand[] = [
   define.write('lmove', 5, lmove, { keys: firstTwoKeys, permission: 'move' }),
   define.write('lmpop', -4, lmpop, {
     keys: noKeys,
-    findKeys: keysBehindCount(1),
+    findKeys: findKeysAfterCount(1),
     needsDiskSpace: false,
   }),
   define.write('blmpop', -5, blmpop, {
     keys: noKeys,
-    findKeys: keysBehindCount(2),
+    findKeys: findKeysAfterCount(2),
     needsDiskSpace: false,
     forbiddenInScripts: true,
     blocking: { type: 'list', keysMax: Infinity, timeoutIndex: 1 },

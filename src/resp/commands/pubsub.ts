@@ -1,61 +1,71 @@
 /** The pub/sub commands: PUBLISH, SUBSCRIBE, their pattern and sharded variants, and PUBSUB. */
-import { upper, wrongNumber } from '../protocol/arguments.js';
+import { toUpperCase, arityError } from '../protocol/arguments.js';
 import {
   CommandError,
   type CommandContext,
   type NodeCommand,
   type NodeHandler,
 } from '../command.js';
-import type { Audience } from '../pubsub/broker.js';
+import type { SubscriptionKind } from '../pubsub/broker.js';
 import { array, bulk, integer, type Reply } from '../protocol/reply.js';
-import { literalPrefix } from '../protocol/glob.js';
-import { checkPattern, globOf } from './support/scan-options.js';
-import { createCommandBuilder, none, type CommandOptions } from './support/command-builder.js';
+import { findLiteralPrefix } from '../protocol/glob.js';
+import { checkPatternLength, compileGlob } from './support/scan-options.js';
+import {
+  createCommandBuilder,
+  emptyBuffer,
+  type CommandOptions,
+} from './support/command-builder.js';
 
 const define = createCommandBuilder('pubsub');
 
-function createSubscribeHandler(audience: Audience): NodeHandler {
-  return (names, { caller }) => {
-    if (audience === 'pattern') names.forEach(checkPattern);
+function createSubscribeHandler(kind: SubscriptionKind): NodeHandler {
+  return (names, { client: caller }) => {
+    if (kind === 'pattern') names.forEach(checkPatternLength);
     return {
       kind: 'several',
-      replies: names.map((name) => caller.listening.begin(audience, name)),
+      replies: names.map((name) => caller.subscriptions.subscribe(kind, name)),
     };
   };
 }
 
-function createUnsubscribeHandler(audience: Audience): NodeHandler {
-  return (names, { caller }) => ({
+function createUnsubscribeHandler(kind: SubscriptionKind): NodeHandler {
+  return (names, { client: caller }) => ({
     kind: 'several',
-    replies: caller.listening.end(audience, names),
+    replies: caller.subscriptions.unsubscribe(kind, names),
   });
 }
 
-function pubsub([action, ...names]: readonly Buffer[], { messages }: CommandContext): Reply {
-  const name = upper(action);
-  const audience = name.startsWith('SHARD') ? 'shard' : 'channel';
+function pubsub(
+  [subcommand, ...names]: readonly Buffer[],
+  { broker: messages }: CommandContext,
+): Reply {
+  const name = toUpperCase(subcommand);
+  const kind = name.startsWith('SHARD') ? 'shard' : 'channel';
   switch (name) {
     case 'CHANNELS':
     case 'SHARDCHANNELS': {
-      if (names.length > 1) throw wrongNumber(`pubsub|${name.toLowerCase()}`);
-      const glob = globOf(names[0] ?? Buffer.from('*'));
+      if (names.length > 1) throw arityError(`pubsub|${name.toLowerCase()}`);
+      const glob = compileGlob(names[0] ?? Buffer.from('*'));
       return array(
         messages
-          .namesOf(audience)
-          .filter((each) => glob.matches(each))
+          .listTopics(kind)
+          .filter((channel) => glob.matches(channel))
           .map(bulk),
       );
     }
     case 'NUMSUB':
     case 'SHARDNUMSUB':
       return array(
-        names.flatMap((each) => [bulk(each), integer(messages.countOf(audience, each))]),
+        names.flatMap((channel) => [
+          bulk(channel),
+          integer(messages.countSubscribers(kind, channel)),
+        ]),
       );
     case 'NUMPAT':
-      return integer(messages.namesOf('pattern').length);
+      return integer(messages.listTopics('pattern').length);
     default:
       throw new CommandError(
-        `ERR unknown subcommand '${action?.toString('latin1').slice(0, 128) ?? ''}'. Try PUBSUB CHANNELS, NUMSUB or NUMPAT.`,
+        `ERR unknown subcommand '${subcommand?.toString('latin1').slice(0, 128) ?? ''}'. Try PUBSUB CHANNELS, NUMSUB or NUMPAT.`,
       );
   }
 }
@@ -64,14 +74,20 @@ function pubsub([action, ...names]: readonly Buffer[], { messages }: CommandCont
 function findPubSubPrefixes([subcommand, ...names]: readonly Buffer[]): readonly Uint8Array[] {
   const name = subcommand?.toString('latin1').toLowerCase() ?? '';
   if (name.endsWith('numsub')) return names;
-  return name.endsWith('channels') && names.length > 0 ? names.map(literalPrefix) : [none];
+  return name.endsWith('channels') && names.length > 0
+    ? names.map(findLiteralPrefix)
+    : [emptyBuffer];
 }
 
-const publish: NodeHandler = ([channel = none, payload = none], { messages }) =>
-  integer(messages.publish({ channel, payload, isSharded: false }));
+const publish: NodeHandler = (
+  [channel = emptyBuffer, payload = emptyBuffer],
+  { broker: messages },
+) => integer(messages.publish({ channel, payload, isSharded: false }));
 
-const spublish: NodeHandler = ([channel = none, payload = none], { messages }) =>
-  integer(messages.publish({ channel, payload, isSharded: true }));
+const spublish: NodeHandler = (
+  [channel = emptyBuffer, payload = emptyBuffer],
+  { broker: messages },
+) => integer(messages.publish({ channel, payload, isSharded: true }));
 
 const unsubscribeOptions: CommandOptions<NodeCommand> = {
   flags: [],
@@ -89,7 +105,7 @@ export const pubSubCommands: readonly NodeCommand[] = [
   define.node('subscribe', -2, createSubscribeHandler('channel'), subscribeOptions),
   define.node('psubscribe', -2, createSubscribeHandler('pattern'), {
     ...subscribeOptions,
-    findPrefixes: (patterns) => patterns.map(literalPrefix),
+    findPrefixes: (patterns) => patterns.map(findLiteralPrefix),
   }),
   define.node('ssubscribe', -2, createSubscribeHandler('shard'), subscribeOptions),
   define.node('unsubscribe', -1, createUnsubscribeHandler('channel'), unsubscribeOptions),

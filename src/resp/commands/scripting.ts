@@ -6,28 +6,28 @@
 import { LRUCache } from 'lru-cache';
 import { MiB } from '../../bytes.js';
 import {
-  anyKeysBehindCount,
-  integerIn,
+  findOptionalKeysAfterCount,
+  parseIntegerArg,
   isFlushMode,
-  unknownAction,
-  upper,
-  wrongNumber,
+  unknownSubcommandError,
+  toUpperCase,
+  arityError,
 } from '../protocol/arguments.js';
 import { CommandError, noKeys, type Command, type SlotHandler } from '../command.js';
-import { createCommandBuilder, none } from './support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from './support/command-builder.js';
 import { array, bulk, integer, ok, type Reply } from '../protocol/reply.js';
 import { sha1hex } from '../scripts/lua-library.js';
 import { compileLua } from '../scripts/lua.js';
-import { runScript, type ScriptRun } from '../scripts/script-run.js';
+import { runScript, type ScriptExecution } from '../scripts/script-run.js';
 
 const define = createCommandBuilder('scripting');
 
-interface Script extends Pick<ScriptRun, 'code' | 'hash' | 'isReadOnly'> {
+interface Script extends Pick<ScriptExecution, 'code' | 'hash' | 'isReadOnly'> {
   /** The script exactly as the client sent it, including any shebang line. */
   readonly source: Buffer;
 }
 
-const scripts = new LRUCache<string, Script>({
+const scriptCache = new LRUCache<string, Script>({
   maxSize: 32 * MiB,
   sizeCalculation: ({ code, source, hash }) => code.length + source.byteLength + hash.length,
 });
@@ -35,7 +35,7 @@ const scripts = new LRUCache<string, Script>({
 const knownFlags = ['no-writes', 'allow-oom', 'allow-stale', 'no-cluster', 'allow-cross-slot-keys'];
 
 /** Parses the flags in a script's shebang line, such as `#!lua flags=no-writes`. */
-function flagsIn(source: string): readonly string[] {
+function parseShebangFlags(source: string): readonly string[] {
   if (!source.startsWith('#!')) return [];
   const end = source.indexOf('\n');
   if (end < 0) throw new CommandError('ERR Invalid script shebang');
@@ -51,26 +51,26 @@ function flagsIn(source: string): readonly string[] {
   throw new CommandError(`ERR Unexpected flag in script shebang: ${unknown}`);
 }
 
-async function remember(word = none): Promise<Script> {
-  const source = word.toString('latin1');
+async function compileAndCache(arg = emptyBuffer): Promise<Script> {
+  const source = arg.toString('latin1');
   const hash = sha1hex(source);
-  const known = scripts.get(hash);
-  if (known !== undefined) return known;
-  const isReadOnly = flagsIn(source).includes('no-writes');
+  const cached = scriptCache.get(hash);
+  if (cached !== undefined) return cached;
+  const isReadOnly = parseShebangFlags(source).includes('no-writes');
   // The shebang's line break is kept, so that line numbers in errors match the original source.
   const code = source.replace(/^#!.*/, '');
-  const problem = await compileLua(code);
-  if (problem !== undefined)
-    throw new CommandError(`ERR Error compiling script (new function): ${problem}`);
-  const script = { source: Buffer.from(word), hash, code, isReadOnly };
-  scripts.set(hash, script);
+  const syntaxProblem = await compileLua(code);
+  if (syntaxProblem !== undefined)
+    throw new CommandError(`ERR Error compiling script (new function): ${syntaxProblem}`);
+  const script = { source: Buffer.from(arg), hash, code, isReadOnly };
+  scriptCache.set(hash, script);
   return script;
 }
 
-const nameIn = (hash = none): string => hash.toString('latin1').toLowerCase();
+const normalizeHash = (hash = emptyBuffer): string => hash.toString('latin1').toLowerCase();
 
-function recall(word?: Buffer): Script {
-  const script = scripts.get(nameIn(word));
+function getCachedScript(arg?: Buffer): Script {
+  const script = scriptCache.get(normalizeHash(arg));
   if (script !== undefined) return script;
   throw new CommandError('NOSCRIPT No matching script. Please use EVAL.');
 }
@@ -79,76 +79,88 @@ function recall(word?: Buffer): Script {
  * Creates a function that rewrites EVALSHA to EVAL with the cached source, because the leader may
  * not have seen the script.
  */
-const withSource =
+const createEvalRewriter =
   (name: string) =>
-  (words: readonly Buffer[]): readonly Buffer[] => {
-    const script = scripts.get(nameIn(words[1]));
-    return script === undefined ? words : [Buffer.from(name), script.source, ...words.slice(2)];
+  (argv: readonly Buffer[]): readonly Buffer[] => {
+    const script = scriptCache.get(normalizeHash(argv[1]));
+    return script === undefined ? argv : [Buffer.from(name), script.source, ...argv.slice(2)];
   };
 
-function keysAndWords([countWord, ...rest]: readonly Buffer[]): Pick<ScriptRun, 'keys' | 'words'> {
-  const count = integerIn(countWord);
+function splitKeysAndArgs([countArg, ...rest]: readonly Buffer[]): Pick<
+  ScriptExecution,
+  'keys' | 'args'
+> {
+  const count = parseIntegerArg(countArg);
   if (count > rest.length)
     throw new CommandError("ERR Number of keys can't be greater than number of args");
   if (count < 0) throw new CommandError("ERR Number of keys can't be negative");
-  return { keys: rest.slice(0, count), words: rest.slice(count) };
+  return { keys: rest.slice(0, count), args: rest.slice(count) };
 }
 
-const scriptCommand: SlotHandler = async ([action, ...words]) => {
-  const name = upper(action);
+const scriptCommand: SlotHandler = async ([subcommand, ...args]) => {
+  const name = toUpperCase(subcommand);
   if (name === 'LOAD') {
-    if (words.length !== 1) throw wrongNumber('script|load');
-    return bulk((await remember(words[0])).hash);
+    if (args.length !== 1) throw arityError('script|load');
+    return bulk((await compileAndCache(args[0])).hash);
   }
   if (name === 'EXISTS') {
-    if (words.length === 0) throw wrongNumber('script|exists');
-    return array(words.map((word) => integer(scripts.has(nameIn(word)) ? 1 : 0)));
+    if (args.length === 0) throw arityError('script|exists');
+    return array(args.map((arg) => integer(scriptCache.has(normalizeHash(arg)) ? 1 : 0)));
   }
   if (name === 'FLUSH') {
-    if (words.length > 1 || !['', 'SYNC', 'ASYNC'].includes(upper(words[0])))
+    if (args.length > 1 || !['', 'SYNC', 'ASYNC'].includes(toUpperCase(args[0])))
       throw new CommandError('ERR SCRIPT FLUSH only support SYNC|ASYNC option');
-    scripts.clear();
+    scriptCache.clear();
     return ok;
   }
-  throw new CommandError(`ERR unknown subcommand '${action?.toString() ?? ''}'. Try SCRIPT HELP.`);
+  throw new CommandError(
+    `ERR unknown subcommand '${subcommand?.toString() ?? ''}'. Try SCRIPT HELP.`,
+  );
 };
 
 /**
  * Handles FUNCTION FLUSH, which trivially succeeds because Quorate does not support Redis
  * functions.
  */
-function functionCommand([action, ...rest]: readonly Buffer[]): Reply {
-  if (upper(action) !== 'FLUSH') throw unknownAction(action, 'FUNCTION FLUSH');
+function functionCommand([subcommand, ...rest]: readonly Buffer[]): Reply {
+  if (toUpperCase(subcommand) !== 'FLUSH')
+    throw unknownSubcommandError(subcommand, 'FUNCTION FLUSH');
   if (isFlushMode(rest)) return ok;
   throw new CommandError('ERR FUNCTION FLUSH only supports SYNC|ASYNC option');
 }
 
-/** Defines the scripting commands. Scripts look up the commands that they call with `commandOf`. */
-export function createScriptingCommands(commandOf: ScriptRun['commandOf']): readonly Command[] {
+/** Defines the scripting commands. Scripts look up the commands that they call with `findCommand`. */
+export function createScriptingCommands(
+  findCommand: ScriptExecution['findCommand'],
+): readonly Command[] {
   const createEvalHandler =
-    (findScript: (word?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
-    async ([word, ...rest], keyspace) => {
-      const given = keysAndWords(rest);
-      const found = await findScript(word);
+    (findScript: (arg?: Buffer) => Script | Promise<Script>, isReadOnly: boolean): SlotHandler =>
+    async ([arg, ...rest], keyspace) => {
+      const keysAndArgs = splitKeysAndArgs(rest);
+      const found = await findScript(arg);
       return runScript({
         ...found,
-        ...given,
+        ...keysAndArgs,
         keyspace,
-        commandOf,
+        findCommand,
         isReadOnly: isReadOnly || found.isReadOnly,
       });
     };
-  const options = { keys: noKeys, findKeys: anyKeysBehindCount(2), forbiddenInScripts: true };
+  const options = {
+    keys: noKeys,
+    findKeys: findOptionalKeysAfterCount(2),
+    forbiddenInScripts: true,
+  };
   return [
-    define.write('eval', -3, createEvalHandler(remember, false), options),
-    define.read('eval_ro', -3, createEvalHandler(remember, true), options),
-    define.write('evalsha', -3, createEvalHandler(recall, false), {
+    define.write('eval', -3, createEvalHandler(compileAndCache, false), options),
+    define.read('eval_ro', -3, createEvalHandler(compileAndCache, true), options),
+    define.write('evalsha', -3, createEvalHandler(getCachedScript, false), {
       ...options,
-      rewriteForLeader: withSource('eval'),
+      rewriteForLeader: createEvalRewriter('eval'),
     }),
-    define.read('evalsha_ro', -3, createEvalHandler(recall, true), {
+    define.read('evalsha_ro', -3, createEvalHandler(getCachedScript, true), {
       ...options,
-      rewriteForLeader: withSource('eval_ro'),
+      rewriteForLeader: createEvalRewriter('eval_ro'),
     }),
     define.read('script', -2, scriptCommand, {
       keys: noKeys,

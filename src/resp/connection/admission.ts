@@ -3,7 +3,7 @@
  * (D77), and rejects an authenticated client if the node is at its connection limit.
  */
 import { KiB } from '../../bytes.js';
-import type { CommandSize, ReadCommand } from '../protocol/command-reader.js';
+import type { CommandSize, ParsedCommand } from '../protocol/command-reader.js';
 import type { Login } from './login.js';
 
 /**
@@ -24,46 +24,46 @@ export class Admission {
    * admission checks are made.
    */
   isAdmitted: boolean;
-  private commands = 0;
+  private commandCount = 0;
   private readonly login: Login;
-  private readonly takePlace: () => boolean;
+  private readonly tryAdmit: () => boolean;
 
   /**
    * `tryAdmit` counts the client towards the connection limit, and returns false if that limit is
    * reached.
    */
-  constructor(login: Login, takePlace: () => boolean) {
+  constructor(login: Login, tryAdmit: () => boolean) {
     this.login = login;
-    this.takePlace = takePlace;
+    this.tryAdmit = tryAdmit;
     // A client certificate authenticates the client, so the connection is admitted even before its
     // first command.
-    this.isAdmitted = login.isNeeded && login.isKnown && takePlace();
+    this.isAdmitted = login.isRequired && login.isAuthenticated && tryAdmit();
   }
 
   /**
    * Checks a command before it starts. Returns the error with which the connection must close, if
    * any.
    */
-  checkCommand(read: ReadCommand): string | undefined {
-    this.commands++;
-    if (read.kind !== 'command')
-      return this.check({ count: 0, bytes: read.kind === 'tooLarge' ? Infinity : 0 });
-    const bytes = read.words.reduce((sum, { length }) => sum + length, 0);
-    return this.check({ count: read.words.length, bytes });
+  checkCommand(parsed: ParsedCommand): string | undefined {
+    this.commandCount++;
+    if (parsed.kind !== 'command')
+      return this.checkSize({ count: 0, bytes: parsed.kind === 'tooLarge' ? Infinity : 0 });
+    const bytes = parsed.argv.reduce((sum, { length }) => sum + length, 0);
+    return this.checkSize({ count: parsed.argv.length, bytes });
   }
 
   /**
    * Checks the size of a command. An incomplete command is checked only after the earlier commands
    * have run, because one of them may be AUTH.
    */
-  check({ count, bytes }: CommandSize): string | undefined {
-    if (this.login.isKnown) {
-      this.isAdmitted = this.takePlace();
+  checkSize({ count, bytes }: CommandSize): string | undefined {
+    if (this.login.isAuthenticated) {
+      this.isAdmitted = this.tryAdmit();
       return this.isAdmitted ? undefined : 'ERR max number of clients reached';
     }
     if (count > argumentsMax) return 'ERR Protocol error: unauthenticated multibulk length';
     if (bytes > commandBytesMax) return 'ERR Protocol error: unauthenticated bulk length';
-    if (this.commands <= commandsMax) return undefined;
+    if (this.commandCount <= commandsMax) return undefined;
     return `NOAUTH more than ${commandsMax} commands without a login: send AUTH first`;
   }
 }

@@ -7,16 +7,16 @@
  */
 import { KiB } from '../../bytes.js';
 import { toKvError } from '../../wire/status.js';
-import { keysOf, type Argv, type CommandContext, type SlotCommand } from '../command.js';
+import { extractKeys, type Argv, type CommandContext, type SlotCommand } from '../command.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
-import { connectionClosed, errorReply } from '../protocol/errors.js';
-import { redirect } from '../cluster/redirects.js';
+import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
+import { findRedirect } from '../cluster/redirects.js';
 import { error, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
 
-interface Step {
+interface BatchedCommand {
   readonly command: SlotCommand;
-  readonly words: Argv;
+  readonly argv: Argv;
   readonly resolve: (reply: Reply) => void;
 }
 
@@ -26,11 +26,15 @@ const bytesMax = 256 * KiB;
  * Errors that a single command of a batch may have caused. After such an error, the commands are
  * retried one by one.
  */
-const ownProblems: ReadonlySet<string> = new Set(['KV_TOO_LARGE', 'KV_INVALID', 'KV_DISK_FULL']);
+const singleCommandErrorCodes: ReadonlySet<string> = new Set([
+  'KV_TOO_LARGE',
+  'KV_INVALID',
+  'KV_DISK_FULL',
+]);
 
-export class Gathering {
-  private readonly steps: Step[] = [];
-  private hasBegun = false;
+export class CommandBatch {
+  private readonly entries: BatchedCommand[] = [];
+  private hasStarted = false;
   private bytes = 0;
 
   /**
@@ -41,17 +45,17 @@ export class Gathering {
   constructor(
     earlier: Promise<unknown>,
     context: CommandContext,
-    whenTaken: () => Promise<boolean>,
+    waitForDrain: () => Promise<boolean>,
   ) {
     void earlier.then(async () => {
-      const isThere = await whenTaken();
-      this.hasBegun = true;
-      if (isThere && (await carryOutTogether(this.steps, context))) return;
-      for (const { command, words, resolve } of this.steps)
+      const isConnected = await waitForDrain();
+      this.hasStarted = true;
+      if (isConnected && (await executeBatch(this.entries, context))) return;
+      for (const { command, argv, resolve } of this.entries)
         resolve(
-          (await whenTaken())
-            ? await dispatchCommandAsync(command, words, context)
-            : connectionClosed,
+          (await waitForDrain())
+            ? await dispatchCommandAsync(command, argv, context)
+            : connectionClosedReply,
         );
     });
   }
@@ -60,11 +64,11 @@ export class Gathering {
    * Adds a command and returns its future reply. Returns undefined if the batch has already started
    * or is full.
    */
-  add(command: SlotCommand, words: Argv): Promise<Reply> | undefined {
-    this.bytes += words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (this.hasBegun || this.bytes > bytesMax) return undefined;
+  add(command: SlotCommand, argv: Argv): Promise<Reply> | undefined {
+    this.bytes += argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    if (this.hasStarted || this.bytes > bytesMax) return undefined;
     return new Promise((resolve) => {
-      this.steps.push({ command, words, resolve });
+      this.entries.push({ command, argv, resolve });
     });
   }
 }
@@ -73,31 +77,34 @@ export class Gathering {
  * Executes the commands as one job. Returns false if they must execute one by one instead. Never
  * rejects.
  */
-async function carryOutTogether(steps: readonly Step[], context: CommandContext): Promise<boolean> {
-  const { store, caller } = context;
+async function executeBatch(
+  entries: readonly BatchedCommand[],
+  context: CommandContext,
+): Promise<boolean> {
+  const { store, client: caller } = context;
   // If any command writes, that command decides the redirect, so that the whole batch goes to the
   // leader.
-  const leading = steps.find(({ command }) => command.flags.includes('write')) ?? steps[0];
-  if (leading === undefined || steps.length === 1) return false;
+  const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
+  if (routingEntry === undefined || entries.length === 1) return false;
   // Pinned keys are served separately from the rest of their hash slot, so a batch may span several
   // slots after all.
-  const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
+  const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
   if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
-  const elsewhere = await redirect(leading.command, leading.words, context);
-  if (elsewhere !== undefined) {
-    for (const { resolve } of steps) resolve(elsewhere);
+  const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
+  if (redirectReply !== undefined) {
+    for (const { resolve } of entries) resolve(redirectReply);
     return true;
   }
-  const commands = steps.map(({ words }) => words);
+  const commands = entries.map(({ argv }) => argv);
   try {
     const replies = await executeSlotJob({ commands, version: caller.version }, store);
-    for (const [at, { resolve }] of steps.entries())
-      resolve(replies[at] ?? error('ERR internal error: no reply'));
-  } catch (problem) {
-    const failed = toKvError(problem);
-    if (failed.outcome === 'notApplied' && ownProblems.has(failed.code)) return false;
-    for (const { command, resolve } of steps)
-      resolve(errorReply(failed, command.flags.includes('readonly')));
+    for (const [index, { resolve }] of entries.entries())
+      resolve(replies[index] ?? error('ERR internal error: no reply'));
+  } catch (cause) {
+    const failure = toKvError(cause);
+    if (failure.outcome === 'notApplied' && singleCommandErrorCodes.has(failure.code)) return false;
+    for (const { command, resolve } of entries)
+      resolve(kvErrorToReply(failure, command.flags.includes('readonly')));
   }
   return true;
 }

@@ -9,24 +9,33 @@
 import type { Socket } from 'node:net';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { Admission } from './admission.js';
-import { CommandReader, type ReadCommand, type ReaderLimits } from '../protocol/command-reader.js';
-import { refusalOf } from '../execution/permissions.js';
 import {
-  keysOf,
+  CommandReader,
+  type ParsedCommand,
+  type ReaderLimits,
+} from '../protocol/command-reader.js';
+import { findPermissionDenial } from '../execution/permissions.js';
+import {
+  extractKeys,
   matchesArity,
   type Argv,
-  type Caller,
+  type ClientState,
   type Command,
   type CommandContext,
 } from '../command.js';
-import { commands, findCommand, nameOf, unknownCommand } from '../command-table.js';
+import {
+  commands,
+  findCommand,
+  parseCommandName,
+  formatUnknownCommandError,
+} from '../command-table.js';
 import { dispatchCommand, dispatchCommandAsync } from '../execution/dispatch.js';
-import { connectionClosed } from '../protocol/errors.js';
-import { Gathering } from './command-batch.js';
+import { connectionClosedReply } from '../protocol/errors.js';
+import { CommandBatch } from './command-batch.js';
 import { Login } from './login.js';
-import { Listening } from '../pubsub/subscriptions.js';
-import { encodeReply, error, errorCodeOf, silence, type Reply } from '../protocol/reply.js';
-import { messageSlot, SlotOrder } from './slot-order.js';
+import { Subscriptions } from '../pubsub/subscriptions.js';
+import { encodeReply, error, getErrorCode, noReply, type Reply } from '../protocol/reply.js';
+import { publishSlot, SlotOrder } from './slot-order.js';
 import { Transaction } from './transaction.js';
 
 export interface ConnectionLimits extends ReaderLimits {
@@ -34,53 +43,53 @@ export interface ConnectionLimits extends ReaderLimits {
    * Limits the total number of keys of the commands in flight, because each key may add a value to
    * a reply.
    */
-  readonly runningMax: number;
+  readonly keysInFlightMax: number;
   /** No further command starts while the client has more than this many bytes of unread replies. */
   readonly unreadBytesMax: number;
   /** Overrides the default timeout for a stalled client. */
-  readonly silentMsMax?: number;
+  readonly stallTimeoutMs?: number;
 }
 
 /**
  * The reply queue holds this many entries for each key that may be in flight, because finished
  * replies wait for earlier ones.
  */
-const placesPerKey = 8;
+const queuedRepliesPerKey = 8;
 /** A client that sends more than this many bytes while it is blocked is disconnected. */
-const aheadBytesMax = 1024 * 1024;
+const blockedInputBytesMax = 1024 * 1024;
 /**
  * A subscriber may always have this many unread bytes, however many clients share the output limit,
  * because another node can relay this much at once.
  */
-const toldBytesMin = 2 * 1024 * 1024;
+const subscriberBufferBytesMin = 2 * 1024 * 1024;
 /**
  * A client is disconnected after this time if it reads no replies, stalls within a command, or
  * keeps a half-closed connection open.
  */
-const silentMsMax = 30_000;
+const stallTimeoutMs = 30_000;
 /**
  * During shutdown, a client that has received its last reply is disconnected after being idle for
  * this time.
  */
 const lingerMs = 100;
-const anonymousPieceBytes = 2048;
+const anonymousChunkBytes = 2048;
 /**
  * These "commands" reveal an HTTP request. They close the connection, so that a web page cannot
  * write through a port that trusts its network.
  */
-const ofHttp: ReadonlySet<string> = new Set(['post', 'host:']);
+const httpRequestMarkers: ReadonlySet<string> = new Set(['post', 'host:']);
 
 /**
  * An entry in the ordered queue of replies. `reply` is undefined while the command is in flight.
  */
-interface Place {
+interface PendingReply {
   reply: Buffer | undefined;
 }
 
 interface BlockingCommand {
   readonly command: Command;
-  readonly words: readonly Buffer[];
-  readonly ending: AbortController;
+  readonly argv: readonly Buffer[];
+  readonly abortController: AbortController;
   /**
    * Receives the command's reply. CLIENT UNBLOCK sets this callback to learn whether it unblocked
    * the client.
@@ -88,24 +97,24 @@ interface BlockingCommand {
   onReply?: (reply: Reply) => void;
 }
 
-export class RespConnection implements Caller {
+export class RespConnection implements ClientState {
   readonly id: number;
-  version: Caller['version'] = 2;
+  version: ClientState['version'] = 2;
   name = '';
   readsReplicas = false;
-  isLeaving = false;
-  isGone = false;
-  farewell = silence;
+  isClosing = false;
+  isDisconnected = false;
+  unblockReply = noReply;
   /**
    * While a command is blocked, the client is disconnected if the socket's `bytesRead` exceeds this
    * value.
    */
-  private readMax = 0;
+  private bytesReadMax = 0;
   /** The blocking command in flight. No later command starts until this one has finished. */
-  private waiting: BlockingCommand | undefined;
+  private blocked: BlockingCommand | undefined;
   readonly transaction: Transaction;
   readonly login: Login;
-  readonly listening: Listening;
+  readonly subscriptions: Subscriptions;
   private readonly socket: Socket;
   private readonly context: CommandContext;
   private readonly limits: ConnectionLimits;
@@ -115,20 +124,20 @@ export class RespConnection implements Caller {
    * The commands that are parsed but not yet started. For backpressure, the socket is paused while
    * this queue is not empty.
    */
-  private readonly queue: ReadCommand[] = [];
-  private readonly places: Place[] = [];
-  private running = 0;
-  private hasEnded = false;
-  private isSending = false;
+  private readonly commandQueue: ParsedCommand[] = [];
+  private readonly replyQueue: PendingReply[] = [];
+  private keysInFlight = 0;
+  private isHalfClosed = false;
+  private isFlushScheduled = false;
   /** Resolves the promise of `stop()`. This field is set only during shutdown. */
   private onStopped: (() => void) | undefined;
   /** The size of the finished replies that are not yet written to the socket. */
-  private heldBytes = 0;
+  private queuedReplyBytes = 0;
   private readonly order = new SlotOrder();
   /** For each slot, the latest batch of pipelined commands, which later commands may join. */
-  private readonly gatherings = new Map<Slot, Gathering>();
-  private readonly endGathering = (slot: Slot): void => {
-    if (this.gatherings.size > 0) this.gatherings.delete(slot);
+  private readonly openBatches = new Map<Slot, CommandBatch>();
+  private readonly closeBatch = (slot: Slot): void => {
+    if (this.openBatches.size > 0) this.openBatches.delete(slot);
   };
 
   constructor(
@@ -137,86 +146,88 @@ export class RespConnection implements Caller {
     {
       context,
       limits,
-      takePlace = () => true,
+      tryAdmit = () => true,
     }: {
-      readonly context: Omit<CommandContext, 'caller'>;
+      readonly context: Omit<CommandContext, 'client'>;
       readonly limits: ConnectionLimits;
       /**
        * Called once, when the client has authenticated. Returns false if the node is at its
        * connection limit.
        */
-      readonly takePlace?: () => boolean;
+      readonly tryAdmit?: () => boolean;
     },
   ) {
     this.id = id;
     this.socket = socket;
     // The spread comes last, because a property after a spread would give each connection's context
     // its own V8 hidden class.
-    this.context = { caller: this, ...context };
+    this.context = { client: this, ...context };
     this.limits = limits;
     this.reader = new CommandReader(limits);
     this.transaction = new Transaction(limits.commandBytesMax);
     this.login = new Login(context.accessControl, socket);
-    this.admission = new Admission(this.login, takePlace);
-    this.listening = new Listening(context.messages, this);
-    socket.on('data', (piece) => {
-      this.take(piece);
+    this.admission = new Admission(this.login, tryAdmit);
+    this.subscriptions = new Subscriptions(context.broker, this);
+    socket.on('data', (chunk) => {
+      this.onData(chunk);
     });
     socket.on('timeout', () => {
-      if (this.waitsForClient) socket.destroy();
+      if (this.isWaitingForClient) socket.destroy();
       else socket.setTimeout(0);
     });
     socket.on('drain', () => {
-      this.pump();
+      this.startQueuedCommands();
     });
     socket.on('close', () => {
       this.reader.close();
-      this.listening.endAll();
-      this.part();
+      this.subscriptions.unsubscribeAll();
+      this.abortBlockedCommand();
     });
     // After a half-close, the client sends no more commands but still reads its replies.
     socket.on('end', () => {
-      this.hasEnded = true;
-      this.part();
-      this.send();
+      this.isHalfClosed = true;
+      this.abortBlockedCommand();
+      this.flushReplies();
     });
   }
 
-  get unblocked(): AbortSignal | undefined {
-    return this.waiting?.ending.signal;
+  get unblockSignal(): AbortSignal | undefined {
+    return this.blocked?.abortController.signal;
   }
 
   /**
    * Aborts the blocking command in flight, because the client is disconnecting or the node is
    * shutting down.
    */
-  part(): void {
-    this.isGone = true;
-    this.farewell = silence;
-    this.waiting?.ending.abort();
+  abortBlockedCommand(): void {
+    this.isDisconnected = true;
+    this.unblockReply = noReply;
+    this.blocked?.abortController.abort();
   }
 
   /**
    * Returns whether the node is waiting for the client to read replies, complete a command, or
    * close its half of the connection.
    */
-  private get waitsForClient(): boolean {
+  private get isWaitingForClient(): boolean {
     const { socket } = this;
     if (socket.writableLength > 0 || socket.writableEnded) return true;
-    return this.reader.isUnfinished && this.queue.length === 0 && this.running === 0;
+    return (
+      this.reader.hasPartialCommand && this.commandQueue.length === 0 && this.keysInFlight === 0
+    );
   }
 
   /**
    * Starts the stall timer if the node is waiting for the client. The timer is off otherwise,
    * because restarting it on every read and write costs time.
    */
-  private watchSilence(): void {
-    if (this.waitsForClient && !this.socket.timeout)
-      this.socket.setTimeout(this.limits.silentMsMax ?? silentMsMax);
+  private startStallTimer(): void {
+    if (this.isWaitingForClient && !this.socket.timeout)
+      this.socket.setTimeout(this.limits.stallTimeoutMs ?? stallTimeoutMs);
   }
 
-  get isWaiting(): boolean {
-    return this.waiting !== undefined;
+  get isBlocked(): boolean {
+    return this.blocked !== undefined;
   }
 
   /**
@@ -224,14 +235,15 @@ export class RespConnection implements Caller {
    * blocked, or if an element arrived first.
    */
   unblock(reply: Reply): Promise<boolean> {
-    const { waiting } = this;
-    if (waiting === undefined || waiting.ending.signal.aborted) return Promise.resolve(false);
-    this.farewell = reply;
+    const { blocked } = this;
+    if (blocked === undefined || blocked.abortController.signal.aborted)
+      return Promise.resolve(false);
+    this.unblockReply = reply;
     return new Promise((resolve) => {
-      waiting.onReply = (given) => {
+      blocked.onReply = (given) => {
         resolve(given === reply);
       };
-      waiting.ending.abort();
+      blocked.abortController.abort();
     });
   }
 
@@ -239,15 +251,15 @@ export class RespConnection implements Caller {
    * Queues a pub/sub message after the pending replies. A subscriber that falls too far behind is
    * disconnected.
    */
-  tell(bytes: Buffer): void {
-    const unreadMax = Math.max(this.limits.unreadBytesMax, toldBytesMin);
-    if (this.heldBytes + this.socket.writableLength > unreadMax) {
+  pushMessage(bytes: Buffer): void {
+    const unreadMax = Math.max(this.limits.unreadBytesMax, subscriberBufferBytesMin);
+    if (this.queuedReplyBytes + this.socket.writableLength > unreadMax) {
       this.socket.destroy();
       return;
     }
-    this.heldBytes += bytes.length;
-    this.places.push({ reply: bytes });
-    this.sendSoon();
+    this.queuedReplyBytes += bytes.length;
+    this.replyQueue.push({ reply: bytes });
+    this.scheduleFlush();
   }
 
   /**
@@ -255,14 +267,14 @@ export class RespConnection implements Caller {
    * answered or not applied. Resolves when the last reply has been written to the socket.
    */
   stop(): Promise<void> {
-    this.isLeaving = true;
-    this.listening.endAll();
-    this.part();
+    this.isClosing = true;
+    this.subscriptions.unsubscribeAll();
+    this.abortBlockedCommand();
     return new Promise((resolve) => {
       this.onStopped = resolve;
       this.socket.once('close', resolve);
       this.socket.once('finish', () => this.socket.setTimeout(lingerMs));
-      this.send();
+      this.flushReplies();
     });
   }
 
@@ -270,18 +282,19 @@ export class RespConnection implements Caller {
    * Disconnects the client if it has lost the permission for one of its subscriptions or for its
    * blocking command.
    */
-  checkRights(): void {
-    const subscriptions = this.listening
+  recheckPermissions(): void {
+    const subscriptions = this.subscriptions
       .toCommands()
-      .map((words) => ({ command: findCommand(words[0]), words }));
-    const isRefused = [this.waiting, ...subscriptions].some(
-      (each) =>
-        each?.command !== undefined && refusalOf(each.command, each.words, this) !== undefined,
+      .map((argv) => ({ command: findCommand(argv[0]), argv }));
+    const isDenied = [this.blocked, ...subscriptions].some(
+      (entry) =>
+        entry?.command !== undefined &&
+        findPermissionDenial(entry.command, entry.argv, this) !== undefined,
     );
-    if (isRefused) this.socket.destroy();
+    if (isDenied) this.socket.destroy();
   }
 
-  private take(piece: Buffer): void {
+  private onData(chunk: Buffer): void {
     // During shutdown, input is read and discarded. Closing a socket with unread input would reset
     // the connection and drop replies in transit.
     if (this.onStopped !== undefined) return;
@@ -292,252 +305,254 @@ export class RespConnection implements Caller {
     }
     // One socket read can hold 30,000 commands. An unauthenticated client's input is parsed in
     // small chunks, so that parsing stops at the admission limit.
-    let rest = piece;
-    while (this.isAnonymous && rest.length > anonymousPieceBytes) {
-      this.parse(rest.subarray(0, anonymousPieceBytes));
-      rest = rest.subarray(anonymousPieceBytes);
+    let rest = chunk;
+    while (this.isAnonymous && rest.length > anonymousChunkBytes) {
+      this.parseChunk(rest.subarray(0, anonymousChunkBytes));
+      rest = rest.subarray(anonymousChunkBytes);
     }
-    if (!this.isLeaving) this.parse(rest);
-    this.watchSilence();
+    if (!this.isClosing) this.parseChunk(rest);
+    this.startStallTimer();
   }
 
-  private parse(piece: Buffer): void {
-    for (const read of this.reader.push(piece)) this.queue.push(read);
-    this.pump();
+  private parseChunk(chunk: Buffer): void {
+    for (const parsed of this.reader.push(chunk)) this.commandQueue.push(parsed);
+    this.startQueuedCommands();
   }
 
   /**
    * Starts queued commands as far as the limits allow, and then pauses or resumes reading from the
    * socket.
    */
-  private pump(): void {
+  private startQueuedCommands(): void {
     // Commands that have not started are dropped when the client disconnects.
-    if (this.socket.destroyed) this.queue.length = 0;
-    while (!this.isFull()) {
-      const read = this.queue.shift();
-      if (read === undefined) break;
-      if (this.isAnonymous) this.leaveWith(this.admission.checkCommand(read));
-      if (!this.isLeaving) this.begin(read);
+    if (this.socket.destroyed) this.commandQueue.length = 0;
+    while (!this.isAtCapacity()) {
+      const parsed = this.commandQueue.shift();
+      if (parsed === undefined) break;
+      if (this.isAnonymous) this.closeWithError(this.admission.checkCommand(parsed));
+      if (!this.isClosing) this.handleCommand(parsed);
     }
-    if (this.isAnonymous && this.queue.length === 0 && this.running === 0)
-      this.leaveWith(this.admission.check(this.reader.unfinishedSize));
+    if (this.isAnonymous && this.commandQueue.length === 0 && this.keysInFlight === 0)
+      this.closeWithError(this.admission.checkSize(this.reader.partialCommandSize));
     // The socket is never paused while the client is blocked, because a disconnect would then go
     // unnoticed.
-    if (this.isWaiting && this.socket.bytesRead > this.readMax) this.socket.destroy();
-    else if (this.queue.length > 0 && !this.isWaiting) this.socket.pause();
+    if (this.isBlocked && this.socket.bytesRead > this.bytesReadMax) this.socket.destroy();
+    else if (this.commandQueue.length > 0 && !this.isBlocked) this.socket.pause();
     else if (this.socket.isPaused()) this.socket.resume();
   }
 
   private get isAnonymous(): boolean {
-    return !this.admission.isAdmitted && !this.isLeaving && !this.socket.destroyed;
+    return !this.admission.isAdmitted && !this.isClosing && !this.socket.destroyed;
   }
 
   /** Sends the error and then closes the connection. Does nothing if `message` is undefined. */
-  private leaveWith(problem: string | undefined): void {
-    if (problem === undefined) return;
-    this.isLeaving = true;
-    this.answerWith(error(problem));
+  private closeWithError(message: string | undefined): void {
+    if (message === undefined) return;
+    this.isClosing = true;
+    this.queueReply(error(message));
   }
 
-  private isFull(): boolean {
-    const { runningMax, unreadBytesMax } = this.limits;
+  private isAtCapacity(): boolean {
+    const { keysInFlightMax, unreadBytesMax } = this.limits;
     return (
-      this.running >= runningMax ||
-      this.places.length >= placesPerKey * runningMax ||
-      this.heldBytes + this.socket.writableLength > unreadBytesMax
+      this.keysInFlight >= keysInFlightMax ||
+      this.replyQueue.length >= queuedRepliesPerKey * keysInFlightMax ||
+      this.queuedReplyBytes + this.socket.writableLength > unreadBytesMax
     );
   }
 
-  private begin(read: ReadCommand): void {
-    if (read.kind === 'tooLarge') {
-      this.refuse('', `ERR ${read.what} is over the limit of ${read.limit}`);
+  private handleCommand(parsed: ParsedCommand): void {
+    if (parsed.kind === 'tooLarge') {
+      this.rejectCommand('', `ERR ${parsed.limitName} is over the limit of ${parsed.limit}`);
       return;
     }
-    if (read.kind === 'broken') {
-      this.leaveWith(`ERR Protocol error: ${read.why}`);
+    if (parsed.kind === 'broken') {
+      this.closeWithError(`ERR Protocol error: ${parsed.reason}`);
       return;
     }
-    const { words } = read;
-    const name = nameOf(words[0]);
+    const { argv } = parsed;
+    const name = parseCommandName(argv[0]);
     const command = commands.get(name);
-    if (ofHttp.has(name)) {
-      this.isLeaving = true;
-      this.answerWith(error('ERR this port is for Redis clients, not for HTTP'));
-    } else if (command === undefined) this.refuse(name, unknownCommand(words));
-    else if (!matchesArity(command, words)) {
-      this.context.onMalformed?.(name);
-      this.refuse(name, `ERR wrong number of arguments for '${name}' command`);
-    } else if (this.version === 2 && this.listening.isActive && !command.allowedWhileSubscribed)
+    if (httpRequestMarkers.has(name)) {
+      this.isClosing = true;
+      this.queueReply(error('ERR this port is for Redis clients, not for HTTP'));
+    } else if (command === undefined) this.rejectCommand(name, formatUnknownCommandError(argv));
+    else if (!matchesArity(command, argv)) {
+      this.context.onArityError?.(name);
+      this.rejectCommand(name, `ERR wrong number of arguments for '${name}' command`);
+    } else if (this.version === 2 && this.subscriptions.isActive && !command.allowedWhileSubscribed)
       // A subscribed RESP2 client could not distinguish this command's reply from a pub/sub
       // message.
-      this.refuse(
+      this.rejectCommand(
         name,
         `ERR Can't execute '${name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context`,
       );
     else {
-      const refusal = refusalOf(command, words, this);
-      if (refusal !== undefined) {
-        if (this.login.hasExpired) this.isLeaving = true;
-        this.refuse(name, refusal);
+      const denial = findPermissionDenial(command, argv, this);
+      if (denial !== undefined) {
+        if (this.login.hasCertificateExpired) this.isClosing = true;
+        this.rejectCommand(name, denial);
         return;
       }
-      if (this.transaction.intercepts(command)) this.passToTransaction(command, words);
-      else this.run(command, words, keysOf(command, words));
+      if (this.transaction.intercepts(command)) this.passToTransaction(command, argv);
+      else this.startCommand(command, argv, extractKeys(command, argv));
     }
   }
 
-  private passToTransaction(command: Command, words: Argv): void {
-    const decision = this.transaction.enter(command, words, this.context);
-    if (decision.kind === 'reply') this.answerWith(decision.reply);
-    else this.run(decision.command, words, decision.keys);
+  private passToTransaction(command: Command, argv: Argv): void {
+    const decision = this.transaction.handleCommand(command, argv, this.context);
+    if (decision.kind === 'reply') this.queueReply(decision.reply);
+    else this.startCommand(decision.command, argv, decision.keys);
   }
 
-  private refuse(name: string, problem: string): void {
-    this.answerWith(this.transaction.refuse(name, problem));
+  private rejectCommand(name: string, message: string): void {
+    this.queueReply(this.transaction.rejectCommand(name, message));
   }
 
-  private run(command: Command, words: Argv, keys: readonly Buffer[]): void {
-    const place: Place = { reply: undefined };
-    this.places.push(place);
-    const all = keys.map((key) => slotOf(key));
+  private startCommand(command: Command, argv: Argv, keys: readonly Buffer[]): void {
+    const pending: PendingReply = { reply: undefined };
+    this.replyQueue.push(pending);
+    const keySlots = keys.map((key) => slotOf(key));
     const { publishes } = command;
-    if (publishes) all.push(messageSlot);
-    const slots = all.length > 1 ? [...new Set(all)] : all;
+    if (publishes) keySlots.push(publishSlot);
+    const slots = keySlots.length > 1 ? [...new Set(keySlots)] : keySlots;
     // A command that reads or deletes all keys, such as SCAN or FLUSHALL, waits for all earlier
     // commands and runs alone.
     const isScan = keys.length === 0 && !command.flags.includes('fast');
     // A blocking command also runs alone, so no later command starts before it finishes.
-    const isWaiting = command.kind === 'slot' && command.blocking !== undefined;
-    const isAlone = isScan || isWaiting;
-    if (isWaiting) this.beginWaiting(command, words);
-    const earlier = this.order.earlier(isAlone || publishes ? undefined : slots);
-    const weight = isAlone ? this.limits.runningMax : Math.max(1, keys.length);
-    this.running += weight;
-    const unanswered = this.order.begin(slots);
-    const count = this.context.onCommand?.(command.name);
+    const isBlocked = command.kind === 'slot' && command.blocking !== undefined;
+    const runsAlone = isScan || isBlocked;
+    if (isBlocked) this.markBlocked(command, argv);
+    const earlier = this.order.findPredecessors(runsAlone || publishes ? undefined : slots);
+    const weight = runsAlone ? this.limits.keysInFlightMax : Math.max(1, keys.length);
+    this.keysInFlight += weight;
+    const inFlight = this.order.begin(slots);
+    const recordResult = this.context.onCommand?.(command.name);
     const done = (answer: Reply): void => {
-      count?.(errorCodeOf(answer));
-      place.reply = encodeReply(answer, version);
-      this.heldBytes += place.reply.length;
-      this.running -= weight;
-      if (isWaiting) this.endWaiting(answer);
-      this.order.end(unanswered, this.endGathering);
+      recordResult?.(getErrorCode(answer));
+      pending.reply = encodeReply(answer, version);
+      this.queuedReplyBytes += pending.reply.length;
+      this.keysInFlight -= weight;
+      if (isBlocked) this.markUnblocked(answer);
+      this.order.end(inFlight, this.closeBatch);
       // Queued commands start right now, so that they join the batch that was waiting for this
       // reply.
-      if (this.queue.length > 0) this.pump();
-      this.sendSoon();
+      if (this.commandQueue.length > 0) this.startQueuedCommands();
+      this.scheduleFlush();
     };
     if (earlier.length === 0 && !this.socket.destroyed)
-      dispatchCommand(command, words, this.context, done);
-    else void this.replyAfter(earlier, slots, command, words).then(done);
+      dispatchCommand(command, argv, this.context, done);
+    else void this.executeAfter(earlier, slots, command, argv).then(done);
     // The protocol version is read after the dispatch, so that HELLO's own reply uses the version
     // that HELLO has just set.
     const { version } = this;
   }
 
-  private beginWaiting(command: Command, words: readonly Buffer[]): void {
-    this.readMax = this.socket.bytesRead + aheadBytesMax;
-    this.waiting = { command, words, ending: new AbortController() };
-    if (this.isGone) this.waiting.ending.abort();
+  private markBlocked(command: Command, argv: readonly Buffer[]): void {
+    this.bytesReadMax = this.socket.bytesRead + blockedInputBytesMax;
+    this.blocked = { command, argv, abortController: new AbortController() };
+    if (this.isDisconnected) this.blocked.abortController.abort();
   }
 
-  private endWaiting(reply: Reply): void {
-    this.waiting?.onReply?.(reply);
-    this.waiting = undefined;
+  private markUnblocked(reply: Reply): void {
+    this.blocked?.onReply?.(reply);
+    this.blocked = undefined;
     // As in Redis, the rest of the pipeline is dropped when its client went away while it was blocked.
-    if (reply === silence) this.isLeaving = true;
+    if (reply === noReply) this.isClosing = true;
   }
 
   /**
    * Executes a command after the earlier commands that it depends on, in a batch with others on the
    * same slot if possible. Never rejects.
    */
-  private replyAfter(
+  private executeAfter(
     earlier: readonly Promise<void>[],
     slots: readonly Slot[],
     command: Command,
-    words: readonly Buffer[],
+    argv: readonly Buffer[],
   ): Promise<Reply> {
     const [slot] = slots;
     const [before] = earlier;
-    const isPlain = command.kind === 'slot' && command.blocking === undefined;
-    if (isPlain && slots.length === 1 && slot !== undefined && before !== undefined) {
+    const isBatchable = command.kind === 'slot' && command.blocking === undefined;
+    if (isBatchable && slots.length === 1 && slot !== undefined && before !== undefined) {
       const reply =
-        this.gatherings.get(slot)?.add(command, words) ??
-        this.gather(slot, before).add(command, words);
+        this.openBatches.get(slot)?.add(command, argv) ??
+        this.openBatch(slot, before).add(command, argv);
       if (reply !== undefined) return reply;
     }
     // The open batches of these slots are closed, so that later commands cannot overtake this one
     // by joining them.
-    slots.forEach(this.endGathering);
+    slots.forEach(this.closeBatch);
     return Promise.all(earlier).then(() =>
-      this.socket.destroyed ? connectionClosed : dispatchCommandAsync(command, words, this.context),
+      this.socket.destroyed
+        ? connectionClosedReply
+        : dispatchCommandAsync(command, argv, this.context),
     );
   }
 
-  private gather(slot: Slot, earlier: Promise<void>): Gathering {
-    const gathering = new Gathering(earlier, this.context, () => this.whenTaken());
-    this.gatherings.set(slot, gathering);
-    return gathering;
+  private openBatch(slot: Slot, earlier: Promise<void>): CommandBatch {
+    const batch = new CommandBatch(earlier, this.context, () => this.waitForDrain());
+    this.openBatches.set(slot, batch);
+    return batch;
   }
 
   /**
    * Resolves to true when the client has read most of its replies, or to false when the client has
    * disconnected.
    */
-  private async whenTaken(): Promise<boolean> {
+  private async waitForDrain(): Promise<boolean> {
     const { socket } = this;
     while (!socket.destroyed && socket.writableLength > this.limits.unreadBytesMax)
       await new Promise<void>((resolve) => {
-        const goOn = (): void => {
-          socket.off('drain', goOn);
-          socket.off('close', goOn);
+        const resume = (): void => {
+          socket.off('drain', resume);
+          socket.off('close', resume);
           resolve();
         };
-        socket.on('drain', goOn);
-        socket.on('close', goOn);
+        socket.on('drain', resume);
+        socket.on('close', resume);
       });
     return !socket.destroyed;
   }
 
-  private answerWith(reply: Reply): void {
+  private queueReply(reply: Reply): void {
     const bytes = encodeReply(reply, this.version);
-    this.heldBytes += bytes.length;
-    this.places.push({ reply: bytes });
-    this.sendSoon();
+    this.queuedReplyBytes += bytes.length;
+    this.replyQueue.push({ reply: bytes });
+    this.scheduleFlush();
   }
 
   /**
    * Schedules a flush for after the pending promise callbacks, so that the replies to a pipeline
    * need only one socket write.
    */
-  private sendSoon(): void {
-    if (this.isSending) return;
-    this.isSending = true;
-    process.nextTick(this.sendNow);
+  private scheduleFlush(): void {
+    if (this.isFlushScheduled) return;
+    this.isFlushScheduled = true;
+    process.nextTick(this.flushAndResume);
   }
 
-  private readonly sendNow = (): void => {
-    this.isSending = false;
-    this.send();
-    this.pump();
+  private readonly flushAndResume = (): void => {
+    this.isFlushScheduled = false;
+    this.flushReplies();
+    this.startQueuedCommands();
   };
 
   /** Writes all finished replies at the head of the queue to the socket in one call. */
-  private send(): void {
+  private flushReplies(): void {
     const ready: Buffer[] = [];
-    for (const { reply } of this.places) {
+    for (const { reply } of this.replyQueue) {
       if (reply === undefined) break;
       ready.push(reply);
-      this.heldBytes -= reply.length;
+      this.queuedReplyBytes -= reply.length;
     }
-    this.places.splice(0, ready.length);
+    this.replyQueue.splice(0, ready.length);
     const [first] = ready;
     if (first !== undefined && !this.socket.destroyed)
       this.socket.write(ready.length === 1 ? first : Buffer.concat(ready));
-    const isOver = (this.isLeaving || this.hasEnded) && this.places.length === 0;
-    if (isOver && (this.isLeaving || this.queue.length === 0)) this.socket.end();
-    if (isOver) this.onStopped?.();
-    this.watchSilence();
+    const isFinished = (this.isClosing || this.isHalfClosed) && this.replyQueue.length === 0;
+    if (isFinished && (this.isClosing || this.commandQueue.length === 0)) this.socket.end();
+    if (isFinished) this.onStopped?.();
+    this.startStallTimer();
   }
 }

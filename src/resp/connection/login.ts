@@ -8,14 +8,14 @@ import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
 
 /** Clients that are configured with only a password send this user name. */
-const anyUser = 'default';
+const defaultUserName = 'default';
 
 export class Login {
   /**
    * True if a command was rejected because the client's certificate expired. Only a new connection
    * can present a renewed certificate.
    */
-  hasExpired = false;
+  hasCertificateExpired = false;
   private readonly control: AccessControl | undefined;
   private readonly socket: Socket;
   private caller: Caller | undefined;
@@ -30,7 +30,7 @@ export class Login {
    * Returns whether access control is on. While it is off, every command is allowed and no password
    * is needed.
    */
-  get isNeeded(): boolean {
+  get isRequired(): boolean {
     return this.control?.isEnabled === true;
   }
 
@@ -41,22 +41,22 @@ export class Login {
   access(): UserPermissions | undefined {
     const { control } = this;
     if (control?.isEnabled !== true) return undefined;
-    this.hasExpired = false;
+    this.hasCertificateExpired = false;
     try {
-      return this.callerAt(control).access(this.token);
+      return this.getCaller(control).access(this.token);
     } catch (error) {
-      this.hasExpired = error instanceof CertificateExpired;
+      this.hasCertificateExpired = error instanceof CertificateExpired;
       throw error;
     }
   }
 
   /** Returns whether the client has valid credentials, or needs none. */
-  get isKnown(): boolean {
+  get isAuthenticated(): boolean {
     const { control } = this;
-    return control?.isEnabled !== true || this.callerAt(control).isAuthenticated(this.token);
+    return control?.isEnabled !== true || this.getCaller(control).isAuthenticated(this.token);
   }
 
-  private callerAt(control: AccessControl): Caller {
+  private getCaller(control: AccessControl): Caller {
     return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 
@@ -64,26 +64,26 @@ export class Login {
    * Authenticates with a token. Returns false, and keeps the previous identity, if the token does
    * not belong to this user.
    */
-  enter(user: string, token: string): boolean {
-    const before = this.token;
-    let isRight = false;
+  authenticate(user: string, token: string): boolean {
+    const previousToken = this.token;
+    let isValid = false;
     this.token = token;
     try {
       const access = this.access();
-      isRight = user === anyUser || access?.user === user;
+      isValid = user === defaultUserName || access?.user === user;
     } catch (error) {
       if (toKvError(error).code !== 'KV_UNAUTHENTICATED') throw error;
     } finally {
-      if (!isRight) this.token = before;
+      if (!isValid) this.token = previousToken;
     }
-    return isRight;
+    return isValid;
   }
 
-  leave(): void {
+  logOut(): void {
     this.token = undefined;
   }
 
-  get name(): string {
-    return this.access()?.user ?? anyUser;
+  get userName(): string {
+    return this.access()?.user ?? defaultUserName;
   }
 }

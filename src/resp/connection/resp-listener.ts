@@ -12,7 +12,7 @@ import { withSharedReads } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
-  readonly context: Omit<CommandContext, 'caller'>;
+  readonly context: Omit<CommandContext, 'client'>;
   readonly limits: ConnectionLimits;
   /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
@@ -30,13 +30,13 @@ export interface RespListenerOptions {
  * TCP keepalive probes start after a minute, because many load balancers drop an idle subscriber
  * after a few minutes.
  */
-const sockets = {
+const socketOptions = {
   noDelay: true,
   keepAlive: true,
   keepAliveInitialDelay: 60_000,
   allowHalfOpen: true,
 } as const;
-const refusal = `-ERR ${tlsRequiredMessage}\r\n`;
+const tlsRequiredReply = `-ERR ${tlsRequiredMessage}\r\n`;
 
 /** During shutdown, clients have this long to read their last replies. */
 const drainMs = 1000;
@@ -46,7 +46,7 @@ export class RespListener {
    * The server that is bound to the port: the TLS server if TLS is configured, or else the plain
    * TCP server.
    */
-  private readonly front: Server;
+  private readonly frontServer: Server;
   private readonly open = new Map<Socket, RespConnection>();
 
   private constructor({
@@ -59,48 +59,56 @@ export class RespListener {
   }: RespListenerOptions) {
     let id = 0;
     const admitted = new Set<Socket>();
-    const shared: ConnectionLimits = {
+    const sharedLimits: ConnectionLimits = {
       ...limits,
       get unreadBytesMax() {
         return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
       },
     };
     const info = (): ReturnType<CommandContext['info']> => {
-      const facts = context.info();
+      const sections = context.info();
       return {
-        ...facts,
-        Stats: { total_connections_received: id, ...facts['Stats'] },
+        ...sections,
+        Stats: { total_connections_received: id, ...sections['Stats'] },
         Clients: {
           connected_clients: this.open.size,
-          blocked_clients: [...this.open.values()].filter(({ isWaiting }) => isWaiting).length,
+          blocked_clients: [...this.open.values()].filter(({ isBlocked: isWaiting }) => isWaiting)
+            .length,
         },
       };
     };
     const unblock: CommandContext['unblock'] = (client, reply) =>
-      [...this.open.values()].find((each) => each.id === client)?.unblock(reply) ?? false;
-    const options = { context: { ...context, info, unblock }, limits: shared };
-    const server = createServer(sockets, (accepted) => {
+      [...this.open.values()].find((connection) => connection.id === client)?.unblock(reply) ??
+      false;
+    const options = { context: { ...context, info, unblock }, limits: sharedLimits };
+    const server = createServer(socketOptions, (accepted) => {
       const socket = withSharedReads(accepted);
       // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
       // A TLS handshake can complete after the port was closed.
-      if (!this.front.listening) {
+      if (!this.frontServer.listening) {
         socket.destroy();
         return;
       }
-      const takePlace = (): boolean => {
-        const hasRoom = admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
-        if (hasRoom) admitted.add(socket);
-        return hasRoom;
+      const tryAdmit = (): boolean => {
+        const hasCapacity =
+          admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
+        if (hasCapacity) admitted.add(socket);
+        return hasCapacity;
       };
-      this.open.set(socket, new RespConnection(socket, ++id, { ...options, takePlace }));
+      this.open.set(socket, new RespConnection(socket, ++id, { ...options, tryAdmit }));
       socket.on('close', () => {
         this.open.delete(socket);
         admitted.delete(socket);
       });
     });
-    this.front = tls?.createListener(server, { sockets, callers: 'anyone', refusal }) ?? server;
-    budget?.watch(this.front);
+    this.frontServer =
+      tls?.createListener(server, {
+        sockets: socketOptions,
+        callers: 'anyone',
+        refusal: tlsRequiredReply,
+      }) ?? server;
+    budget?.watch(this.frontServer);
   }
 
   /**
@@ -111,17 +119,17 @@ export class RespListener {
     const listener = new RespListener(options);
     const { host, port } = options.address;
     await new Promise<void>((resolve, reject) => {
-      listener.front.once('error', (cause: NodeJS.ErrnoException) => {
-        const isTaken = cause.code === 'EADDRINUSE';
+      listener.frontServer.once('error', (cause: NodeJS.ErrnoException) => {
+        const isInUse = cause.code === 'EADDRINUSE';
         const text =
           `Redis address ${formatAddress(options.address)} is in use by another process: ` +
           'stop it, or choose another port with --redis-address or --redis-plain-address';
-        reject(isTaken ? new Error(text, { cause }) : cause);
+        reject(isInUse ? new Error(text, { cause }) : cause);
       });
-      listener.front.listen({ host, port }, resolve);
+      listener.frontServer.listen({ host, port }, resolve);
     });
     // A failure to accept one connection affects only that client, and must not crash the node.
-    listener.front.on('error', () => undefined);
+    listener.frontServer.on('error', () => undefined);
     return listener;
   }
 
@@ -133,13 +141,13 @@ export class RespListener {
    * Disconnects the subscribers and blocked clients that have lost the permission for the data they
    * are waiting for.
    */
-  checkRights(): void {
-    for (const connection of this.open.values()) connection.checkRights();
+  recheckPermissions(): void {
+    for (const connection of this.open.values()) connection.recheckPermissions();
   }
 
   get port(): number {
     // A TCP server that listens has an AddressInfo, never a path.
-    return (this.front.address() as AddressInfo).port;
+    return (this.frontServer.address() as AddressInfo).port;
   }
 
   /**
@@ -147,15 +155,15 @@ export class RespListener {
    */
   async close(): Promise<void> {
     const closed = new Promise<void>((resolve) => {
-      this.front.close(() => {
+      this.frontServer.close(() => {
         resolve();
       });
     });
     await Promise.all([...this.open.values()].map((connection) => connection.stop()));
-    const cut = setTimeout(() => {
+    const drainTimer = setTimeout(() => {
       for (const socket of this.open.keys()) socket.destroy();
     }, drainMs);
     await closed;
-    clearTimeout(cut);
+    clearTimeout(drainTimer);
   }
 }

@@ -9,52 +9,52 @@ import type { Slot } from '../../slots/slot.js';
  * A pseudo-slot that no key has. Commands that publish occupy this slot, so that later commands can
  * wait for them.
  */
-export const messageSlot = -1 as Slot;
+export const publishSlot = -1 as Slot;
 
 /**
  * A command that has not been answered yet. Its promise is created lazily, because most commands
  * have no other command waiting for them.
  */
-export interface Unanswered {
+export interface InFlightCommand {
   readonly slots: readonly Slot[];
-  ended: Promise<void> | undefined;
+  answered: Promise<void> | undefined;
   resolve: (() => void) | undefined;
 }
 
 export class SlotOrder {
   /** Maps each slot to its latest command in flight. */
-  private readonly last = new Map<Slot, Unanswered>();
+  private readonly latestBySlot = new Map<Slot, InFlightCommand>();
   /**
    * A single command in flight is kept here instead of in the map, because V8 allocates a new table
    * whenever a Map becomes empty.
    */
-  private only: Unanswered | undefined;
+  private soleCommand: InFlightCommand | undefined;
 
   private get isEmpty(): boolean {
-    return this.only === undefined && this.last.size === 0;
+    return this.soleCommand === undefined && this.latestBySlot.size === 0;
   }
 
   /**
    * Returns promises for the commands that a new command on these slots must wait for. Without
    * `slots`, all slots are included.
    */
-  earlier(slots?: readonly Slot[]): readonly Promise<void>[] {
+  findPredecessors(slots?: readonly Slot[]): readonly Promise<void>[] {
     if (this.isEmpty) return [];
-    this.listOnly();
-    const ends: Promise<void>[] = [];
-    for (const slot of slots ?? this.last.keys()) {
-      const command = this.last.get(slot);
-      if (command !== undefined) ends.push(endOf(command));
+    this.indexSoleCommand();
+    const predecessors: Promise<void>[] = [];
+    for (const slot of slots ?? this.latestBySlot.keys()) {
+      const command = this.latestBySlot.get(slot);
+      if (command !== undefined) predecessors.push(whenAnswered(command));
     }
-    return ends;
+    return predecessors;
   }
 
-  begin(slots: readonly Slot[]): Unanswered {
-    const command = { slots, ended: undefined, resolve: undefined };
-    if (this.isEmpty) this.only = command;
+  begin(slots: readonly Slot[]): InFlightCommand {
+    const command = { slots, answered: undefined, resolve: undefined };
+    if (this.isEmpty) this.soleCommand = command;
     else {
-      this.listOnly();
-      for (const slot of slots) this.last.set(slot, command);
+      this.indexSoleCommand();
+      for (const slot of slots) this.latestBySlot.set(slot, command);
     }
     return command;
   }
@@ -63,25 +63,25 @@ export class SlotOrder {
    * Marks a command as answered. Calls `onFree` for each slot that is now idle, unless no other
    * command overlapped with this one.
    */
-  end(command: Unanswered, onFree: (slot: Slot) => void): void {
-    if (this.only === command) this.only = undefined;
+  end(command: InFlightCommand, onFree: (slot: Slot) => void): void {
+    if (this.soleCommand === command) this.soleCommand = undefined;
     else
       for (const slot of command.slots) {
-        if (this.last.get(slot) !== command) continue;
-        this.last.delete(slot);
+        if (this.latestBySlot.get(slot) !== command) continue;
+        this.latestBySlot.delete(slot);
         onFree(slot);
       }
     command.resolve?.();
   }
 
-  private listOnly(): void {
-    const { only } = this;
-    if (only === undefined) return;
-    this.only = undefined;
-    for (const slot of only.slots) this.last.set(slot, only);
+  private indexSoleCommand(): void {
+    const { soleCommand } = this;
+    if (soleCommand === undefined) return;
+    this.soleCommand = undefined;
+    for (const slot of soleCommand.slots) this.latestBySlot.set(slot, soleCommand);
   }
 }
 
-function endOf(command: Unanswered): Promise<void> {
-  return (command.ended ??= new Promise((resolve) => (command.resolve = resolve)));
+function whenAnswered(command: InFlightCommand): Promise<void> {
+  return (command.answered ??= new Promise((resolve) => (command.resolve = resolve)));
 }

@@ -9,9 +9,9 @@
  * whether the key has existed since that position (rule D67).
  */
 import { nameOf } from '../../shard/values/packed.js';
-import { refusalOf } from '../execution/permissions.js';
+import { findPermissionDenial } from '../execution/permissions.js';
 import {
-  keysOf,
+  extractKeys,
   type Argv,
   type Command,
   type CommandContext,
@@ -19,20 +19,20 @@ import {
 } from '../command.js';
 import { createCommandBuilder } from '../commands/support/command-builder.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
-import { redirect } from '../cluster/redirects.js';
-import { readReply } from '../protocol/reply-reader.js';
+import { findRedirect } from '../cluster/redirects.js';
+import { decodeReply } from '../protocol/reply-reader.js';
 import { array, encodeReply, error, nil, nilArray, ok, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
 
 const define = createCommandBuilder('transactions');
 
-interface Step {
+interface QueuedCommand {
   readonly command: Command;
-  readonly words: Argv;
+  readonly argv: Argv;
 }
 
 interface Watch {
-  readonly words: Argv;
+  readonly argv: Argv;
   /** The encoded revisions of the watched keys, or undefined while the WATCH is in flight. */
   reply: Buffer | undefined;
   /**
@@ -52,49 +52,49 @@ type TransactionDecision =
       readonly keys: readonly Buffer[];
     };
 
-const stepsMax = 10_000;
-const watchedMax = 10_000;
+const queuedCommandsMax = 10_000;
+const watchedKeysMax = 10_000;
 
 export class Transaction implements TransactionState {
   /** The limit on the total size of the queued commands. */
   private readonly bytesMax: number;
   /** The commands queued since MULTI, or undefined outside a transaction. */
-  private steps: Step[] | undefined;
+  private queued: QueuedCommand[] | undefined;
   private bytes = 0;
   /** True if a command was rejected after MULTI, in which case EXEC must abort the transaction. */
-  private isSpoilt = false;
+  private mustAbort = false;
   private watches: readonly Watch[] = [];
   /**
    * The keys of the completed WATCH commands. A WATCH in flight is not included, because it may
    * still fail.
    */
-  private readonly watched = new Set<string>();
+  private readonly watchedKeys = new Set<string>();
 
   constructor(bytesMax: number) {
     this.bytesMax = bytesMax;
   }
 
   begin(): Reply {
-    if (this.steps !== undefined) return error('ERR MULTI calls can not be nested');
-    this.steps = [];
+    if (this.queued !== undefined) return error('ERR MULTI calls can not be nested');
+    this.queued = [];
     return ok;
   }
 
   discard(): Reply {
-    if (this.steps === undefined) return error('ERR DISCARD without MULTI');
-    this.forget();
+    if (this.queued === undefined) return error('ERR DISCARD without MULTI');
+    this.reset();
     return ok;
   }
 
   unwatch(): void {
     this.watches = [];
-    this.watched.clear();
+    this.watchedKeys.clear();
   }
 
-  forget(): void {
-    this.steps = undefined;
+  reset(): void {
+    this.queued = undefined;
     this.bytes = 0;
-    this.isSpoilt = false;
+    this.mustAbort = false;
     this.unwatch();
   }
 
@@ -102,159 +102,179 @@ export class Transaction implements TransactionState {
    * Records that a command was rejected before execution, which aborts an open transaction. Returns
    * the error reply.
    */
-  refuse(name: string, problem: string): Reply {
+  rejectCommand(name: string, message: string): Reply {
     if (name === 'exec') {
-      this.forget();
-      return aborted(problem);
+      this.reset();
+      return execAbortReply(message);
     }
-    this.isSpoilt = this.steps !== undefined;
-    return error(problem);
+    this.mustAbort = this.queued !== undefined;
+    return error(message);
   }
 
   /** Returns whether the command must go through `enter`, because MULTI is open or the command may change the transaction. */
   intercepts(command: Command): boolean {
-    return this.steps !== undefined || command.bypassesMulti;
+    return this.queued !== undefined || command.bypassesMulti;
   }
 
   /** Queues the command if MULTI is open. Turns WATCH and EXEC into node commands that carry this transaction's state. */
-  enter(command: Command, words: Argv, context: CommandContext): TransactionDecision {
+  handleCommand(command: Command, argv: Argv, context: CommandContext): TransactionDecision {
     const { name } = command;
-    if (this.steps !== undefined && !command.bypassesMulti)
-      return { kind: 'reply', reply: this.add(this.steps, { command, words }, context) };
-    if (name === 'exec' && this.steps !== undefined) return this.execute(this.steps, context);
-    if (name === 'watch') return this.watch({ command, words });
-    return { kind: 'execute', command, keys: keysOf(command, words) };
+    if (this.queued !== undefined && !command.bypassesMulti)
+      return { kind: 'reply', reply: this.enqueue(this.queued, { command, argv }, context) };
+    if (name === 'exec' && this.queued !== undefined) return this.execute(this.queued, context);
+    if (name === 'watch') return this.watch({ command, argv });
+    return { kind: 'execute', command, keys: extractKeys(command, argv) };
   }
 
-  private add(steps: Step[], { command, words }: Step, context: CommandContext): Reply {
-    const way = redirect(command, words, context);
+  private enqueue(
+    queued: QueuedCommand[],
+    { command, argv }: QueuedCommand,
+    context: CommandContext,
+  ): Reply {
+    const redirection = findRedirect(command, argv, context);
     // If the slot has no leader right now, the command is queued anyway, and EXEC waits for a
     // leader.
-    if (way !== undefined && !(way instanceof Promise)) {
-      this.isSpoilt = true;
-      return way;
+    if (redirection !== undefined && !(redirection instanceof Promise)) {
+      this.mustAbort = true;
+      return redirection;
     }
-    const bytes = words.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    const bytes = argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
     if (command.kind === 'node' && !command.flags.includes('fast'))
-      return this.refuse(command.name, 'ERR Command not allowed inside a transaction');
-    if (steps.length >= stepsMax)
-      return this.refuse(command.name, `ERR a transaction has more than ${stepsMax} commands`);
+      return this.rejectCommand(command.name, 'ERR Command not allowed inside a transaction');
+    if (queued.length >= queuedCommandsMax)
+      return this.rejectCommand(
+        command.name,
+        `ERR a transaction has more than ${queuedCommandsMax} commands`,
+      );
     if (this.bytes + bytes > this.bytesMax)
-      return this.refuse(command.name, `ERR a transaction has more than ${this.bytesMax} bytes`);
+      return this.rejectCommand(
+        command.name,
+        `ERR a transaction has more than ${this.bytesMax} bytes`,
+      );
     this.bytes += bytes;
-    steps.push({ command, words });
+    queued.push({ command, argv });
     return { kind: 'status', text: 'QUEUED' };
   }
 
-  private watch({ command, words: asked }: Step): TransactionDecision {
-    if (this.steps !== undefined)
+  private watch({ command, argv: givenArgv }: QueuedCommand): TransactionDecision {
+    if (this.queued !== undefined)
       return { kind: 'reply', reply: error('ERR WATCH inside MULTI is not allowed') };
-    const words = asked.filter((word, at) => at === 0 || !this.watched.has(nameOf(word)));
+    const argv = givenArgv.filter(
+      (word, index) => index === 0 || !this.watchedKeys.has(nameOf(word)),
+    );
     // Keys that are already watched are not recorded again, so that a client that repeats WATCH
     // without EXEC cannot exhaust memory.
-    if (words.length === 1 && asked.length > 1) return { kind: 'reply', reply: ok };
-    const count = this.watches.reduce((sum, each) => sum + each.words.length - 1, 0);
-    if (count + words.length - 1 > watchedMax)
+    if (argv.length === 1 && givenArgv.length > 1) return { kind: 'reply', reply: ok };
+    const count = this.watches.reduce((sum, each) => sum + each.argv.length - 1, 0);
+    if (count + argv.length - 1 > watchedKeysMax)
       return {
         kind: 'reply',
         reply: error(
-          `ERR a connection can watch ${watchedMax} keys: end some with UNWATCH or EXEC`,
+          `ERR a connection can watch ${watchedKeysMax} keys: end some with UNWATCH or EXEC`,
         ),
       };
-    const watch: Watch = { words, reply: undefined, position: '' };
-    this.watches = [...this.watches, watch];
+    const entry: Watch = { argv, reply: undefined, position: '' };
+    this.watches = [...this.watches, entry];
     const run = async (_: Argv, context: CommandContext): Promise<Reply> => {
-      const [reply, position] = await readWatched({ command, words }, context);
+      const [reply, position] = await readWatchedRevisions({ command, argv }, context);
       if (reply.kind === 'error') {
-        this.watches = this.watches.filter((each) => each !== watch);
+        this.watches = this.watches.filter((each) => each !== entry);
         return reply;
       }
-      watch.reply = encodeReply(reply, context.caller.version);
-      watch.position = position;
-      if (this.watches.includes(watch))
-        for (const key of words.slice(1)) this.watched.add(nameOf(key));
+      entry.reply = encodeReply(reply, context.client.version);
+      entry.position = position;
+      if (this.watches.includes(entry))
+        for (const key of argv.slice(1)) this.watchedKeys.add(nameOf(key));
       return ok;
     };
     return {
       kind: 'execute',
       command: define.node('watch', -1, run),
-      keys: keysOf(command, words),
+      keys: extractKeys(command, argv),
     };
   }
 
-  private execute(steps: readonly Step[], { caller }: CommandContext): TransactionDecision {
-    const { watches, isSpoilt } = this;
-    this.forget();
-    if (isSpoilt)
+  private execute(
+    queued: readonly QueuedCommand[],
+    { client: caller }: CommandContext,
+  ): TransactionDecision {
+    const { watches, mustAbort } = this;
+    this.reset();
+    if (mustAbort)
       return {
         kind: 'reply',
         reply: error('EXECABORT Transaction discarded because of previous errors.'),
       };
     // Permissions are checked again, because they may have changed since the commands were queued.
-    for (const { command, words } of steps) {
-      const refusal = refusalOf(command, words, caller);
-      if (refusal !== undefined) return { kind: 'reply', reply: aborted(refusal) };
+    for (const { command, argv } of queued) {
+      const denial = findPermissionDenial(command, argv, caller);
+      if (denial !== undefined) return { kind: 'reply', reply: execAbortReply(denial) };
     }
     const run = (_: Argv, context: CommandContext): Promise<Reply> =>
-      carryOutAll(steps, watches, context);
+      executeTransaction(queued, watches, context);
     const keys = [
-      ...watches.flatMap(({ words }) => words.slice(1)),
-      ...steps.flatMap(({ command, words }) => keysOf(command, words)),
+      ...watches.flatMap(({ argv }) => argv.slice(1)),
+      ...queued.flatMap(({ command, argv }) => extractKeys(command, argv)),
     ];
-    const publishes = steps.some(({ command }) => command.publishes);
+    const publishes = queued.some(({ command }) => command.publishes);
     const command = define.node('exec', -1, run, { findKeys: () => keys, publishes });
     return { kind: 'execute', command, keys };
   }
 }
 
-const aborted = (problem: string): Reply =>
-  error(`EXECABORT Transaction discarded because of: ${problem.replace('ERR ', '')}`);
+const execAbortReply = (message: string): Reply =>
+  error(`EXECABORT Transaction discarded because of: ${message.replace('ERR ', '')}`);
 
 /**
  * Executes WATCH, and returns the keys' revisions (or an error reply) together with the slot's
  * position. Never rejects.
  */
-async function readWatched(
-  { command, words }: Step,
+async function readWatchedRevisions(
+  { command, argv }: QueuedCommand,
   context: CommandContext,
 ): Promise<readonly [Reply, string]> {
-  const { store, caller } = context;
+  const { store, client: caller } = context;
   let position = '';
   const run = async (): Promise<Reply> => {
-    const work = { commands: [words], version: caller.version, wantPosition: true };
-    const [reply, second = nil] = await executeSlotJob(work, store);
-    const told = readReply(second);
-    if (told.kind === 'bulk') position = Buffer.from(told.value).toString();
+    const job = { commands: [argv], version: caller.version, wantPosition: true };
+    const [reply, second = nil] = await executeSlotJob(job, store);
+    const positionReply = decodeReply(second);
+    if (positionReply.kind === 'bulk') position = Buffer.from(positionReply.value).toString();
     return reply ?? error('ERR internal error: no reply');
   };
   const { name, arity, flags, keys } = command;
   const reply = await dispatchCommandAsync(
     define.node(name, arity, run, { flags, keys }),
-    words,
+    argv,
     context,
   );
   return [reply, position];
 }
 
-async function carryOutAll(
-  steps: readonly Step[],
+async function executeTransaction(
+  queued: readonly QueuedCommand[],
   watches: readonly Watch[],
   context: CommandContext,
 ): Promise<Reply> {
-  const { store, caller } = context;
+  const { store, client: caller } = context;
   const expected = watches.flatMap(({ reply }) => reply ?? []);
   // A WATCH has failed, and the client pipelined EXEC without waiting for that error. The
   // transaction must abort.
   if (expected.length < watches.length) return nilArray;
   const watchedAt = watches.map(({ position }) => position);
-  const together = steps.filter(({ command }) => command.kind === 'slot');
-  const commands = [...watches, ...together].map(({ words }) => words);
-  const work = { commands, expected, watchedAt, version: caller.version };
-  const replies = commands.length === 0 ? [] : await executeSlotJob(work, store);
+  const slotCommands = queued.filter(({ command }) => command.kind === 'slot');
+  const commands = [...watches, ...slotCommands].map(({ argv }) => argv);
+  const job = { commands, expected, watchedAt, version: caller.version };
+  const replies = commands.length === 0 ? [] : await executeSlotJob(job, store);
   if (replies.length < commands.length) return nilArray;
-  const found = new Map(together.map((step, at) => [step, replies[watches.length + at]]));
-  const all: Reply[] = [];
-  for (const step of steps)
-    all.push(found.get(step) ?? (await dispatchCommandAsync(step.command, step.words, context)));
-  return array(all);
+  const repliesByCommand = new Map(
+    slotCommands.map((entry, index) => [entry, replies[watches.length + index]]),
+  );
+  const results: Reply[] = [];
+  for (const entry of queued)
+    results.push(
+      repliesByCommand.get(entry) ??
+        (await dispatchCommandAsync(entry.command, entry.argv, context)),
+    );
+  return array(results);
 }

@@ -7,20 +7,20 @@
  */
 import { isPassing } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
-import { timeoutIn } from '../protocol/arguments.js';
+import { parseTimeoutArg } from '../protocol/arguments.js';
 import type { Argv, BlockingSpec, CommandContext } from '../command.js';
 import { isNil, nilArray, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from './slot-job.js';
 
-const pieceMs = 5000;
+const pollTimeoutMs = 5000;
 
 /**
  * Parses the timeout argument. An invalid timeout gives 0, so that the leader reports the error in
  * the same order of checks as Redis.
  */
-function patienceMs(word: Buffer | undefined): number {
+function parseTimeoutOrZero(arg: Buffer | undefined): number {
   try {
-    return timeoutIn(word);
+    return parseTimeoutArg(arg);
   } catch {
     return 0;
   }
@@ -30,33 +30,35 @@ function patienceMs(word: Buffer | undefined): number {
  * Executes a blocking command until it pops an element, times out or is unblocked. Rejects with
  * KvError.
  */
-export async function waitForReply(
+export async function executeBlockingCommand(
   blocking: BlockingSpec,
-  words: Argv,
-  { store, caller }: CommandContext,
+  argv: Argv,
+  { store, client: caller }: CommandContext,
 ): Promise<Reply> {
-  const beganMs = store.monotonicMs();
-  const ms = patienceMs(words.at(blocking.timeoutIndex));
-  const signal = caller.unblocked;
+  const startedMs = store.monotonicMs();
+  const timeoutMs = parseTimeoutOrZero(argv.at(blocking.timeoutIndex));
+  const signal = caller.unblockSignal;
   const isUnblocked = (): boolean => signal?.aborted === true;
   for (let hasFailed = false; !isUnblocked();) {
-    const waitedMs = Math.floor(store.monotonicMs() - beganMs);
-    const isOver = waitedMs >= ms;
-    const wait = isOver ? undefined : { ms: Math.min(pieceMs, ms - waitedMs), waitedMs, signal };
+    const waitedMs = Math.floor(store.monotonicMs() - startedMs);
+    const hasTimedOut = waitedMs >= timeoutMs;
+    const wait = hasTimedOut
+      ? undefined
+      : { ms: Math.min(pollTimeoutMs, timeoutMs - waitedMs), waitedMs, signal };
     try {
-      const work = { commands: [words], version: caller.version, wait };
-      const [reply = nilArray] = await executeSlotJob(work, store);
+      const job = { commands: [argv], version: caller.version, wait };
+      const [reply = nilArray] = await executeSlotJob(job, store);
       if (!isNil(reply)) return reply;
-      if (isOver) return nilArray;
+      if (hasTimedOut) return nilArray;
       hasFailed = false;
-    } catch (problem) {
-      const failure = toKvError(problem);
+    } catch (cause) {
+      const failure = toKvError(cause);
       if (isUnblocked() && failure.outcome === 'notApplied') break;
       // A transient error, such as a leader change, is retried once so that the command reaches the
       // new leader.
-      if (hasFailed || !isPassing(failure)) throw problem;
+      if (hasFailed || !isPassing(failure)) throw cause;
       hasFailed = true;
     }
   }
-  return caller.farewell;
+  return caller.unblockReply;
 }

@@ -10,21 +10,25 @@ import type { Dispatch } from '../../router/dispatch.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { rpc } from '../../wire/rpc.js';
 import { toKvError } from '../../wire/status.js';
-import { checkCommand } from './permissions.js';
+import { checkPermission } from './permissions.js';
 import type { Argv } from '../command.js';
 import { findCommand } from '../command-table.js';
 import { ForwardedWaits } from './forwarded-waits.js';
-import type { Message, Messages } from '../pubsub/broker.js';
+import type { Message, PubSubBroker } from '../pubsub/broker.js';
 import { encodeReply } from '../protocol/reply.js';
-import { slotWorkOf, waitIdBytes, workRequest } from './slot-job.js';
+import { decodeSlotJob, waitIdBytes, buildJobRequest } from './slot-job.js';
 
 export interface CommandMethodOptions {
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
-  readonly messages: Messages;
+  readonly broker: PubSubBroker;
 }
 
-export function commandMethod({ dispatch, limits, messages }: CommandMethodOptions): UnaryMethod {
+export function createCommandMethod({
+  dispatch,
+  limits,
+  broker,
+}: CommandMethodOptions): UnaryMethod {
   const waits = new ForwardedWaits();
   return (bytes, call, done) => {
     try {
@@ -35,29 +39,35 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
-      const ending = waitId?.length === waitIdBytes ? new AbortController() : undefined;
-      const slotWork = slotWorkOf(request, ending?.signal);
-      if (call.access !== undefined) checkCommands(call.access, slotWork.commands);
-      const told = slotWork.commands.map(messageOf);
-      if (told.length > 0 && told.every((message) => message !== undefined)) {
-        for (const message of told) messages.deliver(message);
+      const abortController = waitId?.length === waitIdBytes ? new AbortController() : undefined;
+      const slotJob = decodeSlotJob(request, abortController?.signal);
+      if (call.access !== undefined) checkPermissions(call.access, slotJob.commands);
+      const relayedMessages = slotJob.commands.map(parseRelayedMessage);
+      if (relayedMessages.length > 0 && relayedMessages.every((message) => message !== undefined)) {
+        for (const message of relayedMessages) broker.deliver(message);
         done(undefined, rpc.command.reply.encode({ header: {}, replies: [] }));
         return;
       }
-      const asked = workRequest(slotWork, limits);
-      const [key] = asked.work.keys;
+      const jobRequest = buildJobRequest(slotJob, limits);
+      const [key] = jobRequest.work.keys;
       if (key === undefined) throw invalid('the commands name no key: each must have one');
-      for (const each of asked.work.keys) checkKey(each, limits);
+      for (const each of jobRequest.work.keys) checkKey(each, limits);
       const { mapVersion = 0 } = request.header ?? {};
       const destination = dispatch.destinationOf(key);
-      const terms = { call, redirect: false, mapVersion, wantPositions: false, destination };
-      const forget = waitId && ending && waits.add(waitId, ending, call);
-      dispatch.perform({ ...asked, ...terms }, (error, replies) => {
-        forget?.();
+      const routingOptions = {
+        call,
+        redirect: false,
+        mapVersion,
+        wantPositions: false,
+        destination,
+      };
+      const unregisterWait = waitId && abortController && waits.add(waitId, abortController, call);
+      dispatch.perform({ ...jobRequest, ...routingOptions }, (error, replies) => {
+        unregisterWait?.();
         const header = { mapVersion: dispatch.mapVersion(), logTimeMs: 0 };
         if (replies === undefined) done(error && dispatch.explain(error, destination), undefined);
         else {
-          const encoded = replies.map((reply) => encodeReply(reply, slotWork.version));
+          const encoded = replies.map((reply) => encodeReply(reply, slotJob.version));
           done(undefined, rpc.command.reply.encode({ header, replies: encoded }));
         }
       });
@@ -71,17 +81,17 @@ export function commandMethod({ dispatch, limits, messages }: CommandMethodOptio
  * Throws KvError if the user lacks a permission. Unknown commands are skipped here, and rejected
  * when the job is built.
  */
-function checkCommands(access: UserPermissions, all: readonly Argv[]): void {
-  for (const words of all) {
-    const command = findCommand(words[0]);
-    if (command !== undefined) checkCommand(access, command, words);
+function checkPermissions(access: UserPermissions, commands: readonly Argv[]): void {
+  for (const argv of commands) {
+    const command = findCommand(argv[0]);
+    if (command !== undefined) checkPermission(access, command, argv);
   }
 }
 
 /**
  * Extracts the message from a relayed PUBLISH or SPUBLISH. Returns undefined for any other command.
  */
-function messageOf([name, channel, payload]: Argv): Message | undefined {
+function parseRelayedMessage([name, channel, payload]: Argv): Message | undefined {
   const command = findCommand(name);
   if (command?.publishes !== true || channel === undefined || payload === undefined)
     return undefined;

@@ -15,21 +15,21 @@ import type { Slot } from '../../slots/slot.js';
 import { toKvError } from '../../wire/status.js';
 import {
   CommandError,
-  keysOf,
+  extractKeys,
   type Argv,
   type Command,
   type CommandContext,
   type ReplyMerger,
   type SlotCommand,
 } from '../command.js';
-import { none } from '../commands/support/command-builder.js';
-import { errorReply } from '../protocol/errors.js';
-import { all, promised } from './partial-failure.js';
-import { redirect } from '../cluster/redirects.js';
-import { readReply } from '../protocol/reply-reader.js';
+import { emptyBuffer } from '../commands/support/command-builder.js';
+import { kvErrorToReply } from '../protocol/errors.js';
+import { awaitAllParts, callbackToPromise } from './partial-failure.js';
+import { findRedirect } from '../cluster/redirects.js';
+import { decodeReply } from '../protocol/reply-reader.js';
 import { bulk, error, integer, nil, ok, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from './slot-job.js';
-import { waitForReply } from './blocking.js';
+import { executeBlockingCommand } from './blocking.js';
 
 type ResultCallback = (result: Reply | Error) => void;
 
@@ -46,7 +46,7 @@ export function dispatchCommand(
   const onResult: ResultCallback = (result) => {
     done(result instanceof Error ? toErrorReply(command, result) : result);
   };
-  const redirection = redirect(command, argv, context);
+  const redirection = findRedirect(command, argv, context);
   if (redirection === undefined) executeCommand(command, argv, context, onResult);
   else
     void Promise.resolve(redirection).then((reply) => {
@@ -76,7 +76,7 @@ function executeCommand(
     if (command.kind === 'node')
       forwardResult(Promise.resolve(command.execute(argv.slice(1), context)), done);
     else if (command.blocking !== undefined)
-      forwardResult(waitForReply(command.blocking, argv, context), done);
+      forwardResult(executeBlockingCommand(command.blocking, argv, context), done);
     // Redis Cluster clients split multi-key commands themselves.
     else if (command.mergeReplies !== undefined && context.cluster === undefined)
       forwardResult(executeAcrossSlots(command, argv, context, command.mergeReplies), done);
@@ -104,13 +104,16 @@ function executeInSlot(
   else executeWriteOperation(operation, argv, context, done);
 }
 
-async function executeOnLeader(argv: Argv, { store, caller }: CommandContext): Promise<Reply> {
+async function executeOnLeader(
+  argv: Argv,
+  { store, client: caller }: CommandContext,
+): Promise<Reply> {
   const [reply] = await executeSlotJob({ commands: [argv], version: caller.version }, store);
   return reply ?? error('ERR internal error: no reply');
 }
 
 function executePointRead(argv: Argv, context: CommandContext, done: ResultCallback): void {
-  context.store.read(argv[1] ?? none, (entry) => {
+  context.store.read(argv[1] ?? emptyBuffer, (entry) => {
     if (entry === undefined || entry instanceof KvError) done(entry ?? nil);
     // Only the leader can decide whether a key with a TTL has expired by now.
     else if (entry.expiresAtMs > 0) forwardResult(executeOnLeader(argv, context), done);
@@ -141,26 +144,26 @@ async function executeAcrossSlots(
   context: CommandContext,
   mergeReplies: ReplyMerger,
 ): Promise<Reply> {
-  const [name = none] = argv;
+  const [name = emptyBuffer] = argv;
   const [, , step] = command.keys;
   const keyIndexesBySlot = new Map<Slot, number[]>();
-  for (const [index, key] of keysOf(command, argv).entries()) {
+  for (const [index, key] of extractKeys(command, argv).entries()) {
     const slot = context.store.slotOf(key);
     const keyIndexes = keyIndexesBySlot.get(slot);
     if (keyIndexes === undefined) keyIndexesBySlot.set(slot, [index]);
     else keyIndexes.push(index);
   }
   const executePart = (partArgv: Argv): Promise<Reply> =>
-    promised((done) => {
+    callbackToPromise((done) => {
       executeInSlot(command, partArgv, context, done);
     });
   if (keyIndexesBySlot.size <= 1 || (argv.length - 1) % step !== 0) return executePart(argv);
   const sliceKeyArgs = (index: number): readonly Buffer[] =>
     argv.slice(1 + index * step, 1 + (index + 1) * step);
-  const parts = await all(
+  const parts = await awaitAllParts(
     [...keyIndexesBySlot.values()].map(async (keyIndexes) => ({
       keyIndexes,
-      reply: readReply(await executePart([name, ...keyIndexes.flatMap(sliceKeyArgs)])),
+      reply: decodeReply(await executePart([name, ...keyIndexes.flatMap(sliceKeyArgs)])),
     })),
   );
   return parts.find(({ reply }) => reply.kind === 'error')?.reply ?? mergeReplies(parts);
@@ -175,5 +178,5 @@ function forwardResult(promise: Promise<Reply>, done: ResultCallback): void {
 
 function toErrorReply({ flags }: Command, cause: unknown): Reply {
   if (cause instanceof CommandError) return error(cause.message);
-  return errorReply(toKvError(cause), flags.includes('readonly'));
+  return kvErrorToReply(toKvError(cause), flags.includes('readonly'));
 }

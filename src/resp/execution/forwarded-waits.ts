@@ -12,39 +12,40 @@ import { nameOf } from '../../shard/values/packed.js';
  * Limits the remembered requests to end an unknown wait. Such a wait has either finished, or will
  * arrive later on another connection.
  */
-const unmatchedMax = 10_000;
+const unmatchedIdsMax = 10_000;
 
 type Call = Pick<CallContext, 'ended'>;
 
 export class ForwardedWaits {
-  private readonly running = new Map<
+  private readonly waitsById = new Map<
     string,
     { readonly controller: AbortController; readonly call: Call }
   >();
-  private readonly unmatched = new Set<string>();
+  private readonly unmatchedIds = new Set<string>();
 
   /** Registers a blocked command. Returns the function to call when the command is answered. */
   add(id: Uint8Array, controller: AbortController, call: Call): () => void {
     // A command whose RPC has ended may never be answered, so its entry is removed here. Every RPC
     // has a deadline, so checking the oldest entries is enough.
-    for (const [name, wait] of this.running) {
+    for (const [mapKey, wait] of this.waitsById) {
       if (!wait.call.ended) break;
-      this.running.delete(name);
+      this.waitsById.delete(mapKey);
     }
-    const name = nameOf(id);
-    if (this.unmatched.delete(name)) controller.abort();
-    this.running.set(name, { controller, call });
-    return () => this.running.delete(name);
+    const mapKey = nameOf(id);
+    if (this.unmatchedIds.delete(mapKey)) controller.abort();
+    this.waitsById.set(mapKey, { controller, call });
+    return () => this.waitsById.delete(mapKey);
   }
 
   end(id: Uint8Array): void {
-    const controller = this.running.get(nameOf(id))?.controller;
+    const controller = this.waitsById.get(nameOf(id))?.controller;
     if (controller !== undefined) {
       controller.abort();
       return;
     }
-    this.unmatched.add(nameOf(id));
-    const [oldest] = this.unmatched;
-    if (this.unmatched.size > unmatchedMax && oldest !== undefined) this.unmatched.delete(oldest);
+    this.unmatchedIds.add(nameOf(id));
+    const [oldest] = this.unmatchedIds;
+    if (this.unmatchedIds.size > unmatchedIdsMax && oldest !== undefined)
+      this.unmatchedIds.delete(oldest);
   }
 }

@@ -3,11 +3,13 @@ import { KvError } from '../../errors.js';
 import { toKvError } from '../../wire/status.js';
 
 /** Wraps a callback-style call in a promise, which rejects if the callback receives an Error. */
-export function promised<T>(begin: (done: (answer: T | Error) => void) => void): Promise<T> {
+export function callbackToPromise<T>(
+  start: (done: (result: T | Error) => void) => void,
+): Promise<T> {
   return new Promise((resolve, reject) => {
-    begin((answer) => {
-      if (answer instanceof Error) reject(answer);
-      else resolve(answer);
+    start((result) => {
+      if (result instanceof Error) reject(result);
+      else resolve(result);
     });
   });
 }
@@ -16,20 +18,20 @@ export function promised<T>(begin: (done: (answer: T | Error) => void) => void):
  * Waits until all parts have settled, and returns their results. If a part fails and any part may
  * have been applied, the whole command fails with the outcome `unknown`.
  */
-export async function all<T>(parts: readonly Promise<T>[]): Promise<T[]> {
-  const ended = await Promise.allSettled(parts);
-  const failed = ended.filter((each) => each.status === 'rejected');
+export async function awaitAllParts<T>(parts: readonly Promise<T>[]): Promise<T[]> {
+  const settled = await Promise.allSettled(parts);
+  const failed = settled.filter((each) => each.status === 'rejected');
   const errors = failed.map(({ reason }) => toKvError(reason));
   const [first] = errors;
   if (first === undefined) return Promise.all(parts);
-  const isNone =
-    failed.length === ended.length && errors.every((each) => each.outcome === 'notApplied');
-  throw isNone ? first : partlyApplied(first);
+  const isNothingApplied =
+    failed.length === settled.length && errors.every((each) => each.outcome === 'notApplied');
+  throw isNothingApplied ? first : partlyAppliedError(first);
 }
 
 /**
  * Creates the error for a command of which one part failed while other parts may have been applied.
  */
-export function partlyApplied(cause: KvError): KvError {
+export function partlyAppliedError(cause: KvError): KvError {
   return new KvError(cause.message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown', cause });
 }

@@ -4,8 +4,8 @@
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
-import { keysOf, type Argv, type Command, type CommandPermission } from '../command.js';
-import { errorReply } from '../protocol/errors.js';
+import { extractKeys, type Argv, type Command, type CommandPermission } from '../command.js';
+import { kvErrorToReply } from '../protocol/errors.js';
 import type { Login } from '../connection/login.js';
 
 /** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
@@ -35,13 +35,13 @@ function isRevealingOption(arg: Buffer): boolean {
 }
 
 /** Throws KvError if the user lacks a permission that the command needs. */
-export function checkCommand(
+export function checkPermission(
   access: UserPermissions,
   command: Command,
-  words: readonly Buffer[],
+  argv: readonly Buffer[],
 ): void {
-  const right = resolvePermission(command, words);
-  switch (right) {
+  const permission = resolvePermission(command, argv);
+  switch (permission) {
     case 'open':
     case 'user':
       return;
@@ -50,20 +50,21 @@ export function checkCommand(
       return;
     case 'readAll':
     case 'writeAll':
-      access.requireKey(right === 'readAll' ? 'read' : 'write', emptyPrefix);
+      access.requireKey(permission === 'readAll' ? 'read' : 'write', emptyPrefix);
       return;
     case 'readPrefix':
-      for (const prefix of command.findPrefixes?.(words.slice(1)) ?? [emptyPrefix])
+      for (const prefix of command.findPrefixes?.(argv.slice(1)) ?? [emptyPrefix])
         access.requireKey('read', prefix);
       return;
     case 'publish':
-      access.requireKey('write', words[1] ?? emptyPrefix);
+      access.requireKey('write', argv[1] ?? emptyPrefix);
       return;
     default:
   }
-  const uses = keyUses[right];
-  for (const [at, key] of keysOf(command, words).entries())
-    for (const use of at === 0 ? uses.first : uses.others) access.requireKey(use, key);
+  const accessByPosition = keyAccess[permission];
+  for (const [index, key] of extractKeys(command, argv).entries())
+    for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
+      access.requireKey(needed, key);
 }
 
 const emptyPrefix = new Uint8Array();
@@ -72,7 +73,7 @@ const emptyPrefix = new Uint8Array();
  * For each kind of command permission, the access needed to the command's first key and to its
  * other keys.
  */
-const keyUses = {
+const keyAccess = {
   read: { first: ['read'], others: ['read'] },
   write: { first: ['write'], others: ['write'] },
   readWrite: { first: ['write', 'read'], others: ['write', 'read'] },
@@ -85,18 +86,18 @@ const keyUses = {
  * Returns the NOAUTH or NOPERM message if the client may not execute the command, or undefined if
  * it may.
  */
-export function refusalOf(
+export function findPermissionDenial(
   command: Command,
-  words: readonly Buffer[],
+  argv: readonly Buffer[],
   { login }: { readonly login: Login },
 ): string | undefined {
-  if (!login.isNeeded || command.permission === 'open') return undefined;
+  if (!login.isRequired || command.permission === 'open') return undefined;
   try {
     const access = login.access();
-    if (access !== undefined) checkCommand(access, command, words);
+    if (access !== undefined) checkPermission(access, command, argv);
     return undefined;
-  } catch (problem) {
-    const reply = errorReply(toKvError(problem), true);
+  } catch (cause) {
+    const reply = kvErrorToReply(toKvError(cause), true);
     return reply.kind === 'error' ? reply.text : undefined;
   }
 }

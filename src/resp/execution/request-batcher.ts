@@ -8,80 +8,85 @@ import { KvError } from '../../errors.js';
 import { isMisrouting } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 
-export interface TurnRequestsOptions<Q, A> {
+export interface RequestBatcherOptions<Q, A> {
   /** Returns the request's batch key. Requests with the same batch key can share a batch. */
-  readonly ownerOf: (request: Q) => unknown;
-  readonly bytesOf: (request: Q) => number;
+  readonly getBatchKey: (request: Q) => unknown;
+  readonly measureBytes: (request: Q) => number;
   /**
    * Sends a batch, and resolves to one result per request, in order. A rejection fails every
    * request of the batch.
    */
-  readonly ask: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
+  readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   readonly atEndOfTick: (run: () => void) => void;
 }
 
-interface Waiting<Q, A> {
+interface PendingRequest<Q, A> {
   readonly request: Q;
-  readonly done: (answer: A | KvError) => void;
+  readonly done: (result: A | KvError) => void;
 }
 
 /** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
 const [countMax, bytesMax] = [256, 64 * KiB];
 
-export class TurnRequests<Q, A> {
-  private readonly options: TurnRequestsOptions<Q, A>;
-  private waiting: Waiting<Q, A>[] = [];
+export class RequestBatcher<Q, A> {
+  private readonly options: RequestBatcherOptions<Q, A>;
+  private pending: PendingRequest<Q, A>[] = [];
 
-  constructor(options: TurnRequestsOptions<Q, A>) {
+  constructor(options: RequestBatcherOptions<Q, A>) {
     this.options = options;
   }
 
   /**
    * Adds a request to the current tick's batch. Calls `done` exactly once and never synchronously.
    */
-  add(request: Q, done: Waiting<Q, A>['done']): void {
-    if (this.waiting.push({ request, done }) > 1) return;
+  add(request: Q, done: PendingRequest<Q, A>['done']): void {
+    if (this.pending.push({ request, done }) > 1) return;
     this.options.atEndOfTick(() => {
-      const { waiting } = this;
-      this.waiting = [];
-      for (const together of this.split(waiting)) void this.ask(together);
+      const { pending } = this;
+      this.pending = [];
+      for (const batch of this.splitIntoBatches(pending)) void this.sendBatch(batch);
     });
   }
 
-  private split(all: readonly Waiting<Q, A>[]): Iterable<readonly Waiting<Q, A>[]> {
-    const { ownerOf, bytesOf } = this.options;
-    const groups: Waiting<Q, A>[][] = [];
-    const open = new Map<unknown, { readonly group: Waiting<Q, A>[]; bytes: number }>();
-    for (const each of all) {
-      const owner = ownerOf(each.request);
-      const bytes = bytesOf(each.request);
-      const last = open.get(owner);
+  private splitIntoBatches(
+    all: readonly PendingRequest<Q, A>[],
+  ): Iterable<readonly PendingRequest<Q, A>[]> {
+    const { getBatchKey, measureBytes } = this.options;
+    const groups: PendingRequest<Q, A>[][] = [];
+    const openBatches = new Map<
+      unknown,
+      { readonly group: PendingRequest<Q, A>[]; bytes: number }
+    >();
+    for (const entry of all) {
+      const owner = getBatchKey(entry.request);
+      const bytes = measureBytes(entry.request);
+      const last = openBatches.get(owner);
       if (last !== undefined && last.group.length < countMax && last.bytes + bytes <= bytesMax) {
-        last.group.push(each);
+        last.group.push(entry);
         last.bytes += bytes;
       } else {
-        const group = [each];
+        const group = [entry];
         groups.push(group);
-        open.set(owner, { group, bytes });
+        openBatches.set(owner, { group, bytes });
       }
     }
     return groups;
   }
 
-  private async ask(together: readonly Waiting<Q, A>[]): Promise<void> {
-    let answers: readonly (A | KvError)[];
+  private async sendBatch(batch: readonly PendingRequest<Q, A>[]): Promise<void> {
+    let results: readonly (A | KvError)[];
     try {
-      answers = await this.options.ask(together.map(({ request }) => request));
+      results = await this.options.sendBatch(batch.map(({ request }) => request));
     } catch (error) {
       const failed = toKvError(error);
-      answers = together.map(() => failed);
+      results = batch.map(() => failed);
     }
-    answers.forEach((answer, n) => {
-      const each = together[n];
-      if (each === undefined) return;
-      if (answer instanceof KvError && together.length > 1 && goesAlone(answer))
-        void this.ask([each]);
-      else each.done(answer);
+    results.forEach((result, n) => {
+      const entry = batch[n];
+      if (entry === undefined) return;
+      if (result instanceof KvError && batch.length > 1 && shouldRetryAlone(result))
+        void this.sendBatch([entry]);
+      else entry.done(result);
     });
   }
 }
@@ -90,6 +95,6 @@ export class TurnRequests<Q, A> {
  * Returns whether a batched request may succeed if it is sent alone, because its slot has moved or
  * the batch's reply was too large.
  */
-function goesAlone(error: KvError): boolean {
+function shouldRetryAlone(error: KvError): boolean {
   return error.outcome === 'notApplied' && (isMisrouting(error) || error.code === 'KV_TOO_LARGE');
 }

@@ -16,7 +16,7 @@ import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
-  keysOf,
+  extractKeys,
   type Argv,
   type CommandContext,
   type SlotCommand,
@@ -27,18 +27,18 @@ import {
   encodeReply,
   error,
   isNil,
-  replyBytes,
+  estimateReplyBytes,
   type Reply,
   type RespVersion,
 } from '../protocol/reply.js';
-import type { WorkParts } from './store.js';
+import type { RedisJobRequest } from './store.js';
 
-interface Step {
+interface JobCommand {
   readonly command: SlotCommand;
-  readonly words: Argv;
+  readonly argv: Argv;
 }
 
-export interface SlotWork {
+export interface SlotJob {
   readonly commands: readonly Argv[];
   /**
    * The encoded replies that the first commands must produce, which is how EXEC checks its WATCH
@@ -54,10 +54,10 @@ export interface SlotWork {
   readonly wantPosition?: boolean;
   readonly version: RespVersion;
   /** The wait parameters, if the job consists of one blocking command. */
-  readonly wait?: Wait | undefined;
+  readonly wait?: WaitOptions | undefined;
 }
 
-export interface Wait {
+export interface WaitOptions {
   /** The longest time for which the leader may keep the command blocked. */
   readonly ms: number;
   /** The time for which the client has already been blocked in earlier attempts. */
@@ -71,53 +71,57 @@ const noId = new Uint8Array();
 
 /** Executes the commands atomically on the leader of their slot, and returns their replies. Throws or rejects with KvError. */
 export function executeSlotJob(
-  slotWork: SlotWork,
+  slotJob: SlotJob,
   store: CommandContext['store'],
 ): Promise<readonly Reply[]> {
-  return store.perform(workRequest(slotWork, store.limits));
+  return store.executeJob(buildJobRequest(slotJob, store.limits));
 }
 
 /**
  * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown
  * command or too many keys.
  */
-export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
-  const steps = slotWork.commands.map(stepOf);
-  const commands = steps.map(({ command, words }) => command.rewriteForLeader?.(words) ?? words);
-  const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
+export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRequest {
+  const steps = slotJob.commands.map(resolveCommand);
+  const commands = steps.map(({ command, argv }) => command.rewriteForLeader?.(argv) ?? argv);
+  const keys = steps.flatMap(({ command, argv }) => extractKeys(command, argv));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   return {
     work: {
       keys,
       act: async (keyspace) => {
-        const replies = await actAll(steps, keyspace, slotWork, limits.largeReplyBytesMax);
+        const replies = await executeAll(steps, keyspace, slotJob, limits.largeReplyBytesMax);
         checkSize('size of a value in bytes', keyspace.longestString(), limits.valueBytesMax);
-        return slotWork.wantPosition === true
-          ? [...replies, ...positionOf(keys, keyspace)]
+        return slotJob.wantPosition === true
+          ? [...replies, ...buildPositionReply(keys, keyspace)]
           : replies;
       },
-      isExclusive: slotWork.watchedAt?.some((position) => position !== '') === true,
-      patience: slotWork.wait && patienceOf(steps, slotWork.wait),
+      isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
+      patience: slotJob.wait && buildBlockingOptions(steps, slotJob.wait),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
     grows: steps.some(({ command }) => command.needsDiskSpace),
-    onward: (terms) => onward({ ...slotWork, commands }, terms),
+    onward: (terms) => buildForwardedRequest({ ...slotJob, commands }, terms),
   };
 }
 
-function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
+function buildPositionReply(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
   const { position } = keyspace;
-  const hasAbsent = keys.some((key) => keyspace.revisionOf(key) === 0);
-  return hasAbsent && position !== undefined ? [bulk(position)] : [];
+  const hasMissingKey = keys.some((key) => keyspace.revisionOf(key) === 0);
+  return hasMissingKey && position !== undefined ? [bulk(position)] : [];
 }
 
 /**
  * Returns whether a watched key that is missing now has existed at some time since the given
  * position.
  */
-function cameAndWent({ command, words }: Step, keyspace: Keyspace, position = ''): boolean {
+function wasCreatedAndDeleted(
+  { command, argv }: JobCommand,
+  keyspace: Keyspace,
+  position = '',
+): boolean {
   if (position === '') return false;
-  return keysOf(command, words).some(
+  return extractKeys(command, argv).some(
     (key) => keyspace.revisionOf(key) === 0 && keyspace.hadValueSince(position, key),
   );
 }
@@ -126,73 +130,79 @@ function checkSize(what: string, size: number, limit: number): void {
   if (size > limit) throw overLimit(what, size, limit);
 }
 
-function stepOf(words: Argv): Step {
-  const command = findCommand(words[0]);
-  if (command?.kind === 'slot') return { command, words };
-  const name = words[0]?.toString('latin1').toLowerCase() ?? '';
+function resolveCommand(argv: Argv): JobCommand {
+  const command = findCommand(argv[0]);
+  if (command?.kind === 'slot') return { command, argv };
+  const name = argv[0]?.toString('latin1').toLowerCase() ?? '';
   throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
     code: 'KV_UNIMPLEMENTED',
     outcome: 'notApplied',
   });
 }
 
-function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['work']['patience'] {
+function buildBlockingOptions(
+  [step]: readonly JobCommand[],
+  wait: WaitOptions,
+): RedisJobRequest['work']['patience'] {
   const { blocking } = step?.command ?? {};
   if (step === undefined || blocking === undefined) return undefined;
-  const keys = keysOf(step.command, step.words).slice(0, blocking.keysMax);
+  const keys = extractKeys(step.command, step.argv).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
   return { ...wait, keys, type: blocking.type, isEmpty };
 }
 
-async function actAll(
-  steps: readonly Step[],
+async function executeAll(
+  steps: readonly JobCommand[],
   keyspace: Keyspace,
-  { expected = [], watchedAt = [], version }: SlotWork,
+  { expected = [], watchedAt = [], version }: SlotJob,
   bytesMax: number,
 ): Promise<readonly Reply[]> {
   const replies: Reply[] = [];
   let bytes = 0;
-  for (const [at, step] of steps.entries()) {
-    const reply = await act(step, keyspace);
-    const wanted = expected[at];
-    if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;
-    if (cameAndWent(step, keyspace, watchedAt[at])) break;
+  for (const [index, step] of steps.entries()) {
+    const reply = await executeHandler(step, keyspace);
+    const expectedReply = expected[index];
+    if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
+    if (wasCreatedAndDeleted(step, keyspace, watchedAt[index])) break;
     replies.push(reply);
     // The total size is limited, because a transaction could repeat one large value ten thousand
     // times in its replies.
-    bytes += replyBytes(reply);
+    bytes += estimateReplyBytes(reply);
     checkSize('size of the replies in bytes', bytes, bytesMax);
-    const sentMax = sentBytesMax(keysOf(step.command, step.words).length);
-    checkSize('size of the reply in bytes', replyBytes(reply, sentElementBytes), sentMax);
+    const wireBytesMax = getReplyBytesMax(extractKeys(step.command, step.argv).length);
+    checkSize(
+      'size of the reply in bytes',
+      estimateReplyBytes(reply, wireElementBytes),
+      wireBytesMax,
+    );
   }
   return replies;
 }
 
 /** The approximate RESP framing of one element: its length prefix and line endings. */
-const sentElementBytes = 8;
+const wireElementBytes = 8;
 
 /**
  * Returns the size limit of one command's reply. The limit allows each key's value about once, but
  * not one value repeated ten thousand times.
  */
-function sentBytesMax(keys: number): number {
+function getReplyBytesMax(keys: number): number {
   return (6 + 2 * keys) * MiB;
 }
 
-async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply> {
+async function executeHandler({ command, argv }: JobCommand, keyspace: Keyspace): Promise<Reply> {
   try {
-    return await command.execute(words.slice(1), keyspace);
-  } catch (problem) {
+    return await command.execute(argv.slice(1), keyspace);
+  } catch (cause) {
     // A command that throws one of these errors has changed nothing, so the job's other commands
     // still take effect.
-    if (problem instanceof CommandError || problem instanceof WrongType)
-      return error(problem.message);
-    throw problem;
+    if (cause instanceof CommandError || cause instanceof WrongType) return error(cause.message);
+    throw cause;
   }
 }
 
-function onward(
-  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotWork,
+function buildForwardedRequest(
+  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotJob,
   { mapVersion, onMapVersion }: OnwardTerms,
 ): Onward<readonly Reply[]> {
   const signal = wait?.signal;
@@ -206,7 +216,7 @@ function onward(
     request: () =>
       rpc.command.request.encode({
         header: { mapVersion },
-        commands: commands.map((words) => ({ words: [...words] })),
+        commands: commands.map((argv) => ({ words: [...argv] })),
         protocol: version,
         expected: [...expected],
         watchedAt: [...watchedAt],
@@ -225,7 +235,7 @@ function onward(
  * Decodes a job that another node has forwarded. Aborting `signal` ends the wait of a blocking
  * command.
  */
-export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotWork {
+export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): SlotJob {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
   const { watchedAt = [], wantPosition = false } = request;
   return {
@@ -233,7 +243,7 @@ export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotW
     watchedAt,
     wantPosition,
     wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
-    commands: commands.map(({ words = [] }) => words.map((word) => Buffer.from(word))),
+    commands: commands.map(({ words: argv = [] }) => argv.map((arg) => Buffer.from(arg))),
     version: protocol === 3 ? 3 : 2,
   };
 }

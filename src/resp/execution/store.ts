@@ -16,7 +16,7 @@ import type { ScanPage, ValueRoom } from '../../shard/shard.js';
 import { Keyspace } from '../../shard/values/keyspace.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
-import { TurnRequests } from './request-batcher.js';
+import { RequestBatcher } from './request-batcher.js';
 
 export interface StoreOptions {
   readonly dispatch: Dispatch;
@@ -35,37 +35,40 @@ export interface KeyPageRequest {
   readonly lengthMax: number;
 }
 
-export type WorkParts = Pick<WorkRequest<readonly Reply[]>, 'work' | 'isRead' | 'grows' | 'onward'>;
+export type RedisJobRequest = Pick<
+  WorkRequest<readonly Reply[]>,
+  'work' | 'isRead' | 'grows' | 'onward'
+>;
 
 /**
  * The time for which this node waits for a slot's leader. It is longer than an election, and
  * shorter than the timeouts of client libraries.
  */
-export const patienceMs = 1500;
+export const leaderWaitMs = 1500;
 /** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
-type Carried<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
+type Applied<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
 export class Store {
   private readonly options: StoreOptions;
-  private readonly reads: TurnRequests<Uint8Array, KeyValue | undefined>;
-  private readonly writes: TurnRequests<WriteOperation, Carried<WriteOutcome>>;
+  private readonly reads: RequestBatcher<Uint8Array, KeyValue | undefined>;
+  private readonly writes: RequestBatcher<WriteOperation, Applied<WriteOutcome>>;
 
   constructor(options: StoreOptions) {
     this.options = options;
     const { dispatch, atEndOfTick } = options;
-    const ownerOf = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
-    this.reads = new TurnRequests({
-      ownerOf,
+    const findOwner = (key: Uint8Array): unknown => dispatch.ownerOf(dispatch.slotOf(key));
+    this.reads = new RequestBatcher({
+      getBatchKey: findOwner,
       atEndOfTick,
-      bytesOf: () => 0,
-      ask: (keys) => this.readAll(keys),
+      measureBytes: () => 0,
+      sendBatch: (keys) => this.readBatch(keys),
     });
-    this.writes = new TurnRequests({
-      ownerOf: ({ key }) => ownerOf(key),
-      bytesOf: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
-      ask: (operations) => this.writeAll(operations),
+    this.writes = new RequestBatcher({
+      getBatchKey: ({ key }) => findOwner(key),
+      measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
+      sendBatch: (operations) => this.writeBatch(operations),
       atEndOfTick,
     });
   }
@@ -86,7 +89,7 @@ export class Store {
    * Reads the value of a key. Throws KvError for an invalid key, and otherwise calls `done` exactly
    * once and never synchronously.
    */
-  read(key: Uint8Array, done: (answer: KeyValue | KvError | undefined) => void): void {
+  read(key: Uint8Array, done: (result: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
     this.reads.add(key, done);
   }
@@ -95,44 +98,53 @@ export class Store {
    * Applies one write. Throws KvError for an invalid key, and otherwise calls `done` exactly once
    * and never synchronously.
    */
-  write(operation: WriteOperation, done: (answer: Carried<WriteOutcome> | KvError) => void): void {
+  write(operation: WriteOperation, done: (result: Applied<WriteOutcome> | KvError) => void): void {
     checkKey(operation.key, this.options.limits);
     this.writes.add(operation, done);
   }
 
-  private readAll(
+  private readBatch(
     keys: readonly Uint8Array[],
   ): Promise<readonly (KeyValue | KvError | undefined)[]> {
     const { dispatch } = this.options;
-    return this.wait((call, done, fail) => {
+    return this.callWithDeadline((call, done, fail) => {
       const level = { kind: 'linearizable' } as const;
-      dispatch.read(Object.assign(this.terms(call, keys), { keys, level }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
-        else done(keys.map((_, n) => result.refused.get(n) ?? result.values[n]));
-      });
+      dispatch.read(
+        Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
+        (error, result) => {
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(keys.map((_, n) => result.refused.get(n) ?? result.values[n]));
+        },
+      );
     });
   }
 
-  private writeAll(
+  private writeBatch(
     operations: readonly WriteOperation[],
-  ): Promise<readonly (Carried<WriteOutcome> | KvError)[]> {
+  ): Promise<readonly (Applied<WriteOutcome> | KvError)[]> {
     const { dispatch } = this.options;
-    return this.wait((call, done, fail) => {
+    return this.callWithDeadline((call, done, fail) => {
       const keys = operations.map(({ key }) => key);
       const writes = operations.map((operation) => ({ operation, session: undefined }));
-      dispatch.write(Object.assign(this.terms(call, keys), { writes }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
-        else done(operations.map((_, n) => answerOf(result.results[n])));
-      });
+      dispatch.write(
+        Object.assign(this.buildKeyRouting(call, keys), { writes }),
+        (error, result) => {
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(operations.map((_, n) => unwrapOutcome(result.results[n])));
+        },
+      );
     });
   }
 
-  private terms(call: CallContext, keys: readonly Uint8Array[]): Routed {
+  private buildKeyRouting(call: CallContext, keys: readonly Uint8Array[]): Routed {
     const { dispatch } = this.options;
     const destination = dispatch.destinationOf(keys[0] ?? noKey);
     // A spread followed by more properties would give each object its own V8 hidden class, which
     // slows down all code that reads it.
-    return Object.assign(terms(call, dispatch), { destination, severalSlots: keys.length > 1 });
+    return Object.assign(buildRoutingOptions(call, dispatch), {
+      destination,
+      severalSlots: keys.length > 1,
+    });
   }
 
   /**
@@ -152,9 +164,9 @@ export class Store {
       collections: true,
       level: { kind: 'linearizable' } as const,
     };
-    return this.wait((call, done, fail) => {
-      dispatch.scan({ ...terms(call, dispatch), page }, (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
+    return this.callWithDeadline((call, done, fail) => {
+      dispatch.scan({ ...buildRoutingOptions(call, dispatch), page }, (error, result) => {
+        if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
     });
@@ -165,33 +177,33 @@ export class Store {
    * without keys, such as some scripts, executes on this node. Rejects with KvError if the job was
    * not applied or its outcome is unknown.
    */
-  perform(asked: WorkParts): Promise<readonly Reply[]> {
+  executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, act, patience } = asked.work;
+    const { keys, act, patience } = request.work;
     const [first] = keys;
     if (first === undefined)
       return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.destinationOf(first);
-    return this.wait<readonly Reply[]>((call, done, fail) => {
+    return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
       // A blocking command waits for a leader as long as it would wait for an element, so it
       // survives a slow election.
-      const asks = terms(call, dispatch, patience?.ms);
-      dispatch.perform(Object.assign(asks, asked, { destination }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
+      const routingOptions = buildRoutingOptions(call, dispatch, patience?.ms);
+      dispatch.perform(Object.assign(routingOptions, request, { destination }), (error, result) => {
+        if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
     }, patience?.ms);
   }
 
-  private wait<T>(
+  private callWithDeadline<T>(
     begin: (call: CallContext, done: (result: T) => void, fail: (error: KvError) => void) => void,
-    patienceMs = 0,
+    extraTimeMs = 0,
   ): Promise<T> {
     const { clock, limits, deadlines } = this.options;
     return new Promise((resolve, reject) => {
-      const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + patienceMs;
-      const call = new Wait(deadlineMs, reject);
+      const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + extraTimeMs;
+      const call = new PendingCall(deadlineMs, reject);
       deadlines.enter(call);
       const end = (): void => {
         call.ended = true;
@@ -212,8 +224,8 @@ export class Store {
   }
 }
 
-function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | KvError {
-  if (outcome === undefined) return noAnswer();
+function unwrapOutcome(outcome: WriteOutcome | undefined): Applied<WriteOutcome> | KvError {
+  if (outcome === undefined) return missingResultError();
   return outcome.kind === 'failed' ? outcome.error : outcome;
 }
 
@@ -221,12 +233,12 @@ function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | Kv
  * Returns the routing options of a Redis request. Redis clients have no session token and do not
  * follow gRPC redirects, so this node finds the leader for them.
  */
-function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): Asked {
+function buildRoutingOptions(call: CallContext, dispatch: Dispatch, waitMs = leaderWaitMs): Asked {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, patienceMs: waitMs };
 }
 
-class Wait implements CallContext, Expiring {
+class PendingCall implements CallContext, Expiring {
   readonly forwarded = false;
   mayHaveApplied = false;
   ended = false;
@@ -246,6 +258,6 @@ class Wait implements CallContext, Expiring {
   }
 }
 
-function noAnswer(): KvError {
+function missingResultError(): KvError {
   return new KvError('internal error: no result', { code: 'KV_INTERNAL', outcome: 'unknown' });
 }

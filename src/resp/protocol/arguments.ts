@@ -4,8 +4,8 @@
 import { CommandError } from '../command.js';
 
 export const syntaxError = 'ERR syntax error';
-export const notInteger = 'ERR value is not an integer or out of range';
-export const notFloat = 'ERR value is not a valid float';
+export const notIntegerError = 'ERR value is not an integer or out of range';
+export const notFloatError = 'ERR value is not a valid float';
 
 const [longMin, longMax] = [-(2n ** 63n), 2n ** 63n - 1n];
 
@@ -19,7 +19,7 @@ export function parseLong(text: string): bigint | undefined {
   return value < longMin || value > longMax ? undefined : value;
 }
 
-export function isLong(value: bigint): boolean {
+export function fitsInLong(value: bigint): boolean {
   return value >= longMin && value <= longMax;
 }
 
@@ -27,9 +27,9 @@ export function isLong(value: bigint): boolean {
  * Parses a signed 64-bit integer argument. Throws CommandError with `errorMessage` if the argument
  * is invalid.
  */
-export function longIn(word: Buffer | undefined, problem = notInteger): bigint {
-  const value = parseLong(word?.toString('latin1') ?? '');
-  if (value === undefined) throw new CommandError(problem);
+export function parseLongArg(arg: Buffer | undefined, errorMessage = notIntegerError): bigint {
+  const value = parseLong(arg?.toString('latin1') ?? '');
+  if (value === undefined) throw new CommandError(errorMessage);
   return value;
 }
 
@@ -37,32 +37,32 @@ export function longIn(word: Buffer | undefined, problem = notInteger): bigint {
  * Parses a 64-bit integer argument, such as a count or an index, to a number. Values beyond 2^53
  * are rounded.
  */
-export function integerIn(word: Buffer | undefined, problem = notInteger): number {
-  return Number(longIn(word, problem));
+export function parseIntegerArg(arg: Buffer | undefined, errorMessage = notIntegerError): number {
+  return Number(parseLongArg(arg, errorMessage));
 }
 
 /**
  * Parses an integer argument of at least `min`. Throws CommandError with `errorMessage` if the
  * argument is smaller or invalid.
  */
-export function countIn(word: Buffer | undefined, least: number, problem: string): number {
-  const count = integerIn(word, problem);
-  if (count >= least) return count;
-  throw new CommandError(problem);
+export function parseCountArg(arg: Buffer | undefined, min: number, errorMessage: string): number {
+  const count = parseIntegerArg(arg, errorMessage);
+  if (count >= min) return count;
+  throw new CommandError(errorMessage);
 }
 
 /**
  * Parses a floating-point argument, which may be `inf`. Throws CommandError with `errorMessage` if
  * the argument is invalid.
  */
-export function floatIn(word: Buffer | undefined, problem = notFloat): number {
-  const text = word?.toString('latin1').toLowerCase() ?? '';
+export function parseFloatArg(arg: Buffer | undefined, errorMessage = notFloatError): number {
+  const text = arg?.toString('latin1').toLowerCase() ?? '';
   const infinite = /^([+-]?)inf(inity)?$/.exec(text);
   if (infinite !== null) return infinite[1] === '-' ? -Infinity : Infinity;
   const value = Number(text);
   // `Number()` alone is too lenient, because it also accepts whitespace and literals such as 0b1.
   if (!/^[+-]?(\d+\.?\d*|\.\d+)(e[+-]?\d+)?$/.test(text) || !Number.isFinite(value))
-    throw new CommandError(problem);
+    throw new CommandError(errorMessage);
   return value;
 }
 
@@ -70,15 +70,15 @@ export function floatIn(word: Buffer | undefined, problem = notFloat): number {
  * Parses a timeout in seconds, and returns it in milliseconds. A timeout of 0 means forever, and
  * gives Infinity.
  */
-export function timeoutIn(word: Buffer | undefined): number {
-  const ms = Math.ceil(floatIn(word, 'ERR timeout is not a float or out of range') * 1000);
+export function parseTimeoutArg(arg: Buffer | undefined): number {
+  const ms = Math.ceil(parseFloatArg(arg, 'ERR timeout is not a float or out of range') * 1000);
   if (ms < 0 || ms >= 2 ** 63) throw new CommandError('ERR timeout is negative');
   return ms === 0 ? Infinity : ms;
 }
 
 /** Returns an argument in upper case, for comparison with the names of options and subcommands. */
-export function upper(word: Buffer | undefined): string {
-  return word?.toString('latin1').toUpperCase() ?? '';
+export function toUpperCase(arg: Buffer | undefined): string {
+  return arg?.toString('latin1').toUpperCase() ?? '';
 }
 
 /**
@@ -86,31 +86,34 @@ export function upper(word: Buffer | undefined): string {
  * If numkeys is invalid, the next argument counts as a key, and the leader of its slot replies with
  * the error.
  */
-export const keysBehindCount =
-  (at: number) =>
-  (words: readonly Buffer[]): readonly Buffer[] => {
-    const count = Number(parseLong(words[at]?.toString('latin1') ?? '') ?? 0);
-    return words.slice(at + 1, at + 1 + Math.max(1, count));
+export const findKeysAfterCount =
+  (countIndex: number) =>
+  (argv: readonly Buffer[]): readonly Buffer[] => {
+    const count = Number(parseLong(argv[countIndex]?.toString('latin1') ?? '') ?? 0);
+    return argv.slice(countIndex + 1, countIndex + 1 + Math.max(1, count));
   };
 
 /** Works like `findKeysAfterCount`, for commands such as EVAL whose numkeys may be 0. */
-export const anyKeysBehindCount =
-  (at: number) =>
-  (words: readonly Buffer[]): readonly Buffer[] =>
-    words[at]?.toString('latin1') === '0' ? [] : keysBehindCount(at)(words);
+export const findOptionalKeysAfterCount =
+  (countIndex: number) =>
+  (argv: readonly Buffer[]): readonly Buffer[] =>
+    argv[countIndex]?.toString('latin1') === '0' ? [] : findKeysAfterCount(countIndex)(argv);
 
 /**
  * Creates Redis' error for a wrong number of arguments. A subcommand is named as in `config|get`.
  */
-export function wrongNumber(command: string): CommandError {
+export function arityError(command: string): CommandError {
   return new CommandError(`ERR wrong number of arguments for '${command}' command`);
 }
 
-export function unknownAction(action: Buffer | undefined, remedy: string): CommandError {
-  const name = action?.toString('latin1').slice(0, 128) ?? '';
+export function unknownSubcommandError(
+  subcommand: Buffer | undefined,
+  remedy: string,
+): CommandError {
+  const name = subcommand?.toString('latin1').slice(0, 128) ?? '';
   return new CommandError(`ERR unknown subcommand '${name}'. Try ${remedy}.`);
 }
 
 /** Returns whether the arguments of a FLUSH command are valid: none, SYNC or ASYNC. */
-export const isFlushMode = (words: readonly Buffer[]): boolean =>
-  words.length === 0 || (words.length === 1 && ['ASYNC', 'SYNC'].includes(upper(words[0])));
+export const isFlushMode = (args: readonly Buffer[]): boolean =>
+  args.length === 0 || (args.length === 1 && ['ASYNC', 'SYNC'].includes(toUpperCase(args[0])));

@@ -16,11 +16,11 @@ export interface ReaderLimits {
    * The memory budget that this parser shares with the port's other clients. Without it, only the
    * per-command limits apply.
    */
-  readonly unfinished?: Unfinished;
+  readonly inputBudget?: InputBudget;
 }
 
 /** Counts and limits the bytes of incomplete commands that all clients of a port have buffered. */
-export interface Unfinished {
+export interface InputBudget {
   bytes: number;
   readonly bytesMax: number;
   /** Commands up to this size are accepted even if other clients have used up the budget. */
@@ -33,189 +33,197 @@ export interface CommandSize {
   readonly bytes: number;
 }
 
-export type ReadCommand =
-  | { readonly kind: 'command'; readonly words: readonly Buffer[] }
+export type ParsedCommand =
+  | { readonly kind: 'command'; readonly argv: readonly Buffer[] }
   /**
    * The command exceeded a limit. Its bytes were discarded, and parsing continues with the next
    * command.
    */
-  | { readonly kind: 'tooLarge'; readonly what: string; readonly limit: number }
+  | { readonly kind: 'tooLarge'; readonly limitName: string; readonly limit: number }
   /**
    * The input violated the protocol. The connection closes with this error, and further input is
    * ignored.
    */
-  | { readonly kind: 'broken'; readonly why: string };
+  | { readonly kind: 'broken'; readonly reason: string };
 
 /** Thrown when the input is not valid RESP. */
-class Broken extends Error {
+class ProtocolError extends Error {
   override readonly name = 'Broken';
 }
 
 /** The size limit of a length line or an inline command. */
 const lineBytesMax = 64 * 1024;
 /** Redis' own limit on the length that a client may declare for a bulk string. */
-const announcedBytesMax = 512 * 1024 * 1024;
-const announcedCountMax = 1024 * 1024;
+const declaredBytesMax = 512 * 1024 * 1024;
+const declaredCountMax = 1024 * 1024;
 
 const newline = 0x0a;
 const carriageReturn = 0x0d;
 const [asterisk, dollar, minus, zero, nine] = [0x2a, 0x24, 0x2d, 0x30, 0x39];
 /** Up to this size, a byte loop copies faster than a native call into Node. */
-const loopBytesMax = 48;
+const loopCopyBytesMax = 48;
 const digitsMax = 12;
-const none: Buffer = Buffer.alloc(0);
+const emptyBuffer: Buffer = Buffer.alloc(0);
 
 export class CommandReader {
   private readonly limits: ReaderLimits;
-  private bytes: Buffer = none;
+  private bytes: Buffer = emptyBuffer;
   /** The offset of the first unparsed byte in `bytes`. */
-  private at = 0;
-  private words: Buffer[] = [];
+  private offset = 0;
+  private argv: Buffer[] = [];
   /** The number of arguments of the current command that have not arrived yet. */
-  private missing = 0;
+  private missingArgs = 0;
   /**
    * The declared length of the argument being received, or undefined if its length line has not
    * been read yet.
    */
   private length: number | undefined;
   /** The number of bytes of an oversized argument that remain to be skipped, including its CRLF. */
-  private skipping = 0;
+  private bytesToSkip = 0;
   private size = 0;
   /** The bytes that this parser has charged to the shared input budget. */
-  private held = 0;
-  private excess: Extract<ReadCommand, { kind: 'tooLarge' }> | undefined;
-  private isBroken = false;
+  private chargedBytes = 0;
+  private limitError: Extract<ParsedCommand, { kind: 'tooLarge' }> | undefined;
+  private hasFailed = false;
 
   constructor(limits: ReaderLimits) {
     this.limits = limits;
   }
 
   /** Consumes a chunk of input, and returns the commands that the chunk completes. */
-  push(piece: Buffer): readonly ReadCommand[] {
-    const found: ReadCommand[] = [];
-    if (this.isBroken) return found;
-    const hasRest = this.at < this.bytes.length;
-    this.bytes = hasRest ? Buffer.concat([this.bytes.subarray(this.at), piece]) : piece;
-    this.at = 0;
+  push(chunk: Buffer): readonly ParsedCommand[] {
+    const found: ParsedCommand[] = [];
+    if (this.hasFailed) return found;
+    const hasRest = this.offset < this.bytes.length;
+    this.bytes = hasRest ? Buffer.concat([this.bytes.subarray(this.offset), chunk]) : chunk;
+    this.offset = 0;
     try {
-      for (let command = this.next(); command !== undefined; command = this.next())
+      for (let command = this.parseNext(); command !== undefined; command = this.parseNext())
         if (command !== 'more') found.push(command);
-    } catch (problem) {
-      if (!(problem instanceof Broken)) throw problem;
-      this.isBroken = true;
-      this.at = this.bytes.length;
-      found.push({ kind: 'broken', why: problem.message });
+    } catch (cause) {
+      if (!(cause instanceof ProtocolError)) throw cause;
+      this.hasFailed = true;
+      this.offset = this.bytes.length;
+      found.push({ kind: 'broken', reason: cause.message });
     }
-    this.holdUnread();
+    this.chargeBufferedInput();
     // The budget is checked again, because many clients may have declared large arguments while it
     // had capacity, and be sending them now.
-    if (this.length !== undefined && this.refuseIfNoRoom(0)) {
-      this.skipping = this.length + 2;
+    if (this.length !== undefined && this.rejectIfOverBudget(0)) {
+      this.bytesToSkip = this.length + 2;
       this.length = undefined;
       this.skip();
-      this.holdUnread();
+      this.chargeBufferedInput();
     }
     // The buffer is released, so that an idle client does not keep its last chunk in memory.
-    if (this.at >= this.bytes.length) {
-      this.bytes = none;
-      this.at = 0;
+    if (this.offset >= this.bytes.length) {
+      this.bytes = emptyBuffer;
+      this.offset = 0;
     }
     return found;
   }
 
   /** Returns whether part of a command has been received. */
-  get isUnfinished(): boolean {
-    return this.missing > 0 || this.bytes.length > 0;
+  get hasPartialCommand(): boolean {
+    return this.missingArgs > 0 || this.bytes.length > 0;
   }
 
   /** Returns the size of the incomplete command, as far as the client has declared or sent it. */
-  get unfinishedSize(): CommandSize {
-    const { missing, words, size, held } = this;
-    return { count: words.length + missing, bytes: Math.max(missing > 0 ? size : 0, held) };
+  get partialCommandSize(): CommandSize {
+    const { missingArgs, argv, size, chargedBytes } = this;
+    return {
+      count: argv.length + missingArgs,
+      bytes: Math.max(missingArgs > 0 ? size : 0, chargedBytes),
+    };
   }
 
   /** Releases this parser's share of the input budget when the connection closes. */
   close(): void {
-    this.hold(0);
+    this.setChargedBytes(0);
   }
 
-  private holdUnread(): void {
-    const words = this.words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    this.hold(words + this.bytes.length - this.at);
+  private chargeBufferedInput(): void {
+    const argBytes = this.argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    this.setChargedBytes(argBytes + this.bytes.length - this.offset);
   }
 
-  private hold(bytes: number): void {
-    const { unfinished } = this.limits;
-    if (unfinished !== undefined) unfinished.bytes += bytes - this.held;
-    this.held = bytes;
+  private setChargedBytes(bytes: number): void {
+    const { inputBudget } = this.limits;
+    if (inputBudget !== undefined) inputBudget.bytes += bytes - this.chargedBytes;
+    this.chargedBytes = bytes;
   }
 
   /**
    * Parses the next element. Returns `more` after a part of a command, and undefined if more input
    * is needed.
    */
-  private next(): ReadCommand | 'more' | undefined {
-    if (this.skipping > 0) return this.skip();
-    if (this.length !== undefined) return this.argument(this.length);
-    const start = this.at;
-    const stop = this.endOfLine();
+  private parseNext(): ParsedCommand | 'more' | undefined {
+    if (this.bytesToSkip > 0) return this.skip();
+    if (this.length !== undefined) return this.readArgument(this.length);
+    const start = this.offset;
+    const stop = this.readLine();
     if (stop === undefined) return undefined;
-    return this.missing > 0 ? this.lengthLine(start, stop) : this.firstLine(start, stop);
+    return this.missingArgs > 0
+      ? this.parseLengthLine(start, stop)
+      : this.parseFirstLine(start, stop);
   }
 
   /**
    * Consumes one line, and returns the offset of its line ending. Returns undefined if the line is
    * incomplete.
    */
-  private endOfLine(): number | undefined {
-    const { bytes, at } = this;
-    if (at === bytes.length) return undefined;
+  private readLine(): number | undefined {
+    const { bytes, offset } = this;
+    if (offset === bytes.length) return undefined;
     // Most lines hold a short number, so a loop finds their end faster than the native `indexOf`.
-    const near = Math.min(at + digitsMax, bytes.length - 1);
-    let end = at;
-    while (end < near && bytes[end] !== newline) end++;
+    const loopEnd = Math.min(offset + digitsMax, bytes.length - 1);
+    let end = offset;
+    while (end < loopEnd && bytes[end] !== newline) end++;
     if (bytes[end] !== newline) end = bytes.indexOf(newline, end);
     if (end < 0) {
-      if (bytes.length - at > lineBytesMax)
-        throw new Broken(this.missing > 0 ? 'too big bulk count string' : 'too big inline request');
+      if (bytes.length - offset > lineBytesMax)
+        throw new ProtocolError(
+          this.missingArgs > 0 ? 'too big bulk count string' : 'too big inline request',
+        );
       return undefined;
     }
-    this.at = end + 1;
-    return end > at && bytes[end - 1] === carriageReturn ? end - 1 : end;
+    this.offset = end + 1;
+    return end > offset && bytes[end - 1] === carriageReturn ? end - 1 : end;
   }
 
-  private firstLine(start: number, stop: number): ReadCommand | 'more' {
+  private parseFirstLine(start: number, stop: number): ParsedCommand | 'more' {
     if (this.bytes[start] !== asterisk) {
-      const words = inlineWords(this.bytes.toString('latin1', start, stop));
-      return words.length === 0 ? 'more' : { kind: 'command', words };
+      const argv = splitInlineCommand(this.bytes.toString('latin1', start, stop));
+      return argv.length === 0 ? 'more' : { kind: 'command', argv };
     }
-    const count = countIn(this.bytes, start + 1, stop);
-    if (count === undefined || count > announcedCountMax)
-      throw new Broken('invalid multibulk length');
+    const count = parseDecimal(this.bytes, start + 1, stop);
+    if (count === undefined || count > declaredCountMax)
+      throw new ProtocolError('invalid multibulk length');
     if (count <= 0) return 'more';
-    this.missing = count;
+    this.missingArgs = count;
     this.size = 0;
     if (count > this.limits.argumentsMax)
-      this.exceed('number of arguments', this.limits.argumentsMax);
+      this.recordLimitError('number of arguments', this.limits.argumentsMax);
     return 'more';
   }
 
-  private lengthLine(start: number, stop: number): 'more' {
+  private parseLengthLine(start: number, stop: number): 'more' {
     if (start === stop || this.bytes[start] !== dollar)
-      throw new Broken(
+      throw new ProtocolError(
         `expected '$', got '${this.bytes.toString('latin1', start, Math.min(stop, start + 1))}'`,
       );
-    const length = countIn(this.bytes, start + 1, stop);
-    if (length === undefined || length < 0 || length > announcedBytesMax)
-      throw new Broken('invalid bulk length');
+    const length = parseDecimal(this.bytes, start + 1, stop);
+    if (length === undefined || length < 0 || length > declaredBytesMax)
+      throw new ProtocolError('invalid bulk length');
     const { argumentBytesMax, commandBytesMax } = this.limits;
     this.size += length;
-    if (length > argumentBytesMax) this.exceed('length of an argument in bytes', argumentBytesMax);
+    if (length > argumentBytesMax)
+      this.recordLimitError('length of an argument in bytes', argumentBytesMax);
     else if (this.size > commandBytesMax)
-      this.exceed('size of a command in bytes', commandBytesMax);
-    else this.refuseIfNoRoom(length);
-    if (this.excess === undefined) this.length = length;
-    else this.skipping = length + 2;
+      this.recordLimitError('size of a command in bytes', commandBytesMax);
+    else this.rejectIfOverBudget(length);
+    if (this.limitError === undefined) this.length = length;
+    else this.bytesToSkip = length + 2;
     return 'more';
   }
 
@@ -223,48 +231,52 @@ export class CommandReader {
    * Rejects the current command if `extraBytes` do not fit into the shared input budget. Returns
    * whether the command was rejected.
    */
-  private refuseIfNoRoom(more: number): boolean {
-    const { unfinished } = this.limits;
-    if (unfinished === undefined || unfinished.bytes + more <= unfinished.bytesMax) return false;
-    if (this.size <= (unfinished.exemptBytes ?? 0)) return false;
-    this.exceed('size of the unfinished commands of all clients in bytes', unfinished.bytesMax);
+  private rejectIfOverBudget(extraBytes: number): boolean {
+    const { inputBudget } = this.limits;
+    if (inputBudget === undefined || inputBudget.bytes + extraBytes <= inputBudget.bytesMax)
+      return false;
+    if (this.size <= (inputBudget.exemptBytes ?? 0)) return false;
+    this.recordLimitError(
+      'size of the unfinished commands of all clients in bytes',
+      inputBudget.bytesMax,
+    );
     return true;
   }
 
-  private exceed(what: string, limit: number): void {
-    this.words = [];
-    this.excess ??= { kind: 'tooLarge', what, limit };
+  private recordLimitError(limitName: string, limit: number): void {
+    this.argv = [];
+    this.limitError ??= { kind: 'tooLarge', limitName, limit };
   }
 
-  private argument(length: number): ReadCommand | 'more' | undefined {
-    const { bytes, at } = this;
-    if (bytes.length - at < length + 2) return undefined;
+  private readArgument(length: number): ParsedCommand | 'more' | undefined {
+    const { bytes, offset } = this;
+    if (bytes.length - offset < length + 2) return undefined;
     // The argument is copied, because a view of a short key would keep the socket's whole chunk in
     // memory.
-    const word = Buffer.allocUnsafe(length);
-    if (length > loopBytesMax) word.set(bytes.subarray(at, at + length));
-    else for (let n = 0; n < length; n++) word[n] = bytes[at + n] ?? 0;
-    this.words.push(word);
-    this.at += length + 2;
+    const arg = Buffer.allocUnsafe(length);
+    if (length > loopCopyBytesMax) arg.set(bytes.subarray(offset, offset + length));
+    else for (let n = 0; n < length; n++) arg[n] = bytes[offset + n] ?? 0;
+    this.argv.push(arg);
+    this.offset += length + 2;
     this.length = undefined;
-    return this.ended();
+    return this.finishArgument();
   }
 
-  private skip(): ReadCommand | 'more' | undefined {
-    const skipped = Math.min(this.skipping, this.bytes.length - this.at);
+  private skip(): ParsedCommand | 'more' | undefined {
+    const skipped = Math.min(this.bytesToSkip, this.bytes.length - this.offset);
     if (skipped === 0) return undefined;
-    this.skipping -= skipped;
-    this.at += skipped;
-    return this.skipping > 0 ? undefined : this.ended();
+    this.bytesToSkip -= skipped;
+    this.offset += skipped;
+    return this.bytesToSkip > 0 ? undefined : this.finishArgument();
   }
 
-  private ended(): ReadCommand | 'more' {
-    this.missing--;
-    if (this.missing > 0) return 'more';
-    const { words, excess } = this;
-    this.words = [];
-    this.excess = undefined;
-    return excess ?? { kind: 'command', words };
+  private finishArgument(): ParsedCommand | 'more' {
+    this.missingArgs--;
+    if (this.missingArgs > 0) return 'more';
+    const { argv, limitError } = this;
+    this.argv = [];
+    this.limitError = undefined;
+    return limitError ?? { kind: 'command', argv };
   }
 }
 
@@ -272,13 +284,13 @@ export class CommandReader {
  * Parses the decimal number between two offsets. Returns undefined if the bytes are not a number,
  * or have too many digits.
  */
-function countIn(bytes: Buffer, start: number, stop: number): number | undefined {
+function parseDecimal(bytes: Buffer, start: number, stop: number): number | undefined {
   const isNegative = bytes[start] === minus;
   const first = isNegative ? start + 1 : start;
   if (stop <= first || stop - first > digitsMax) return undefined;
   let count = 0;
-  for (let at = first; at < stop; at++) {
-    const digit = bytes[at] ?? 0;
+  for (let offset = first; offset < stop; offset++) {
+    const digit = bytes[offset] ?? 0;
     if (digit < zero || digit > nine) return undefined;
     count = 10 * count + digit - zero;
   }
@@ -288,31 +300,33 @@ function countIn(bytes: Buffer, start: number, stop: number): number | undefined
 const escapes: Readonly<Record<string, string>> = { n: '\n', r: '\r', t: '\t', b: '\b', a: '\x07' };
 
 /** Matches only ASCII whitespace, because all other bytes can be part of keys and values. */
-const blanks = /^[ \t-\r]+/;
+const leadingWhitespace = /^[ \t-\r]+/;
 
 /**
  * Splits an inline command into arguments as redis-cli does. Double quotes allow escape sequences,
  * and single quotes do not.
  */
-function inlineWords(line: string): Buffer[] {
-  const words: Buffer[] = [];
-  let rest = line.replace(blanks, '');
+function splitInlineCommand(line: string): Buffer[] {
+  const argv: Buffer[] = [];
+  let rest = line.replace(leadingWhitespace, '');
   while (rest !== '') {
     const quoted =
       /^"((?:[^"\\]|\\.)*)"(?=[ \t-\r]|$)|^'((?:[^'\\]|\\.)*)'(?=[ \t-\r]|$)|^([^ \t-\r"']+)/.exec(
         rest,
       );
-    if (quoted === null) throw new Broken('unbalanced quotes in request');
+    if (quoted === null) throw new ProtocolError('unbalanced quotes in request');
     const [all, double, single, plain] = quoted;
     const text =
-      double === undefined ? (single?.replaceAll("\\'", "'") ?? plain ?? '') : unescaped(double);
-    words.push(Buffer.from(text, 'latin1'));
-    rest = rest.slice(all.length).replace(blanks, '');
+      double === undefined
+        ? (single?.replaceAll("\\'", "'") ?? plain ?? '')
+        : unescapeQuoted(double);
+    argv.push(Buffer.from(text, 'latin1'));
+    rest = rest.slice(all.length).replace(leadingWhitespace, '');
   }
-  return words;
+  return argv;
 }
 
-function unescaped(text: string): string {
+function unescapeQuoted(text: string): string {
   return text.replace(/\\(?:x([0-9a-fA-F]{2})|(.))/g, (_, hex?: string, letter = '') =>
     hex === undefined
       ? (escapes[letter as string] ?? String(letter))

@@ -4,14 +4,14 @@ import { WrongType } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 
 /** The placeholder reply for a command that was dropped because its client had disconnected. */
-export const connectionClosed = error('ERR the connection is closed');
+export const connectionClosedReply = error('ERR the connection is closed');
 
 /**
  * Converts a KvError to an error reply. TRYAGAIN and CLUSTERDOWN mean that nothing was applied, so
  * clients may retry the command.
  */
-export function errorReply(problem: KvError, isRead: boolean): Reply {
-  const { code, message, outcome } = problem;
+export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
+  const { code, message, outcome } = failure;
   switch (code) {
     case 'KV_NOT_INTEGER':
       return error('ERR value is not an integer or out of range');

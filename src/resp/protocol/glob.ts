@@ -3,7 +3,7 @@
  * escape a special character.
  */
 
-interface One {
+interface ByteMatcher {
   /** The byte values that match at this position, or undefined if any byte matches. */
   readonly bytes: ReadonlySet<number> | undefined;
 }
@@ -13,25 +13,25 @@ const [star, question, open, close, caret, dash, escape] = Buffer.from('*?[]^-\\
 export class Glob {
   /** Every key that matches the pattern starts with these bytes. */
   readonly prefix: Uint8Array;
-  private readonly parts: readonly (One | '*')[];
+  private readonly parts: readonly (ByteMatcher | '*')[];
 
   constructor(pattern: Buffer) {
-    const parts: (One | '*')[] = [];
-    for (let at = 0; at < pattern.byteLength; at++) {
-      const byte = pattern[at] ?? 0;
+    const parts: (ByteMatcher | '*')[] = [];
+    for (let offset = 0; offset < pattern.byteLength; offset++) {
+      const byte = pattern[offset] ?? 0;
       if (byte === star) {
         if (parts.at(-1) !== '*') parts.push('*');
       } else if (byte === question) parts.push({ bytes: undefined });
       else if (byte === open) {
-        const set = setIn(pattern, at + 1);
+        const set = parseCharacterClass(pattern, offset + 1);
         parts.push({ bytes: set.bytes });
-        at = set.end;
-      } else if (byte === escape && at + 1 < pattern.byteLength)
-        parts.push({ bytes: new Set([pattern[++at] ?? 0]) });
+        offset = set.end;
+      } else if (byte === escape && offset + 1 < pattern.byteLength)
+        parts.push({ bytes: new Set([pattern[++offset] ?? 0]) });
       else parts.push({ bytes: new Set([byte]) });
     }
     this.parts = parts;
-    this.prefix = prefixOf(parts);
+    this.prefix = extractPrefix(parts);
   }
 
   /**
@@ -40,19 +40,19 @@ export class Glob {
    */
   matches(text: Uint8Array): boolean {
     const { parts } = this;
-    let [at, part] = [0, 0];
-    let [starPart, starAt] = [-1, 0];
-    while (at < text.byteLength) {
+    let [offset, part] = [0, 0];
+    let [starPart, starOffset] = [-1, 0];
+    while (offset < text.byteLength) {
       const current = parts[part];
       if (current === '*') {
-        [starPart, starAt] = [part, at];
+        [starPart, starOffset] = [part, offset];
         part++;
-      } else if (current !== undefined && current.bytes?.has(text[at] ?? 0) !== false) {
-        at++;
+      } else if (current !== undefined && current.bytes?.has(text[offset] ?? 0) !== false) {
+        offset++;
         part++;
       } else if (starPart >= 0) {
         part = starPart + 1;
-        at = ++starAt;
+        offset = ++starOffset;
       } else return false;
     }
     while (parts[part] === '*') part++;
@@ -64,14 +64,14 @@ export class Glob {
  * Returns the part of a pattern before its first wildcard. Unlike compiling a Glob, this takes no
  * more memory than the pattern.
  */
-export function literalPrefix(pattern: Buffer): Uint8Array {
+export function findLiteralPrefix(pattern: Buffer): Uint8Array {
   const prefix = new Uint8Array(pattern.byteLength);
   let length = 0;
-  for (let at = 0; at < pattern.byteLength; at++) {
-    const byte = pattern[at];
+  for (let offset = 0; offset < pattern.byteLength; offset++) {
+    const byte = pattern[offset];
     if (byte === star || byte === question || byte === open) break;
-    if (byte === escape && at + 1 < pattern.byteLength) at++;
-    prefix[length++] = pattern[at] ?? 0;
+    if (byte === escape && offset + 1 < pattern.byteLength) offset++;
+    prefix[length++] = pattern[offset] ?? 0;
   }
   return prefix.subarray(0, length);
 }
@@ -80,26 +80,32 @@ export function literalPrefix(pattern: Buffer): Uint8Array {
  * Parses a character class such as `[a-c]`. `end` is the offset of the closing bracket, or the
  * pattern's length if there is none.
  */
-function setIn(pattern: Buffer, begin: number): { bytes: ReadonlySet<number>; end: number } {
+function parseCharacterClass(
+  pattern: Buffer,
+  begin: number,
+): { bytes: ReadonlySet<number>; end: number } {
   const isInverted = pattern[begin] === caret;
-  const named = new Set<number>();
-  let at = isInverted ? begin + 1 : begin;
-  for (; at < pattern.byteLength && pattern[at] !== close; at++) {
-    if (pattern[at] === escape && at + 1 < pattern.byteLength) at++;
-    const first = pattern[at] ?? 0;
-    if (pattern[at + 1] !== dash || at + 2 >= pattern.byteLength) named.add(first);
+  const members = new Set<number>();
+  let offset = isInverted ? begin + 1 : begin;
+  for (; offset < pattern.byteLength && pattern[offset] !== close; offset++) {
+    if (pattern[offset] === escape && offset + 1 < pattern.byteLength) offset++;
+    const first = pattern[offset] ?? 0;
+    if (pattern[offset + 1] !== dash || offset + 2 >= pattern.byteLength) members.add(first);
     else {
-      const last = pattern[at + 2] ?? 0;
-      for (let byte = Math.min(first, last); byte <= Math.max(first, last); byte++) named.add(byte);
-      at += 2;
+      const last = pattern[offset + 2] ?? 0;
+      for (let byte = Math.min(first, last); byte <= Math.max(first, last); byte++)
+        members.add(byte);
+      offset += 2;
     }
   }
-  if (!isInverted) return { bytes: named, end: at };
-  const others = Array.from({ length: 256 }, (_, byte) => byte).filter((byte) => !named.has(byte));
-  return { bytes: new Set(others), end: at };
+  if (!isInverted) return { bytes: members, end: offset };
+  const others = Array.from({ length: 256 }, (_, byte) => byte).filter(
+    (byte) => !members.has(byte),
+  );
+  return { bytes: new Set(others), end: offset };
 }
 
-function prefixOf(parts: readonly (One | '*')[]): Uint8Array {
+function extractPrefix(parts: readonly (ByteMatcher | '*')[]): Uint8Array {
   const bytes: number[] = [];
   for (const part of parts) {
     if (part === '*' || part.bytes?.size !== 1) break;

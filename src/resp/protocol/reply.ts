@@ -38,7 +38,7 @@ export const double = (value: number): Reply => ({ kind: 'double', value });
  * An empty reply, which sends no bytes. Blocking commands return it when their client has
  * disconnected.
  */
-export const silence: Reply = { kind: 'encoded', bytes: new Uint8Array() };
+export const noReply: Reply = { kind: 'encoded', bytes: new Uint8Array() };
 export const integer = (value: number | bigint): Reply => ({ kind: 'integer', value });
 export const bulk = (value: Uint8Array | string): Reply => ({
   kind: 'bulk',
@@ -59,7 +59,7 @@ export function isNil(reply: Reply): boolean {
 }
 
 /** Formats a double as Redis does: with up to 17 significant digits, and without trailing zeros. */
-export function doubleText(value: number, digitsMax = 17): string {
+export function formatDouble(value: number, digitsMax = 17): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
   if (Number.isSafeInteger(value) && Math.abs(value) < 10 ** digitsMax) return String(value + 0);
   const isSmall = Math.abs(value) < 1e-4;
@@ -75,14 +75,14 @@ export function doubleText(value: number, digitsMax = 17): string {
  * Replaces line breaks, which would end a status or error reply early and desynchronise all later
  * replies.
  */
-function oneLine(text: string): string {
+function toSingleLine(text: string): string {
   return text.replace(/[\r\n]+/g, ' ');
 }
 
 export type RespVersion = 2 | 3;
 
 /** Returns the code of an error reply, such as 'WRONGTYPE', or '' if the reply is not an error. */
-export function errorCodeOf(reply: Reply): string {
+export function getErrorCode(reply: Reply): string {
   if (reply.kind !== 'error' && reply.kind !== 'encoded') return '';
   const text =
     reply.kind === 'error'
@@ -92,26 +92,26 @@ export function errorCodeOf(reply: Reply): string {
 }
 
 /** The estimated memory overhead of one reply element, in addition to its content. */
-const elementBytes = 64;
+const elementOverheadBytes = 64;
 
 /**
  * Estimates the size of a reply. The default overhead per element gives its size in memory, and a
  * smaller one its size on the wire.
  */
-export function replyBytes(reply: Reply, each = elementBytes): number {
-  const sumOf = (items: readonly Reply[]): number =>
-    items.reduce((sum, item) => sum + replyBytes(item, each), 0);
+export function estimateReplyBytes(reply: Reply, overheadBytes = elementOverheadBytes): number {
+  const sumSizes = (items: readonly Reply[]): number =>
+    items.reduce((sum, item) => sum + estimateReplyBytes(item, overheadBytes), 0);
   switch (reply.kind) {
     case 'bulk':
-      return each + reply.value.length;
+      return overheadBytes + reply.value.length;
     case 'array':
     case 'set':
-      return sumOf(reply.items);
+      return sumSizes(reply.items);
     case 'map':
     case 'pairs':
-      return reply.entries.reduce((sum, entry) => sum + sumOf(entry), 0);
+      return reply.entries.reduce((sum, entry) => sum + sumSizes(entry), 0);
     default:
-      return each;
+      return overheadBytes;
   }
 }
 
@@ -125,31 +125,31 @@ export function encodeReply(reply: Reply, version: RespVersion): Buffer {
   if (reply === ok) return okBytes;
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
-  const pieces: Uint8Array[] = [];
-  write(pieces, reply, version);
-  return Buffer.concat(pieces);
+  const chunks: Uint8Array[] = [];
+  appendReply(chunks, reply, version);
+  return Buffer.concat(chunks);
 }
 
 function encodeBulk(value: Uint8Array): Buffer {
-  const head = `$${value.length}\r\n`;
-  const end = head.length + value.length;
+  const header = `$${value.length}\r\n`;
+  const end = header.length + value.length;
   const bytes = Buffer.allocUnsafe(end + lineEnd.length);
-  for (let at = 0; at < head.length; at++) bytes[at] = head.charCodeAt(at);
-  bytes.set(value, head.length);
+  for (let index = 0; index < header.length; index++) bytes[index] = header.charCodeAt(index);
+  bytes.set(value, header.length);
   bytes.set(lineEnd, end);
   return bytes;
 }
 
-function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
+function appendReply(chunks: Uint8Array[], reply: Reply, version: RespVersion): void {
   const line = (text: string): void => {
-    pieces.push(Buffer.from(`${text}\r\n`));
+    chunks.push(Buffer.from(`${text}\r\n`));
   };
   switch (reply.kind) {
     case 'status':
-      line(`+${oneLine(reply.text)}`);
+      line(`+${toSingleLine(reply.text)}`);
       break;
     case 'error':
-      line(`-${oneLine(reply.text)}`);
+      line(`-${toSingleLine(reply.text)}`);
       break;
     case 'integer':
       line(`:${reply.value}`);
@@ -159,11 +159,11 @@ function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
       else line(reply.value ? ':1' : ':0');
       break;
     case 'double':
-      if (version === 3) line(`,${reply.text ?? doubleText(reply.value)}`);
-      else write(pieces, bulk(reply.text ?? doubleText(reply.value)), version);
+      if (version === 3) line(`,${reply.text ?? formatDouble(reply.value)}`);
+      else appendReply(chunks, bulk(reply.text ?? formatDouble(reply.value)), version);
       break;
     case 'encoded':
-      pieces.push(reply.bytes);
+      chunks.push(reply.bytes);
       break;
     case 'nil':
       line(version === 3 ? '_' : '$-1');
@@ -173,33 +173,34 @@ function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
       break;
     case 'bulk':
       line(`$${reply.value.length}`);
-      pieces.push(reply.value, lineEnd);
+      chunks.push(reply.value, lineEnd);
       break;
     case 'array':
       line(`*${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'set':
       line(`${version === 3 ? '~' : '*'}${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'push':
       line(`${version === 3 ? '>' : '*'}${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'several':
-      for (const each of reply.replies) write(pieces, each, version);
+      for (const each of reply.replies) appendReply(chunks, each, version);
       break;
     case 'pairs':
       line(`*${version === 3 ? reply.entries.length : 2 * reply.entries.length}`);
       for (const entry of reply.entries) {
         if (version === 3) line('*2');
-        for (const item of entry) write(pieces, item, version);
+        for (const item of entry) appendReply(chunks, item, version);
       }
       break;
     case 'map':
       line(version === 3 ? `%${reply.entries.length}` : `*${2 * reply.entries.length}`);
-      for (const entry of reply.entries) for (const item of entry) write(pieces, item, version);
+      for (const entry of reply.entries)
+        for (const item of entry) appendReply(chunks, item, version);
       break;
   }
 }

@@ -11,8 +11,8 @@ import { bulk, encodeReply, type Reply, type RespVersion } from '../protocol/rep
  * The kinds of subscription, for SUBSCRIBE, PSUBSCRIBE and SSUBSCRIBE. Each kind has its own
  * namespace.
  */
-export const audiences = ['channel', 'pattern', 'shard'] as const;
-export type Audience = (typeof audiences)[number];
+export const subscriptionKinds = ['channel', 'pattern', 'shard'] as const;
+export type SubscriptionKind = (typeof subscriptionKinds)[number];
 
 export interface Message {
   readonly channel: Buffer;
@@ -21,75 +21,75 @@ export interface Message {
   readonly isSharded: boolean;
 }
 
-export interface Listener {
+export interface Subscriber {
   readonly version: RespVersion;
   /** Sends an encoded pub/sub message to the client. */
-  tell(bytes: Buffer): void;
+  pushMessage(bytes: Buffer): void;
 }
 
-interface Group {
+interface Topic {
   readonly name: Buffer;
   readonly glob: Glob | undefined;
-  readonly listeners: Set<Listener>;
+  readonly subscribers: Set<Subscriber>;
 }
 
-export class Messages {
-  private readonly groups: Readonly<Record<Audience, Map<string, Group>>> = {
+export class PubSubBroker {
+  private readonly topics: Readonly<Record<SubscriptionKind, Map<string, Topic>>> = {
     channel: new Map(),
     pattern: new Map(),
     shard: new Map(),
   };
-  private readonly toOthers: (message: Message) => void;
+  private readonly relayToOtherNodes: (message: Message) => void;
 
-  constructor(toOthers: (message: Message) => void) {
-    this.toOthers = toOthers;
+  constructor(relayToOtherNodes: (message: Message) => void) {
+    this.relayToOtherNodes = relayToOtherNodes;
   }
 
-  add(audience: Audience, name: Buffer, listener: Listener): void {
-    const groups = this.groups[audience];
+  subscribe(kind: SubscriptionKind, name: Buffer, subscriber: Subscriber): void {
+    const topics = this.topics[kind];
     const key = nameOf(name);
-    let group = groups.get(key);
-    if (group === undefined) {
-      const glob = audience === 'pattern' ? new Glob(name) : undefined;
-      group = { name, glob, listeners: new Set() };
-      groups.set(key, group);
+    let topic = topics.get(key);
+    if (topic === undefined) {
+      const glob = kind === 'pattern' ? new Glob(name) : undefined;
+      topic = { name, glob, subscribers: new Set() };
+      topics.set(key, topic);
     }
-    group.listeners.add(listener);
+    topic.subscribers.add(subscriber);
   }
 
-  remove(audience: Audience, name: Buffer, listener: Listener): void {
-    const group = this.groups[audience].get(nameOf(name));
-    group?.listeners.delete(listener);
-    if (group?.listeners.size === 0) this.groups[audience].delete(nameOf(name));
+  unsubscribe(kind: SubscriptionKind, name: Buffer, subscriber: Subscriber): void {
+    const topic = this.topics[kind].get(nameOf(name));
+    topic?.subscribers.delete(subscriber);
+    if (topic?.subscribers.size === 0) this.topics[kind].delete(nameOf(name));
   }
 
   /**
    * Publishes a message on all nodes. Returns the number of deliveries to subscribers on this node.
    */
   publish(message: Message): number {
-    this.toOthers(message);
+    this.relayToOtherNodes(message);
     return this.deliver(message);
   }
 
   deliver({ channel, payload, isSharded }: Message): number {
-    const kind = isSharded ? 'smessage' : 'message';
-    const own = this.groups[isSharded ? 'shard' : 'channel'].get(nameOf(channel));
+    const messageType = isSharded ? 'smessage' : 'message';
+    const channelTopic = this.topics[isSharded ? 'shard' : 'channel'].get(nameOf(channel));
     const content = [channel, payload].map(bulk);
-    let count = tellAll(own, [bulk(kind), ...content]);
+    let count = pushToSubscribers(channelTopic, [bulk(messageType), ...content]);
     if (isSharded) return count;
-    for (const group of this.groups.pattern.values())
-      if (group.glob?.matches(channel) === true)
-        count += tellAll(group, [bulk('pmessage'), bulk(group.name), ...content]);
+    for (const topic of this.topics.pattern.values())
+      if (topic.glob?.matches(channel) === true)
+        count += pushToSubscribers(topic, [bulk('pmessage'), bulk(topic.name), ...content]);
     return count;
   }
 
   /** Returns the channels or patterns that have subscribers on this node. */
-  namesOf(audience: Audience): readonly Buffer[] {
-    return Array.from(this.groups[audience].values(), ({ name }) => name);
+  listTopics(kind: SubscriptionKind): readonly Buffer[] {
+    return Array.from(this.topics[kind].values(), ({ name }) => name);
   }
 
-  countOf(audience: Audience, name: Buffer): number {
-    return this.groups[audience].get(nameOf(name))?.listeners.size ?? 0;
+  countSubscribers(kind: SubscriptionKind, name: Buffer): number {
+    return this.topics[kind].get(nameOf(name))?.subscribers.size ?? 0;
   }
 }
 
@@ -97,13 +97,13 @@ export class Messages {
  * Pushes a message to all subscribers of a topic, encoding it once per protocol version. Returns
  * the number of subscribers.
  */
-function tellAll(group: Group | undefined, items: readonly Reply[]): number {
+function pushToSubscribers(topic: Topic | undefined, items: readonly Reply[]): number {
   const encoded = new Map<RespVersion, Buffer>();
-  for (const listener of group?.listeners ?? []) {
-    const { version } = listener;
+  for (const subscriber of topic?.subscribers ?? []) {
+    const { version } = subscriber;
     const bytes = encoded.get(version) ?? encodeReply({ kind: 'push', items }, version);
     encoded.set(version, bytes);
-    listener.tell(bytes);
+    subscriber.pushMessage(bytes);
   }
-  return group?.listeners.size ?? 0;
+  return topic?.subscribers.size ?? 0;
 }

@@ -1,26 +1,35 @@
 /** The pub/sub subscriptions of one client. */
 import { nameOf } from '../../shard/values/packed.js';
 import { bulk, integer, nil, type Reply } from '../protocol/reply.js';
-import { audiences, type Audience, type Listener, type Messages } from './broker.js';
+import {
+  subscriptionKinds,
+  type SubscriptionKind,
+  type Subscriber,
+  type PubSubBroker,
+} from './broker.js';
 
-const prefixes: Readonly<Record<Audience, string>> = { channel: '', pattern: 'p', shard: 's' };
+const commandPrefixes: Readonly<Record<SubscriptionKind, string>> = {
+  channel: '',
+  pattern: 'p',
+  shard: 's',
+};
 
-export class Listening {
-  private readonly messages: Messages;
-  private readonly listener: Listener;
-  private readonly names: Readonly<Record<Audience, Map<string, Buffer>>> = {
+export class Subscriptions {
+  private readonly broker: PubSubBroker;
+  private readonly subscriber: Subscriber;
+  private readonly names: Readonly<Record<SubscriptionKind, Map<string, Buffer>>> = {
     channel: new Map(),
     pattern: new Map(),
     shard: new Map(),
   };
 
-  constructor(messages: Messages, listener: Listener) {
-    this.messages = messages;
-    this.listener = listener;
+  constructor(broker: PubSubBroker, subscriber: Subscriber) {
+    this.broker = broker;
+    this.subscriber = subscriber;
   }
 
   get isActive(): boolean {
-    return audiences.some((audience) => this.names[audience].size > 0);
+    return subscriptionKinds.some((kind) => this.names[kind].size > 0);
   }
 
   /**
@@ -28,42 +37,50 @@ export class Listening {
    * can be checked again.
    */
   toCommands(): readonly (readonly Buffer[])[] {
-    return audiences
-      .filter((audience) => this.names[audience].size > 0)
-      .map((audience) => [
-        Buffer.from(`${prefixes[audience]}subscribe`),
-        ...this.names[audience].values(),
+    return subscriptionKinds
+      .filter((kind) => this.names[kind].size > 0)
+      .map((kind) => [
+        Buffer.from(`${commandPrefixes[kind]}subscribe`),
+        ...this.names[kind].values(),
       ]);
   }
 
-  begin(audience: Audience, name: Buffer): Reply {
-    this.messages.add(audience, name, this.listener);
-    this.names[audience].set(nameOf(name), name);
-    return this.confirmation('subscribe', audience, name);
+  subscribe(kind: SubscriptionKind, name: Buffer): Reply {
+    this.broker.subscribe(kind, name, this.subscriber);
+    this.names[kind].set(nameOf(name), name);
+    return this.buildConfirmation('subscribe', kind, name);
   }
 
   /**
    * Unsubscribes from the given names, or from all names of this kind if none are given. Returns
    * the confirmations.
    */
-  end(audience: Audience, names: readonly Buffer[]): readonly Reply[] {
-    const ended = names.length > 0 ? names : [...this.names[audience].values()];
-    if (ended.length === 0) return [this.confirmation('unsubscribe', audience, undefined)];
-    return ended.map((name) => {
-      this.messages.remove(audience, name, this.listener);
-      this.names[audience].delete(nameOf(name));
-      return this.confirmation('unsubscribe', audience, name);
+  unsubscribe(kind: SubscriptionKind, names: readonly Buffer[]): readonly Reply[] {
+    const removed = names.length > 0 ? names : [...this.names[kind].values()];
+    if (removed.length === 0) return [this.buildConfirmation('unsubscribe', kind, undefined)];
+    return removed.map((name) => {
+      this.broker.unsubscribe(kind, name, this.subscriber);
+      this.names[kind].delete(nameOf(name));
+      return this.buildConfirmation('unsubscribe', kind, name);
     });
   }
 
-  endAll(): void {
-    for (const audience of audiences) this.end(audience, []);
+  unsubscribeAll(): void {
+    for (const kind of subscriptionKinds) this.unsubscribe(kind, []);
   }
 
-  private confirmation(what: string, audience: Audience, name: Buffer | undefined): Reply {
+  private buildConfirmation(
+    action: string,
+    kind: SubscriptionKind,
+    name: Buffer | undefined,
+  ): Reply {
     const { channel, pattern, shard } = this.names;
-    const count = audience === 'shard' ? shard.size : channel.size + pattern.size;
-    const items = [bulk(`${prefixes[audience]}${what}`), name ? bulk(name) : nil, integer(count)];
+    const count = kind === 'shard' ? shard.size : channel.size + pattern.size;
+    const items = [
+      bulk(`${commandPrefixes[kind]}${action}`),
+      name ? bulk(name) : nil,
+      integer(count),
+    ];
     return { kind: 'push', items };
   }
 }

@@ -43,7 +43,7 @@ const conversions: readonly (readonly [
 
 export function widenIntegers(machine: LuaMachine): void {
   const convertAt = (state: number, index: number, convert = toInt): number | undefined => {
-    const value = machine.number(state, index);
+    const value = machine.readNumber(state, index);
     if (value === undefined) return undefined;
     if (Math.abs(value) < 2 ** 30) return value | 0;
     machine.replace(state, index, convert(value));
@@ -51,12 +51,12 @@ export function widenIntegers(machine: LuaMachine): void {
   };
   for (const [path, convert, first, last] of conversions)
     machine.wrap(path, (state, original) => {
-      const end = Math.min(last, machine.count(state));
+      const end = Math.min(last, machine.getStackSize(state));
       for (let index = first; index <= end; index++) convertAt(state, index, convert);
       return original(state);
     });
   machine.wrap('table.insert', (state, original) => {
-    if (machine.count(state) === 3) convertAt(state, 2);
+    if (machine.getStackSize(state) === 3) convertAt(state, 2);
     return original(state);
   });
   machine.wrap('unpack', (state, original) => {
@@ -69,12 +69,12 @@ export function widenIntegers(machine: LuaMachine): void {
   machine.wrap('tonumber', (state, original) => {
     const base = convertAt(state, 2) ?? 10;
     const count = original(state);
-    if (base === 10 || machine.number(state, -1) === undefined) return count;
+    if (base === 10 || machine.readNumber(state, -1) === undefined) return count;
     // Lua's own `tonumber` has validated the digits, and has converted a numeric first argument to
     // a string.
     return machine.push(state, [parseUnsignedLong(machine.string(state, 1), base)]);
   });
-  machine.wrap('string.format', (state, original) => format(machine, state, original));
+  machine.wrap('string.format', (state, original) => wrapStringFormat(machine, state, original));
 }
 
 /**
@@ -92,38 +92,43 @@ function parseUnsignedLong(text: string, base: number): number {
   return Number(BigInt.asUintN(64, sign === '-' ? -value : value));
 }
 
-const specification = /%(?:%|([-+ #0]{0,5})(\d{0,2})(?:\.(\d{0,2}))?([^]))/g;
+const formatSpecifierPattern = /%(?:%|([-+ #0]{0,5})(\d{0,2})(?:\.(\d{0,2}))?([^]))/g;
 
-interface Specification {
+interface FormatSpecifier {
   readonly flags: string;
   readonly width: number;
   readonly precision: number | undefined;
-  readonly letter: string;
+  readonly conversion: string;
 }
 
 /**
  * Wraps `string.format`. If Lua's own function would truncate an integer to 32 bits, the wrapper
  * formats the integers and passes them on as `%s` strings.
  */
-function format(machine: LuaMachine, state: number, original: CFunction): number {
+function wrapStringFormat(machine: LuaMachine, state: number, original: CFunction): number {
   const template = machine.string(state, 1);
   // The flag `#` always takes the slow path, because this build's C library pads `%#0o` wrongly.
-  let isRight = !template.includes('#');
-  for (let at = machine.count(state); isRight && at > 1; at--) {
-    const value = machine.number(state, at) ?? 0;
-    isRight = value >= 0 && value <= intMax;
+  let isOriginalCorrect = !template.includes('#');
+  for (let at = machine.getStackSize(state); isOriginalCorrect && at > 1; at--) {
+    const value = machine.readNumber(state, at) ?? 0;
+    isOriginalCorrect = value >= 0 && value <= intMax;
   }
-  if (isRight) return original(state);
+  if (isOriginalCorrect) return original(state);
   let index = 1;
   const widened = template.replace(
-    specification,
-    (whole, flags: string, width: string, precision: string | undefined, letter?: string) => {
-      if (letter === undefined) return whole;
+    formatSpecifierPattern,
+    (whole, flags: string, width: string, precision: string | undefined, conversion?: string) => {
+      if (conversion === undefined) return whole;
       index++;
-      const value = 'diouxX'.includes(letter) ? machine.number(state, index) : undefined;
+      const value = 'diouxX'.includes(conversion) ? machine.readNumber(state, index) : undefined;
       if (value === undefined) return whole;
       const digits = precision === undefined ? undefined : Number(precision);
-      const text = formatLong(value, { flags, width: Number(width), precision: digits, letter });
+      const text = formatLong(value, {
+        flags,
+        width: Number(width),
+        precision: digits,
+        conversion,
+      });
       machine.replace(state, index, text);
       return '%s';
     },
@@ -133,21 +138,24 @@ function format(machine: LuaMachine, state: number, original: CFunction): number
 }
 
 /** Formats like C's `printf` with `%ld`, `%lo`, `%lu` or `%lx`. */
-function formatLong(number: number, { flags, width, precision, letter }: Specification): string {
-  const isSigned = letter === 'd' || letter === 'i';
+function formatLong(
+  number: number,
+  { flags, width, precision, conversion }: FormatSpecifier,
+): string {
+  const isSigned = conversion === 'd' || conversion === 'i';
   const value = isSigned ? toLong(number) : toUnsignedLong(number);
-  const base = { o: 8, x: 16, X: 16 }[letter] ?? 10;
+  const base = { o: 8, x: 16, X: 16 }[conversion] ?? 10;
   let digits = value === 0n ? '' : (value < 0n ? -value : value).toString(base);
   digits = digits.padStart(precision ?? 1, '0');
   let prefix = '';
   if (isSigned) prefix = value < 0n ? '-' : (['+', ' '].find((sign) => flags.includes(sign)) ?? '');
   else if (flags.includes('#') && base === 16 && value !== 0n) prefix = '0x';
   else if (flags.includes('#') && base === 8 && !digits.startsWith('0')) prefix = '0';
-  const isLeft = flags.includes('-');
-  if (flags.includes('0') && !isLeft && precision === undefined)
+  const isLeftAligned = flags.includes('-');
+  if (flags.includes('0') && !isLeftAligned && precision === undefined)
     digits = digits.padStart(width - prefix.length, '0');
-  const text = letter === 'X' ? (prefix + digits).toUpperCase() : prefix + digits;
-  return isLeft ? text.padEnd(width) : text.padStart(width);
+  const text = conversion === 'X' ? (prefix + digits).toUpperCase() : prefix + digits;
+  return isLeftAligned ? text.padEnd(width) : text.padStart(width);
 }
 
 /** Converts like C's cast to a 64-bit `unsigned long` on x86. */

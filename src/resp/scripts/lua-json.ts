@@ -9,7 +9,7 @@ import {
   LuaError,
   memoryBytesMax,
   scanNumber,
-  typeName,
+  getLuaTypeName,
   type LuaTable,
   type LuaValue,
 } from './lua-values.js';
@@ -45,20 +45,21 @@ export const jsonDepthMax = 2000;
 
 export function encodeJson(root: LuaValue, settings: JsonSettings): string {
   const depthMax = Math.min(settings.encodeDepthMax, jsonDepthMax);
-  let placesLeft = memoryBytesMax / 'null,'.length;
+  let elementsLeft = memoryBytesMax / 'null,'.length;
   const encode = (value: LuaValue, depth: number): string => {
     if (value === null || value === undefined) return 'null';
     if (typeof value === 'string') return quote(value);
     if (typeof value === 'boolean') return String(value);
     if (typeof value === 'number') return encodeNumber(value, settings);
-    if (typeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
+    if (getLuaTypeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
     if (!isTable(value) || depth > depthMax)
       throw new LuaError(`Cannot serialise, excessive nesting (${depthMax + 1})`);
     const length = arrayLength(value, settings);
-    placesLeft -= length;
-    if (placesLeft < 0) throw new LuaError('not enough memory');
+    elementsLeft -= length;
+    if (elementsLeft < 0) throw new LuaError('not enough memory');
     const parts: string[] = [];
-    for (let at = 1; at <= length; at++) parts.push(encode(value.get(at), depth + 1));
+    for (let offset = 1; offset <= length; offset++)
+      parts.push(encode(value.get(offset), depth + 1));
     if (length > 0) return `[${parts.join()}]`;
     for (const [key, element] of value) {
       if (typeof key !== 'string' && typeof key !== 'number')
@@ -72,7 +73,7 @@ export function encodeJson(root: LuaValue, settings: JsonSettings): string {
 }
 
 function cannotSerialise(value: LuaValue, reason: string): LuaError {
-  return new LuaError(`Cannot serialise ${typeName(value)}: ${reason}`);
+  return new LuaError(`Cannot serialise ${getLuaTypeName(value)}: ${reason}`);
 }
 
 function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSettings): string {
@@ -151,20 +152,20 @@ const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
 /** Limits the number of decoded values to what Lua's memory could hold, at 16 bytes each. */
 const valuesMax = memoryBytesMax / 16;
 
-function matchAt(pattern: RegExp, text: string, at: number): string | undefined {
-  pattern.lastIndex = at;
-  return pattern.test(text) ? text.slice(at, pattern.lastIndex) : undefined;
+function matchAt(pattern: RegExp, text: string, offset: number): string | undefined {
+  pattern.lastIndex = offset;
+  return pattern.test(text) ? text.slice(offset, pattern.lastIndex) : undefined;
 }
 
 /** A recursive descent parser that looks at one token at a time. */
 class JsonDecoder {
   private readonly text: string;
   private readonly settings: JsonSettings;
-  private at = 0;
-  private tokenAt = 0;
+  private offset = 0;
+  private tokenOffset = 0;
   /** The value of the last token, if it is a scalar. */
   private scalar: LuaValue;
-  private values = 0;
+  private valueCount = 0;
 
   constructor(text: string, settings: JsonSettings) {
     this.text = text;
@@ -178,13 +179,13 @@ class JsonDecoder {
   }
 
   private parseValue(token: string, depth: number): LuaValue {
-    if (++this.values > valuesMax) throw new LuaError('not enough memory');
+    if (++this.valueCount > valuesMax) throw new LuaError('not enough memory');
     if (scalars.has(token)) return this.scalar;
     const isArray = token === 'T_ARR_BEGIN';
     if (!isArray) this.expect(token, 'T_OBJ_BEGIN', 'value');
     if (depth > Math.min(this.settings.decodeDepthMax, jsonDepthMax))
       throw new LuaError(
-        `Found too many nested data structures (${depth}) at character ${this.at}`,
+        `Found too many nested data structures (${depth}) at character ${this.offset}`,
       );
     const table = new Map<LuaValue, LuaValue>();
     const end = isArray ? 'T_ARR_END' : 'T_OBJ_END';
@@ -208,69 +209,69 @@ class JsonDecoder {
   private expect(token: string, wanted: string, description: string): void {
     if (token === wanted) return;
     throw new LuaError(
-      `Expected ${description} but found ${token} at character ${this.tokenAt + 1}`,
+      `Expected ${description} but found ${token} at character ${this.tokenOffset + 1}`,
     );
   }
 
   private nextToken(): string {
     const { text } = this;
-    while (' \t\n\r'.includes(text[this.at] ?? '\0')) this.at++;
-    this.tokenAt = this.at;
-    const first = text[this.at] ?? '\0';
+    while (' \t\n\r'.includes(text[this.offset] ?? '\0')) this.offset++;
+    this.tokenOffset = this.offset;
+    const first = text[this.offset] ?? '\0';
     const mark = punctuation[first];
     if (mark !== undefined) {
-      this.at++;
+      this.offset++;
       return mark;
     }
     if (first === '"') return this.scanString();
-    const integer = matchAt(plainInteger, text, this.at);
+    const integer = matchAt(plainInteger, text, this.offset);
     if (integer !== undefined) {
-      [this.scalar, this.at] = [Number(integer), this.at + integer.length];
+      [this.scalar, this.offset] = [Number(integer), this.offset + integer.length];
       return 'T_NUMBER';
     }
-    const isInvalid = matchAt(invalidNumber, text, this.at) !== undefined;
+    const isInvalid = matchAt(invalidNumber, text, this.offset) !== undefined;
     const isNumeric = first === '-' || (first >= '0' && first <= '9');
     if (isNumeric || (isInvalid && this.settings.decodesInvalidNumbers)) {
-      const found = scanNumber(text, this.at);
+      const found = scanNumber(text, this.offset);
       if (found === undefined || (isInvalid && !this.settings.decodesInvalidNumbers))
         return 'invalid number';
-      [this.scalar, this.at] = [found.value, found.end];
+      [this.scalar, this.offset] = [found.value, found.end];
       return 'T_NUMBER';
     }
-    const literal = literals.find(([word]) => text.startsWith(word, this.at));
+    const literal = literals.find(([word]) => text.startsWith(word, this.offset));
     if (literal === undefined) return 'invalid token';
     const [word, token, value] = literal;
-    [this.scalar, this.at] = [value, this.at + word.length];
+    [this.scalar, this.offset] = [value, this.offset + word.length];
     return token;
   }
 
   private scanString(): string {
     const { text } = this;
     const fail = (problem: string): string => {
-      this.tokenAt = this.at;
+      this.tokenOffset = this.offset;
       return problem;
     };
     let value = '';
-    for (this.at++; ;) {
-      const plain = matchAt(plainCharacters, text, this.at) ?? '';
+    for (this.offset++; ;) {
+      const plain = matchAt(plainCharacters, text, this.offset) ?? '';
       value += plain;
-      this.at += plain.length;
-      if (text[this.at] === '"') break;
-      if (text[this.at] !== '\\') return fail('unexpected end of string');
-      const letter = text[this.at + 1] ?? '';
+      this.offset += plain.length;
+      if (text[this.offset] === '"') break;
+      if (text[this.offset] !== '\\') return fail('unexpected end of string');
+      const letter = text[this.offset + 1] ?? '';
       if (letter === 'u') {
-        const escape = matchAt(unicodeEscape, text, this.at);
+        const escape = matchAt(unicodeEscape, text, this.offset);
         if (escape === undefined) return fail('invalid unicode escape code');
         value += Buffer.from(String(JSON.parse(`"${escape}"`))).toString('latin1');
-        this.at += escape.length;
+        this.offset += escape.length;
       } else {
         const character = escapes[letter];
         if (character === undefined) return fail('invalid escape code');
         value += character;
-        this.at += 2;
+        this.offset += 2;
       }
     }
-    this.at++;
+    this.offset++;
     this.scalar = value;
     return 'T_STRING';
   }

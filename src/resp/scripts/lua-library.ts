@@ -37,7 +37,7 @@ export class LibraryState {
 /**
  * A Lua library function implemented in JavaScript, which returns its results or throws LuaError.
  */
-type LibraryFunction = (given: LuaArguments, state: LibraryState) => readonly LuaValue[];
+type LibraryFunction = (args: LuaArguments, state: LibraryState) => readonly LuaValue[];
 
 const intMax = 2 ** 31 - 1;
 
@@ -45,127 +45,128 @@ export function sha1hex(text: string): string {
   return createHash('sha1').update(text, 'latin1').digest('hex');
 }
 
-function hash(given: LuaArguments): readonly LuaValue[] {
-  const { values } = given;
+function redisSha1hex(args: LuaArguments): readonly LuaValue[] {
+  const { values } = args;
   if (values.length !== 1) throw new LuaError('wrong number of arguments');
   const isText = typeof values[0] === 'string' || typeof values[0] === 'number';
-  return [sha1hex(isText ? given.string(1) : '')];
+  return [sha1hex(isText ? args.string(1) : '')];
 }
 
-function random(given: LuaArguments, state: LibraryState): readonly LuaValue[] {
-  const [fraction, count] = [state.nextRandom(), given.values.length];
+function random(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
+  const [fraction, count] = [state.nextRandom(), args.values.length];
   if (count === 0) return [fraction];
   if (count > 2) throw new LuaError('wrong number of arguments');
-  const [low, high] = [count === 1 ? 1 : toInt(given.number(1)), toInt(given.number(count))];
-  if (low > high) throw given.error(count, 'interval is empty');
+  const [low, high] = [count === 1 ? 1 : toInt(args.number(1)), toInt(args.number(count))];
+  if (low > high) throw args.error(count, 'interval is empty');
   return [Math.floor(fraction * (high - low + 1)) + low];
 }
 
-function seedRandom(given: LuaArguments, state: LibraryState): readonly LuaValue[] {
-  state.seed(toInt(given.number(1)));
+function seedRandom(args: LuaArguments, state: LibraryState): readonly LuaValue[] {
+  state.seed(toInt(args.number(1)));
   return [];
 }
 
-const double = new DataView(new ArrayBuffer(8));
+const doubleView = new DataView(new ArrayBuffer(8));
 
 /** Converts like Lua BitOp: adding 2^52 + 2^51 rounds to the nearest even integer, and leaves it in the low bits. */
-function bitsAt(given: LuaArguments, position: number): number {
-  double.setFloat64(0, given.number(position) + (2 ** 52 + 2 ** 51));
-  return double.getInt32(4);
+function readBitsArg(args: LuaArguments, position: number): number {
+  doubleView.setFloat64(0, args.number(position) + (2 ** 52 + 2 ** 51));
+  return doubleView.getInt32(4);
 }
 
-const folding =
+const createBitwiseFold =
   (combine: (left: number, right: number) => number): LibraryFunction =>
-  (given) => {
-    let bits = bitsAt(given, 1);
-    for (let at = given.values.length; at > 1; at--) bits = combine(bits, bitsAt(given, at));
+  (args) => {
+    let bits = readBitsArg(args, 1);
+    for (let at = args.values.length; at > 1; at--) bits = combine(bits, readBitsArg(args, at));
     return [bits];
   };
 
-const shifting =
+const createShift =
   (move: (bits: number, count: number) => number): LibraryFunction =>
-  (given) => [move(bitsAt(given, 1), bitsAt(given, 2) & 31) | 0];
+  (args) => [move(readBitsArg(args, 1), readBitsArg(args, 2) & 31) | 0];
 
-const swap = (bits: number): number =>
+const swapBytes = (bits: number): number =>
   (bits << 24) | ((bits << 8) & 0xff_00_00) | ((bits >> 8) & 0xff_00) | (bits >>> 24);
 
-function hex(given: LuaArguments): readonly LuaValue[] {
-  const digits = (bitsAt(given, 1) >>> 0).toString(16).padStart(8, '0');
-  const count = given.values.length < 2 ? 8 : bitsAt(given, 2);
+function toHex(args: LuaArguments): readonly LuaValue[] {
+  const digits = (readBitsArg(args, 1) >>> 0).toString(16).padStart(8, '0');
+  const count = args.values.length < 2 ? 8 : readBitsArg(args, 2);
   const text = digits.slice(Math.max(0, 8 - Math.abs(count)));
   return [count < 0 ? text.toUpperCase() : text];
 }
 
-function checkOneArgument(given: LuaArguments): LuaArguments {
-  if (given.values.length !== 1) throw given.error(1, 'expected 1 argument');
-  return given;
+function checkOneArgument(args: LuaArguments): LuaArguments {
+  if (args.values.length !== 1) throw args.error(1, 'expected 1 argument');
+  return args;
 }
 
 /**
  * Updates one cjson setting unless its argument is nil, and returns the setting's current value.
  */
-type Option = (given: LuaArguments, position: number, settings: JsonSettings) => LuaValue;
+type Option = (args: LuaArguments, position: number, settings: JsonSettings) => LuaValue;
 type Setting<T> = {
   [K in keyof JsonSettings]: T extends JsonSettings[K] ? K : never;
 }[keyof JsonSettings];
 
 const integerOption =
   (name: Setting<number>, min: number, max = intMax): Option =>
-  (given, position, settings) => {
-    if (given.values[position - 1] === undefined) return settings[name];
-    const value = toInt(given.number(position));
+  (args, position, settings) => {
+    if (args.values[position - 1] === undefined) return settings[name];
+    const value = toInt(args.number(position));
     if (value < min || value > max)
-      throw given.error(1, `expected integer between ${min} and ${max}`);
+      throw args.error(1, `expected integer between ${min} and ${max}`);
     return (settings[name] = value);
   };
 
 const switchOption =
   (name: Setting<boolean>): Option =>
-  (given, position, settings) => {
-    const value = given.values[position - 1];
+  (args, position, settings) => {
+    const value = args.values[position - 1];
     if (value === undefined) return settings[name];
     if (typeof value === 'boolean') return (settings[name] = value);
-    const word = given.string(position);
-    if (word === 'null' && name === 'encodesInvalidNumbers') return (settings[name] = word);
-    if (word !== 'on' && word !== 'off') throw given.error(position, `invalid option '${word}'`);
-    return (settings[name] = word === 'on');
+    const choice = args.string(position);
+    if (choice === 'null' && name === 'encodesInvalidNumbers') return (settings[name] = choice);
+    if (choice !== 'on' && choice !== 'off')
+      throw args.error(position, `invalid option '${choice}'`);
+    return (settings[name] = choice === 'on');
   };
 
-const configuring =
+const createSettingsFunction =
   (...options: readonly Option[]): LibraryFunction =>
-  (given, { json }) => {
-    if (given.values.length > options.length)
-      throw given.error(options.length + 1, 'found too many arguments');
-    return options.map((option, at) => option(given, at + 1, json));
+  (args, { json }) => {
+    if (args.values.length > options.length)
+      throw args.error(options.length + 1, 'found too many arguments');
+    return options.map((option, at) => option(args, at + 1, json));
   };
 
 export const library: Readonly<Record<string, LibraryFunction>> = {
-  'redis.sha1hex': hash,
+  'redis.sha1hex': redisSha1hex,
   'math.random': random,
   'math.randomseed': seedRandom,
-  'bit.tobit': (given) => [bitsAt(given, 1)],
-  'bit.tohex': hex,
-  'bit.bnot': (given) => [~bitsAt(given, 1)],
-  'bit.bswap': (given) => [swap(bitsAt(given, 1))],
-  'bit.band': folding((left, right) => left & right),
-  'bit.bor': folding((left, right) => left | right),
-  'bit.bxor': folding((left, right) => left ^ right),
-  'bit.lshift': shifting((bits, count) => bits << count),
-  'bit.rshift': shifting((bits, count) => bits >>> count),
-  'bit.arshift': shifting((bits, count) => bits >> count),
-  'bit.rol': shifting((bits, count) => (bits << count) | (bits >>> (32 - count))),
-  'bit.ror': shifting((bits, count) => (bits >>> count) | (bits << (32 - count))),
-  'cjson.encode': (given, { json }) => [encodeJson(checkOneArgument(given).values[0], json)],
-  'cjson.decode': (given, { json }) => [decodeJson(checkOneArgument(given).string(1), json)],
-  'cjson.encode_sparse_array': configuring(
+  'bit.tobit': (args) => [readBitsArg(args, 1)],
+  'bit.tohex': toHex,
+  'bit.bnot': (args) => [~readBitsArg(args, 1)],
+  'bit.bswap': (args) => [swapBytes(readBitsArg(args, 1))],
+  'bit.band': createBitwiseFold((left, right) => left & right),
+  'bit.bor': createBitwiseFold((left, right) => left | right),
+  'bit.bxor': createBitwiseFold((left, right) => left ^ right),
+  'bit.lshift': createShift((bits, count) => bits << count),
+  'bit.rshift': createShift((bits, count) => bits >>> count),
+  'bit.arshift': createShift((bits, count) => bits >> count),
+  'bit.rol': createShift((bits, count) => (bits << count) | (bits >>> (32 - count))),
+  'bit.ror': createShift((bits, count) => (bits >>> count) | (bits << (32 - count))),
+  'cjson.encode': (args, { json }) => [encodeJson(checkOneArgument(args).values[0], json)],
+  'cjson.decode': (args, { json }) => [decodeJson(checkOneArgument(args).string(1), json)],
+  'cjson.encode_sparse_array': createSettingsFunction(
     switchOption('convertsSparse'),
     integerOption('sparseRatio', 0),
     integerOption('sparseSafe', 0),
   ),
-  'cjson.encode_max_depth': configuring(integerOption('encodeDepthMax', 1)),
-  'cjson.decode_max_depth': configuring(integerOption('decodeDepthMax', 1)),
-  'cjson.encode_number_precision': configuring(integerOption('digits', 1, 14)),
-  'cjson.encode_keep_buffer': configuring(switchOption('keepsBuffer')),
-  'cjson.encode_invalid_numbers': configuring(switchOption('encodesInvalidNumbers')),
-  'cjson.decode_invalid_numbers': configuring(switchOption('decodesInvalidNumbers')),
+  'cjson.encode_max_depth': createSettingsFunction(integerOption('encodeDepthMax', 1)),
+  'cjson.decode_max_depth': createSettingsFunction(integerOption('decodeDepthMax', 1)),
+  'cjson.encode_number_precision': createSettingsFunction(integerOption('digits', 1, 14)),
+  'cjson.encode_keep_buffer': createSettingsFunction(switchOption('keepsBuffer')),
+  'cjson.encode_invalid_numbers': createSettingsFunction(switchOption('encodesInvalidNumbers')),
+  'cjson.decode_invalid_numbers': createSettingsFunction(switchOption('decodesInvalidNumbers')),
 };

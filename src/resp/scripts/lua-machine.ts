@@ -100,7 +100,7 @@ const elementBytes = 32;
  * Tracks the limits while a value is copied out of Lua. A table can refer to one string or table
  * many times, so its copy can be far larger than Lua's memory.
  */
-interface Copying {
+interface CopyState {
   bytesLeft: number;
   readonly depthMax: number;
   /**
@@ -116,42 +116,42 @@ const createModule = createRequire(import.meta.url)(
 
 export class LuaMachine {
   private readonly module = createModule();
-  private readonly main = this.module._luaL_newstate();
+  private readonly mainState = this.module._luaL_newstate();
   private readonly functions = this.findExport(WebAssembly.Table);
   /**
    * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
    * `malloc` but no `free`.
    */
   private readonly reallocate = this.functions.get(
-    this.word(this.word(this.main + layout.state.global) + layout.global.allocator),
+    this.word(this.word(this.mainState + layout.state.global) + layout.global.allocator),
   );
   private heap = Buffer.alloc(0);
-  private readonly raise: number;
+  private readonly errorFunction: number;
   private readonly newTable: number;
   private readonly jsonNull: number;
 
   constructor() {
-    const { module, main } = this;
+    const { module, mainState } = this;
     limitGrowth(this.findExport(WebAssembly.Memory));
     // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
     // clock.
-    module._luaopen_base(main);
-    module._luaopen_table(main);
-    module._luaopen_string(main);
-    module._luaopen_math(main);
-    module._luaopen_debug(main);
-    module._lua_settop(main, 0);
-    this.raise = this.keep('return error');
-    this.newTable = this.keep('return function() return {} end');
-    this.jsonNull = this.keep('cjson = { null = newproxy() } return cjson.null');
+    module._luaopen_base(mainState);
+    module._luaopen_table(mainState);
+    module._luaopen_string(mainState);
+    module._luaopen_math(mainState);
+    module._luaopen_debug(mainState);
+    module._lua_settop(mainState, 0);
+    this.errorFunction = this.evaluateAndRetain('return error');
+    this.newTable = this.evaluateAndRetain('return function() return {} end');
+    this.jsonNull = this.evaluateAndRetain('cjson = { null = newproxy() } return cjson.null');
   }
 
   /** Runs trusted code, and returns the address of its result, which stays on the stack so that it is never collected. */
-  keep(code: string): number {
-    const { module, main } = this;
-    this.load(main, code);
-    if (module._lua_pcall(main, 0, 1, 0) !== 0) throw new Error(this.string(main, -1));
-    return this.word(this.slot(main, -1));
+  evaluateAndRetain(code: string): number {
+    const { module, mainState } = this;
+    this.load(mainState, code);
+    if (module._lua_pcall(mainState, 0, 1, 0) !== 0) throw new Error(this.string(mainState, -1));
+    return this.word(this.slot(mainState, -1));
   }
 
   /**
@@ -159,15 +159,15 @@ export class LuaMachine {
    * Throws LuaError if the call fails.
    */
   call(address: number, depthMax: number): readonly LuaValue[] {
-    const { module, main } = this;
-    const kept = this.count(main);
+    const { module, mainState } = this;
+    const retainedCount = this.getStackSize(mainState);
     try {
-      this.pushWord(main, types.function, address);
-      if (module._lua_pcall(main, 0, allResults, 0) !== 0)
-        throw new LuaError(this.string(main, -1));
-      return this.read(main, depthMax, kept + 1);
+      this.pushWord(mainState, types.function, address);
+      if (module._lua_pcall(mainState, 0, allResults, 0) !== 0)
+        throw new LuaError(this.string(mainState, -1));
+      return this.readStack(mainState, depthMax, retainedCount + 1);
     } finally {
-      module._lua_settop(main, kept);
+      module._lua_settop(mainState, retainedCount);
     }
   }
 
@@ -179,8 +179,8 @@ export class LuaMachine {
     const [library = '', name] = path.split('.');
     const table = name === undefined ? '' : `${library} = ${library} or {}`;
     // Each call of gmatch creates a C closure, whose function can then be replaced.
-    this.keep(`${table} ${path} = string.gmatch('', '')`);
-    this.module._lua_settop(this.main, -2);
+    this.evaluateAndRetain(`${table} ${path} = string.gmatch('', '')`);
+    this.module._lua_settop(this.mainState, -2);
     this.wrap(path, body);
   }
 
@@ -190,17 +190,17 @@ export class LuaMachine {
    */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
     const { module, functions } = this;
-    const field = this.keep(`return ${path}`) + layout.closure.function;
-    module._lua_settop(this.main, -2);
+    const field = this.evaluateAndRetain(`return ${path}`) + layout.closure.function;
+    module._lua_settop(this.mainState, -2);
     const original = functions.get(this.word(field));
     const f: CFunction = (state) => {
       try {
         return body(state, original);
-      } catch (problem) {
-        if (!(problem instanceof LuaError)) throw problem;
-        this.pushWord(state, types.function, this.raise);
+      } catch (cause) {
+        if (!(cause instanceof LuaError)) throw cause;
+        this.pushWord(state, types.function, this.errorFunction);
         // Error level 2 adds the line of the script that called the function.
-        this.push(state, [problem.message, 2]);
+        this.push(state, [cause.message, 2]);
         module._lua_call(state, 2, 0);
         return 0;
       }
@@ -211,23 +211,23 @@ export class LuaMachine {
   }
 
   /** Returns the number of values on the stack. */
-  count(state: number): number {
+  getStackSize(state: number): number {
     const { top, base } = layout.state;
     return (this.word(state + top) - this.word(state + base)) / layout.value.size;
   }
 
   /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */
-  read(state: number, depthMax: number, first = 1): readonly LuaValue[] {
-    const copying: Copying = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
+  readStack(state: number, depthMax: number, first = 1): readonly LuaValue[] {
+    const copyState: CopyState = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
     const values: LuaValue[] = [];
-    for (let index = first, last = this.count(state); index <= last; index++)
-      values.push(this.copy(this.slot(state, index), copying));
+    for (let index = first, last = this.getStackSize(state); index <= last; index++)
+      values.push(this.copy(this.slot(state, index), copyState));
     return values;
   }
 
   /** Returns the number at a stack index, converting a numeric string as Lua does. */
-  number(state: number, index: number): number | undefined {
-    if (index > this.count(state)) return undefined;
+  readNumber(state: number, index: number): number | undefined {
+    if (index > this.getStackSize(state)) return undefined;
     const slot = this.slot(state, index);
     const isNumber = this.word(slot + layout.value.type) === types.number;
     return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.string(state, index));
@@ -235,7 +235,7 @@ export class LuaMachine {
 
   /** Returns the string at a stack index, or '' for any other value. */
   string(state: number, index: number): string {
-    if (index > this.count(state)) return '';
+    if (index > this.getStackSize(state)) return '';
     const slot = this.slot(state, index);
     const isString = this.word(slot + layout.value.type) === types.string;
     return isString ? this.copyString(this.word(slot)) : '';
@@ -251,13 +251,13 @@ export class LuaMachine {
     const { module } = this;
     // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
     // already reachable from a pushed value when it is filled.
-    const empty: [address: number, content: LuaTable][] = [];
-    for (const value of values) this.pushOne(state, value, empty);
-    for (const [address, content] of empty) {
+    const unfilledTables: [address: number, content: LuaTable][] = [];
+    for (const value of values) this.pushValue(state, value, unfilledTables);
+    for (const [address, content] of unfilledTables) {
       this.pushWord(state, types.table, address);
       for (const [key, element] of content) {
-        this.pushOne(state, key, empty);
-        this.pushOne(state, element, empty);
+        this.pushValue(state, key, unfilledTables);
+        this.pushValue(state, element, unfilledTables);
         module._lua_settable(state, -3);
       }
       module._lua_settop(state, -2);
@@ -265,7 +265,7 @@ export class LuaMachine {
     return values.length;
   }
 
-  private pushOne(state: number, value: LuaValue, empty: [number, LuaTable][]): void {
+  private pushValue(state: number, value: LuaValue, unfilledTables: [number, LuaTable][]): void {
     if (typeof value === 'string') this.pushString(state, value);
     else if (typeof value === 'number')
       this.module.HEAPF64[this.pushWord(state, types.number, 0) >> 3] = value;
@@ -274,7 +274,7 @@ export class LuaMachine {
     else if (isTable(value)) {
       this.pushWord(state, types.function, this.newTable);
       this.module._lua_call(state, 0, 1);
-      empty.push([this.word(this.slot(state, -1)), value]);
+      unfilledTables.push([this.word(this.slot(state, -1)), value]);
     } else this.pushWord(state, types.nil, 0);
   }
 
@@ -321,11 +321,11 @@ export class LuaMachine {
     }
   }
 
-  private copy(slot: number, copying: Copying): LuaValue {
+  private copy(slot: number, copyState: CopyState): LuaValue {
     const [type, word] = [this.word(slot + layout.value.type), this.word(slot)];
-    copying.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
-    copying.bytesLeft -= elementBytes;
-    if (copying.bytesLeft < 0)
+    copyState.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
+    copyState.bytesLeft -= elementBytes;
+    if (copyState.bytesLeft < 0)
       throw new LuaError(`a value is over the limit of ${memoryBytesMax} bytes`);
     switch (type) {
       case types.nil:
@@ -337,7 +337,7 @@ export class LuaMachine {
       case types.string:
         return this.copyString(word);
       case types.table:
-        return this.copyTable(word, copying);
+        return this.copyTable(word, copyState);
       case types.userdata:
         return null;
       default:
@@ -358,8 +358,8 @@ export class LuaMachine {
    * Copies a table in the order of Lua's `next`: first the array part, then the nodes of the hash
    * part.
    */
-  private copyTable(address: number, copying: Copying): LuaValue {
-    const { parents, depthMax } = copying;
+  private copyTable(address: number, copyState: CopyState): LuaValue {
+    const { parents, depthMax } = copyState;
     if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
     parents.push(address);
     const table = new Map<LuaValue, LuaValue>();
@@ -367,7 +367,7 @@ export class LuaMachine {
     const array = this.word(address + layout.table.array);
     for (let at = 0, end = this.word(address + layout.table.arrayLength); at < end; at++) {
       const slot = array + at * layout.value.size;
-      if (isSet(slot)) table.set(at + 1, this.copy(slot, copying));
+      if (isSet(slot)) table.set(at + 1, this.copy(slot, copyState));
     }
     const nodes = this.word(address + layout.table.nodes);
     for (
@@ -377,7 +377,7 @@ export class LuaMachine {
     ) {
       const node = nodes + at * layout.node.size;
       if (isSet(node))
-        table.set(this.copy(node + layout.node.key, copying), this.copy(node, copying));
+        table.set(this.copy(node + layout.node.key, copyState), this.copy(node, copyState));
     }
     parents.pop();
     return table;

@@ -9,12 +9,12 @@ import { jsonDepthMax } from './lua-json.js';
 import { library, LibraryState } from './lua-library.js';
 import { LuaMachine } from './lua-machine.js';
 import { prelude } from './lua-prelude.js';
-import { isTable, luaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
+import { isTable, toLuaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
 
 export interface LuaScript {
   readonly source: string;
   readonly keys: readonly string[];
-  readonly words: readonly string[];
+  readonly args: readonly string[];
   /** A random number in the range [0, 1), which seeds math.random. */
   readonly seed: number;
 }
@@ -36,14 +36,14 @@ export type LuaResult =
  * A script's call into the node, such as `redis.call`. The script is suspended until it receives
  * the reply.
  */
-export interface LuaQuestion {
+export interface LuaHostCall {
   readonly kind: 'question';
   readonly name: string;
   readonly values: readonly LuaValue[];
 }
 
 export type LuaAnswer =
-  LuaResult | LuaQuestion | { readonly kind: 'stopped'; readonly reason: string };
+  LuaResult | LuaHostCall | { readonly kind: 'stopped'; readonly reason: string };
 
 /** The interpreter itself has failed, for example by a stack overflow. Its thread must not be used again. */
 export interface LuaCrash {
@@ -61,7 +61,7 @@ class Interpreter {
   private readonly machine = new LuaMachine();
   private readonly states = new Map<number, LibraryState>();
   private request: LuaRequest = { kind: 'forget', run: 0 };
-  private readonly serve: number;
+  private readonly requestHandler: number;
 
   constructor() {
     const { machine } = this;
@@ -69,8 +69,8 @@ class Interpreter {
     for (const [path, compute] of Object.entries(library)) {
       const name = path.slice(path.indexOf('.') + 1);
       machine.define(path, (stack) => {
-        const given = new LuaArguments(name, machine.read(stack, jsonDepthMax));
-        return machine.push(stack, compute(given, this.currentState()));
+        const args = new LuaArguments(name, machine.readStack(stack, jsonDepthMax));
+        return machine.push(stack, compute(args, this.currentState()));
       });
     }
     // Lua fetches the request through these functions, because Lua can catch an out-of-memory error
@@ -79,7 +79,7 @@ class Interpreter {
       machine.push(stack, [this.request.kind, this.request.run]),
     );
     machine.define('receive', (stack) => machine.push(stack, listValues(this.request)));
-    this.serve = machine.keep(prelude);
+    this.requestHandler = machine.evaluateAndRetain(prelude);
   }
 
   answer(request: LuaRequest): LuaAnswer {
@@ -88,13 +88,13 @@ class Interpreter {
     if (request.kind === 'start')
       this.states.set(run, new LibraryState(Math.floor(request.script.seed * 2 ** 31)));
     try {
-      const answer = parseAnswer(this.machine.call(this.serve, resultDepthMax));
+      const answer = parseAnswer(this.machine.call(this.requestHandler, resultDepthMax));
       if (answer.kind !== 'question') this.states.delete(run);
       return answer;
-    } catch (problem) {
-      if (!(problem instanceof LuaError) || request.kind === 'forget') throw problem;
+    } catch (cause) {
+      if (!(cause instanceof LuaError) || request.kind === 'forget') throw cause;
       this.answer({ kind: 'forget', run });
-      return { kind: 'stopped', reason: problem.message };
+      return { kind: 'stopped', reason: cause.message };
     }
   }
 
@@ -111,7 +111,11 @@ function listValues(request: LuaRequest): readonly LuaValue[] {
     case 'compile':
       return [request.source];
     case 'start':
-      return [request.script.source, luaArray(request.script.keys), luaArray(request.script.words)];
+      return [
+        request.script.source,
+        toLuaArray(request.script.keys),
+        toLuaArray(request.script.args),
+      ];
     case 'resume':
       return [request.reply];
     case 'forget':
@@ -136,7 +140,7 @@ const interpreter = new Interpreter();
 parentPort?.on('message', (request: LuaRequest) => {
   try {
     parentPort?.postMessage(interpreter.answer(request));
-  } catch (problem) {
-    parentPort?.postMessage({ kind: 'crashed', reason: messageOf(problem) } satisfies LuaCrash);
+  } catch (cause) {
+    parentPort?.postMessage({ kind: 'crashed', reason: messageOf(cause) } satisfies LuaCrash);
   }
 });

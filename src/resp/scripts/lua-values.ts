@@ -2,7 +2,7 @@
  * The JavaScript representation of Lua values, which can be sent between threads, and Lua's
  * conversion rules.
  */
-import { doubleText } from '../protocol/reply.js';
+import { formatDouble } from '../protocol/reply.js';
 
 /**
  * A Lua value. Strings hold one character per byte, `undefined` is nil, and `null` is `cjson.null`.
@@ -29,14 +29,14 @@ export const memoryBytesMax = 64 * 2 ** 20;
 export const isTable = (value: LuaValue): value is LuaTable => value instanceof Map;
 
 /** Returns a Lua table that holds the values at the indexes 1, 2 and so on. */
-export function luaArray(values: readonly LuaValue[]): LuaTable {
+export function toLuaArray(values: readonly LuaValue[]): LuaTable {
   const table = new Map<LuaValue, LuaValue>();
   for (const value of values) table.set(table.size + 1, value);
   return table;
 }
 
 /** Returns a value's type name, as Lua's `type` function does. */
-export function typeName(value: LuaValue): string {
+export function getLuaTypeName(value: LuaValue): string {
   if (value === undefined) return 'nil';
   if (value === null) return 'userdata';
   if (isTable(value)) return 'table';
@@ -45,7 +45,7 @@ export function typeName(value: LuaValue): string {
 
 /** Formats a number like C's `%.14g`, as Lua does when it converts a number to a string. */
 export function formatNumber(value: number, digits = 14): string {
-  return Object.is(value, -0) ? '-0' : doubleText(value, digits);
+  return Object.is(value, -0) ? '-0' : formatDouble(value, digits);
 }
 
 const numeral = /([-+]?)(0x[\da-f]+|(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?|inf(?:inity)?|nan)/iy;
@@ -114,7 +114,8 @@ export class LuaArguments {
   }
 
   private wrongType(position: number, expected: string): LuaError {
-    const found = position > this.values.length ? 'no value' : typeName(this.values[position - 1]);
+    const found =
+      position > this.values.length ? 'no value' : getLuaTypeName(this.values[position - 1]);
     return this.error(position, `${expected} expected, got ${found}`);
   }
 }

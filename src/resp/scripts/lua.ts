@@ -15,7 +15,7 @@ import { systemClock, type Cancel } from '../../observe/clock.js';
 import type {
   LuaAnswer,
   LuaCrash,
-  LuaQuestion,
+  LuaHostCall,
   LuaRequest,
   LuaResult,
   LuaScript,
@@ -46,11 +46,11 @@ type Outcome = (LuaAnswer & { readonly tookMs: number }) | typeof lost;
  * Creates the error for a script that was stopped before it finished. None of the script's writes
  * are applied.
  */
-function stopped(why: string): KvError {
-  return invalid(`the script was stopped, and has changed nothing: ${why}`);
+function scriptStoppedError(reason: string): KvError {
+  return invalid(`the script was stopped, and has changed nothing: ${reason}`);
 }
 
-function interrupted(): KvError {
+function scriptInterruptedError(): KvError {
   return new KvError('the script was interrupted to stop another one, and has changed nothing', {
     code: 'KV_OVERLOADED',
     outcome: 'notApplied',
@@ -58,26 +58,26 @@ function interrupted(): KvError {
 }
 
 class LuaThread {
-  hasEnded = false;
+  isTerminated = false;
   private readonly worker = new Worker(new URL('./lua-thread.js', import.meta.url));
   /**
    * The callbacks of the requests in flight. The thread answers in order, so it is working on the
    * first request.
    */
   private readonly pending: ((outcome: Outcome) => void)[] = [];
-  private beganMs = 0;
+  private startedMs = 0;
   private cancel: Cancel | undefined;
 
   constructor() {
     this.worker.on('message', (answer: LuaAnswer | LuaCrash) => {
-      if (answer.kind === 'crashed') this.end(answer.reason);
+      if (answer.kind === 'crashed') this.terminate(answer.reason);
       else {
         this.settleFirst(answer);
-        this.watch();
+        this.restartTimeout();
       }
     });
     this.worker.on('error', (error) => {
-      this.end(error.message);
+      this.terminate(error.message);
     });
     // This no-op request absorbs the thread's startup time, so that the time does not count against
     // the first script.
@@ -85,23 +85,23 @@ class LuaThread {
   }
 
   send(request: LuaRequest): Promise<Outcome> {
-    if (this.hasEnded) return Promise.resolve(lost);
+    if (this.isTerminated) return Promise.resolve(lost);
     return new Promise((resolve) => {
       this.pending.push(resolve);
-      if (this.pending.length === 1) this.watch();
+      if (this.pending.length === 1) this.restartTimeout();
       this.worker.postMessage(request);
     });
   }
 
   private settleFirst(answer: LuaAnswer): void {
-    this.pending.shift()?.({ ...answer, tookMs: systemClock.monotonicMs() - this.beganMs });
+    this.pending.shift()?.({ ...answer, tookMs: systemClock.monotonicMs() - this.startedMs });
   }
 
-  private end(reason: string): void {
-    this.hasEnded = true;
+  private terminate(reason: string): void {
+    this.isTerminated = true;
     this.settleFirst({ kind: 'stopped', reason });
     for (const resolve of this.pending.splice(0)) resolve(lost);
-    this.watch();
+    this.restartTimeout();
     void this.worker.terminate();
   }
 
@@ -109,7 +109,7 @@ class LuaThread {
    * Restarts the timeout for the next answer. If no request is pending, the worker is unreferenced
    * so that it does not keep the process alive.
    */
-  private watch(): void {
+  private restartTimeout(): void {
     this.cancel?.();
     this.cancel = undefined;
     const [next] = this.pending;
@@ -118,12 +118,12 @@ class LuaThread {
       return;
     }
     this.worker.ref();
-    this.beganMs = systemClock.monotonicMs();
+    this.startedMs = systemClock.monotonicMs();
     this.cancel = systemClock.after(scriptMsMax, () => {
       // The check waits until the end of the tick, because the answer may already be queued if the
       // main thread was the one that stalled.
       systemClock.atEndOfTick(() => {
-        if (this.pending[0] === next) this.end(`no answer within ${scriptMsMax} ms`);
+        if (this.pending[0] === next) this.terminate(`no answer within ${scriptMsMax} ms`);
       });
     });
   }
@@ -140,12 +140,12 @@ async function withThread(
   attempt: (thread: LuaThread, run: number) => Promise<Outcome>,
 ): Promise<LuaResult> {
   for (let replays = 0; replays <= replaysMax; replays++) {
-    if (currentThread === undefined || currentThread.hasEnded) currentThread = new LuaThread();
+    if (currentThread === undefined || currentThread.isTerminated) currentThread = new LuaThread();
     const outcome = await attempt(currentThread, ++runs);
-    if (outcome.kind === 'stopped') throw stopped(outcome.reason);
+    if (outcome.kind === 'stopped') throw scriptStoppedError(outcome.reason);
     if (outcome.kind === 'value' || outcome.kind === 'error') return outcome;
   }
-  throw interrupted();
+  throw scriptInterruptedError();
 }
 
 /** Returns the syntax error of the code, if it has one. Rejects with KvError. */
@@ -165,17 +165,17 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
     let outcome = await thread.send({ kind: 'start', run, script });
     let spentMs = 0;
     while (outcome.kind === 'question') {
-      const askedMs = systemClock.monotonicMs();
+      const calledMs = systemClock.monotonicMs();
       let reply: LuaValue;
       try {
         spentMs += outcome.tookMs;
-        if (spentMs > scriptMsMax) throw stopped(`it took over ${scriptMsMax} ms`);
+        if (spentMs > scriptMsMax) throw scriptStoppedError(`it took over ${scriptMsMax} ms`);
         reply = await calls.answer(outcome);
-      } catch (problem) {
+      } catch (cause) {
         await thread.send({ kind: 'forget', run });
-        throw problem;
+        throw cause;
       }
-      spentMs += systemClock.monotonicMs() - askedMs;
+      spentMs += systemClock.monotonicMs() - calledMs;
       outcome = await thread.send({ kind: 'resume', run, reply });
     }
     if (outcome.kind === 'value' || outcome.kind === 'error') calls.checkAllReplayed();
@@ -190,7 +190,7 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
  */
 class RecordedCalls {
   private readonly host: LuaHost;
-  private readonly calls: { readonly asked: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
+  private readonly calls: { readonly call: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
   private bytes = 0;
   private next = 0;
 
@@ -199,25 +199,25 @@ class RecordedCalls {
   }
 
   rewind(): void {
-    if (this.bytes > recordedBytesMax) throw interrupted();
+    if (this.bytes > recordedBytesMax) throw scriptInterruptedError();
     this.next = 0;
   }
 
-  async answer({ name, values }: LuaQuestion): Promise<LuaValue> {
-    const asked = [name, ...values];
+  async answer({ name, values }: LuaHostCall): Promise<LuaValue> {
+    const call = [name, ...values];
     const recorded = this.calls[this.next++];
     if (recorded !== undefined) {
-      if (!isDeepStrictEqual(asked, recorded.asked)) throw interrupted();
+      if (!isDeepStrictEqual(call, recorded.call)) throw scriptInterruptedError();
       return recorded.reply;
     }
     const reply = await this.host(name, values);
-    if (this.bytes <= recordedBytesMax) this.bytes += countBytes(asked) + countBytes([reply]);
-    if (this.bytes <= recordedBytesMax) this.calls.push({ asked, reply });
+    if (this.bytes <= recordedBytesMax) this.bytes += countBytes(call) + countBytes([reply]);
+    if (this.bytes <= recordedBytesMax) this.calls.push({ call, reply });
     return reply;
   }
 
   checkAllReplayed(): void {
-    if (this.next < this.calls.length) throw interrupted();
+    if (this.next < this.calls.length) throw scriptInterruptedError();
   }
 }
 

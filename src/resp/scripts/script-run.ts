@@ -3,37 +3,37 @@
  * may access only the declared keys.
  */
 import { WrongType, type Keyspace } from '../../shard/values/keyspace.js';
-import { CommandError, keysOf, matchesArity, type Command } from '../command.js';
-import { doubleText, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
+import { CommandError, extractKeys, matchesArity, type Command } from '../command.js';
+import { formatDouble, error, ok, type Reply, type RespVersion } from '../protocol/reply.js';
 import type { LuaValue } from './lua-values.js';
 import { runLua } from './lua.js';
-import { luaReply, replyOf } from './script-replies.js';
+import { replyToLua, luaToReply } from './script-replies.js';
 
-export interface ScriptRun {
+export interface ScriptExecution {
   readonly code: string;
   /** The script's SHA-1 hash, which identifies the script in error messages. */
   readonly hash: string;
   readonly keys: readonly Buffer[];
-  readonly words: readonly Buffer[];
+  readonly args: readonly Buffer[];
   readonly isReadOnly: boolean;
   readonly keyspace: Keyspace;
   /** Looks up a command that the script calls, by its lower-case name. */
-  readonly commandOf: (name: string) => Command | undefined;
+  readonly findCommand: (name: string) => Command | undefined;
 }
 
-const latin1 = (word: Buffer): string => word.toString('latin1');
+const latin1 = (arg: Buffer): string => arg.toString('latin1');
 
 /**
  * Executes a script and returns its reply. Rejects with KvError if the script had to be stopped.
  */
-export async function runScript(run: ScriptRun): Promise<Reply> {
-  const { code, hash, keys, words, keyspace } = run;
-  const host = new ScriptHost(run);
+export async function runScript(execution: ScriptExecution): Promise<Reply> {
+  const { code, hash, keys, args, keyspace } = execution;
+  const host = new ScriptHost(execution);
   const result = await runLua(
-    { source: code, keys: keys.map(latin1), words: words.map(latin1), seed: keyspace.random() },
-    (name, values) => host.answer(name, values),
+    { source: code, keys: keys.map(latin1), args: args.map(latin1), seed: keyspace.random() },
+    (name, values) => host.handleCall(name, values),
   );
-  if (result.kind === 'value') return replyOf(result.value, host.version);
+  if (result.kind === 'value') return luaToReply(result.value, host.version);
   const line = result.line > 0 ? `:${result.line}` : '';
   return error(`${result.text} script: ${hash}, on @user_script${line}.`);
 }
@@ -41,21 +41,21 @@ export async function runScript(run: ScriptRun): Promise<Reply> {
 class ScriptHost {
   /** The protocol version that the script selected with `redis.setresp`. */
   version: RespVersion = 2;
-  private readonly run: ScriptRun;
-  private readonly names: ReadonlySet<string>;
+  private readonly execution: ScriptExecution;
+  private readonly declaredKeys: ReadonlySet<string>;
 
-  constructor(run: ScriptRun) {
-    this.run = run;
-    this.names = new Set(run.keys.map(latin1));
+  constructor(execution: ScriptExecution) {
+    this.execution = execution;
+    this.declaredKeys = new Set(execution.keys.map(latin1));
   }
 
-  async answer(name: string, values: readonly LuaValue[]): Promise<LuaValue> {
+  async handleCall(name: string, values: readonly LuaValue[]): Promise<LuaValue> {
     try {
       const reply = name === 'setresp' ? this.setVersion(values[0]) : await this.call(values);
-      return luaReply(reply, this.version);
-    } catch (problem) {
-      if (!(problem instanceof CommandError || problem instanceof WrongType)) throw problem;
-      return luaReply(error(problem.message), this.version);
+      return replyToLua(reply, this.version);
+    } catch (cause) {
+      if (!(cause instanceof CommandError || cause instanceof WrongType)) throw cause;
+      return replyToLua(error(cause.message), this.version);
     }
   }
 
@@ -66,31 +66,33 @@ class ScriptHost {
   }
 
   private call(values: readonly LuaValue[]): Reply | Promise<Reply> {
-    const words = values.map(wordOf);
-    const [first] = words;
+    const argv = values.map(luaToArg);
+    const [first] = argv;
     if (first === undefined)
       throw new CommandError('ERR Please specify at least one argument for this redis lib call');
-    const command = this.run.commandOf(latin1(first).toLowerCase());
+    const command = this.execution.findCommand(latin1(first).toLowerCase());
     if (command?.forbiddenInScripts === true)
       throw new CommandError('ERR This Redis command is not allowed from script');
     const execute = command?.kind === 'slot' ? command.execute : command?.executeInScript;
     if (command === undefined || execute === undefined)
       throw new CommandError('ERR Unknown Redis command called from script');
-    if (this.run.isReadOnly && command.flags.includes('write'))
+    if (this.execution.isReadOnly && command.flags.includes('write'))
       throw new CommandError('ERR Write commands are not allowed from read-only scripts.');
-    if (!matchesArity(command, words))
+    if (!matchesArity(command, argv))
       throw new CommandError('ERR Wrong number of args calling Redis command from script');
-    const other = keysOf(command, words).find((key) => !this.names.has(latin1(key)));
-    if (other !== undefined)
+    const undeclaredKey = extractKeys(command, argv).find(
+      (key) => !this.declaredKeys.has(latin1(key)),
+    );
+    if (undeclaredKey !== undefined)
       throw new CommandError(
-        `ERR Script attempted to access the key '${other.toString()}', which it was not given: name it among the keys`,
+        `ERR Script attempted to access the key '${undeclaredKey.toString()}', which it was not given: name it among the keys`,
       );
-    return execute(words.slice(1), this.run.keyspace);
+    return execute(argv.slice(1), this.execution.keyspace);
   }
 }
 
-function wordOf(value: LuaValue): Buffer {
-  if (typeof value === 'number') return Buffer.from(doubleText(value));
+function luaToArg(value: LuaValue): Buffer {
+  if (typeof value === 'number') return Buffer.from(formatDouble(value));
   if (typeof value === 'string') return Buffer.from(value, 'latin1');
   throw new CommandError('ERR Lua redis lib command arguments must be strings or integers');
 }

@@ -8,12 +8,12 @@ import { clusterCommands } from '../../../src/resp/commands/cluster.js';
 import { ClusterTopology, type Peer } from '../../../src/resp/cluster/cluster-topology.js';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
-import { redirect } from '../../../src/resp/cluster/redirects.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { findRedirect } from '../../../src/resp/cluster/redirects.js';
 import { encodeReply, ok } from '../../../src/resp/protocol/reply.js';
 import { Login } from '../../../src/resp/connection/login.js';
-import { Listening } from '../../../src/resp/pubsub/subscriptions.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { Subscriptions } from '../../../src/resp/pubsub/subscriptions.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Transaction } from '../../../src/resp/connection/transaction.js';
 import { anySlot } from '../../../src/slots/slot.js';
@@ -78,41 +78,41 @@ class Stage {
       own: { node: 1, redisAddress: { host: 'n1', port: 7379 } },
       view,
       peers: () => [...this.peers.values()],
-      leaderOf: ({ id }) => this.leaders.get(id),
-      directoryOf: (node) => Buffer.alloc(16, node),
+      findLeader: ({ id }) => this.leaders.get(id),
+      findDirectoryId: (node) => Buffer.alloc(16, node),
     });
     const isGone = (): boolean => this.isGone;
-    const messages = new Messages(unused);
+    const messages = new PubSubBroker(unused);
     this.context = {
       store: {
         slotOf: (key) => view.findKeySlot(key),
         read: unused,
         write: unused,
         scan: unused,
-        perform: unused,
+        executeJob: unused,
         limits: defaultLimits,
         monotonicMs: unused,
       },
-      cursors: new ScanCursors(),
-      messages,
-      caller: {
+      scanCursors: new ScanCursors(),
+      broker: messages,
+      client: {
         id: 1,
         version: 2,
         name: '',
         readsReplicas: false,
-        isLeaving: false,
+        isClosing: false,
         transaction: new Transaction(1000),
-        farewell: ok,
-        unblocked: undefined,
+        unblockReply: ok,
+        unblockSignal: undefined,
         login: new Login(undefined, new Socket()),
-        listening: new Listening(messages, { version: 2, tell: unused }),
-        get isGone(): boolean {
+        subscriptions: new Subscriptions(messages, { version: 2, pushMessage: unused }),
+        get isDisconnected(): boolean {
           return isGone();
         },
       },
       cluster,
-      parameters: new Parameters(),
-      mayFlush: false,
+      parameters: new ConfigParameters(),
+      isFlushEnabled: false,
       countKeys: unused,
       info: () => ({}),
       wallMs: () => 0,
@@ -124,7 +124,7 @@ class Stage {
     const words = line.split(' ').map((word) => Buffer.from(word));
     const command = commands.get(line.split(' ')[0]?.toLowerCase() ?? '');
     if (command === undefined) throw new Error(`there is no ${line}`);
-    const reply = await redirect(command, words, this.context);
+    const reply = await findRedirect(command, words, this.context);
     return reply === undefined ? 'here' : encodeReply(reply, 2).toString().trim();
   }
 

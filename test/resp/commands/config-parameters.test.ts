@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import { Glob } from '../../../src/resp/protocol/glob.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 
 describe('Parameters of CONFIG', () => {
-  const find = (parameters: Parameters, ...patterns: string[]) =>
+  const find = (parameters: ConfigParameters, ...patterns: string[]) =>
     Object.fromEntries(parameters.find(patterns.map((each) => new Glob(Buffer.from(each)))));
 
   it('are found by patterns, and by the names that they had before', () => {
-    const parameters = new Parameters();
+    const parameters = new ConfigParameters();
     expect(find(parameters, 'zset-max-*-value', 'save', 'none')).to.deep.equal({
       'zset-max-listpack-value': '64',
       'zset-max-ziplist-value': '64',
@@ -16,7 +16,7 @@ describe('Parameters of CONFIG', () => {
   });
 
   it('change by either name', () => {
-    const parameters = new Parameters();
+    const parameters = new ConfigParameters();
     expect(parameters.set([['List-Max-Ziplist-Size', '-5']])).to.equal(undefined);
     expect(find(parameters, 'list-max-listpack-size')).to.deep.equal({
       'list-max-listpack-size': '-5',
@@ -26,7 +26,7 @@ describe('Parameters of CONFIG', () => {
   it('stay all as they are when one of them cannot be set, with the reason that Redis gives', () => {
     const failed = (name: string, why: string): string =>
       `ERR CONFIG SET failed (possibly related to argument '${name}') - ${why}`;
-    const parameters = new Parameters();
+    const parameters = new ConfigParameters();
     for (const [name, value, problem] of [
       ['foo', '1', "ERR Unknown option or number of arguments for CONFIG SET - 'foo'"],
       ['maxmemory', '1', failed('maxmemory', "can't set immutable config")],

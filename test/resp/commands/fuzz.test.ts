@@ -3,7 +3,7 @@ import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import { commands } from '../../../src/resp/command-table.js';
-import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Call, ServedShard } from '../../shard/served-shard.js';
 
 const keys = ['{1}k', '{1}l', '{1}m'];
@@ -96,7 +96,10 @@ describe('any command on the values of a slot', () => {
       const command = [Buffer.from(name), ...picked];
       const said = command.join(' ');
       try {
-        const { work, isRead } = workRequest({ commands: [command], version: 3 }, defaultLimits);
+        const { work, isRead } = buildJobRequest(
+          { commands: [command], version: 3 },
+          defaultLimits,
+        );
         if (work.keys.some((key) => key.byteLength === 0 || key.byteLength > 100)) continue;
         const done = isRead ? served.shard.look(work) : served.shard.perform(work, new Call());
         await Promise.all([done, served.settle()]);

@@ -1,19 +1,22 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { scoresAround } from '../../../src/resp/commands/geo/search-area.js';
-import { distanceInside, type Shape } from '../../../src/resp/commands/geo/search-options.js';
+import { findCoveringScoreSpans } from '../../../src/resp/commands/geo/search-area.js';
 import {
-  latitudes,
-  longitudes,
-  placeOf,
-  scoreOf,
-  type Place,
+  measureDistanceIfInside,
+  type Shape,
+} from '../../../src/resp/commands/geo/search-options.js';
+import {
+  latitudeRange,
+  longitudeRange,
+  decodeGeohash,
+  encodeGeohash,
+  type GeoPoint,
 } from '../../../src/resp/commands/geo/geohash.js';
 
 /** Also at the edges of the map. */
 const within = ([min, max]: readonly [number, number]): fc.Arbitrary<number> =>
   fc.oneof(fc.double({ min, max, noNaN: true }), fc.constantFrom(min, max, 0, max - 1e-6));
-const places = fc.record({ longitude: within(longitudes), latitude: within(latitudes) });
+const places = fc.record({ longitude: within(longitudeRange), latitude: within(latitudeRange) });
 /** From less than a cell to all of the earth. */
 const lengths = fc.oneof(
   fc.double({ min: -3, max: 8, noNaN: true }).map((power) => 10 ** power),
@@ -25,7 +28,11 @@ const shapes: fc.Arbitrary<Shape> = fc.oneof(
 );
 
 /** A place about as far from the center as the edge of the shape. */
-function nearEdge(center: Place, shape: Shape, [across, up]: readonly [number, number]): Place {
+function nearEdge(
+  center: GeoPoint,
+  shape: Shape,
+  [across, up]: readonly [number, number],
+): GeoPoint {
   const [width, height] =
     shape.kind === 'circle' ? [shape.radiusM, shape.radiusM] : [shape.widthM, shape.heightM];
   const degrees = 1 / 111_226;
@@ -34,7 +41,7 @@ function nearEdge(center: Place, shape: Shape, [across, up]: readonly [number, n
   const longitude = center.longitude + (across * Math.min(width, 4e7) * degrees) / parallel;
   return {
     longitude: ((((longitude + 180) % 360) + 360) % 360) - 180,
-    latitude: Math.max(latitudes[0], Math.min(latitudes[1], latitude)),
+    latitude: Math.max(latitudeRange[0], Math.min(latitudeRange[1], latitude)),
   };
 }
 const share = fc.double({ min: -1.01, max: 1.01, noNaN: true });
@@ -47,11 +54,12 @@ describe('the scores around a place', () => {
     let inside = 0;
     fc.assert(
       fc.property(places, shapes, directions, scores, (center, shape, near, any) => {
-        const spans = scoresAround(shape, center);
-        const edges = near.map((direction) => scoreOf(nearEdge(center, shape, direction)));
-        for (const score of [...edges, ...any, scoreOf(center)]) {
-          const place = placeOf(score);
-          if (place === undefined || distanceInside(shape, center, place) === undefined) continue;
+        const spans = findCoveringScoreSpans(shape, center);
+        const edges = near.map((direction) => encodeGeohash(nearEdge(center, shape, direction)));
+        for (const score of [...edges, ...any, encodeGeohash(center)]) {
+          const place = decodeGeohash(score);
+          if (place === undefined || measureDistanceIfInside(shape, center, place) === undefined)
+            continue;
           inside++;
           expect(spans.some(([from, to]) => from <= score && score < to)).to.equal(true);
         }
@@ -64,7 +72,7 @@ describe('the scores around a place', () => {
   it('are few ranges, one behind the other', () =>
     fc.assert(
       fc.property(places, shapes, (center, shape) => {
-        const spans = scoresAround(shape, center);
+        const spans = findCoveringScoreSpans(shape, center);
         expect(spans.length).to.be.within(1, 48);
         for (const [n, [from, to]] of spans.entries()) {
           expect(from).to.be.below(to);
@@ -74,7 +82,10 @@ describe('the scores around a place', () => {
     ));
 
   it('are little of the map for a small shape', () => {
-    const size = scoresAround({ kind: 'circle', radiusM: 1000 }, { longitude: 13, latitude: 52 })
+    const size = findCoveringScoreSpans(
+      { kind: 'circle', radiusM: 1000 },
+      { longitude: 13, latitude: 52 },
+    )
       .map(([from, to]) => to - from)
       .reduce((sum, each) => sum + each, 0);
     // The map has 4 ** 26 cells, and about 5e14 square metres.

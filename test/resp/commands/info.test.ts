@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import type { CommandContext } from '../../../src/resp/command.js';
 import { CommandCounts } from '../../../src/observe/command-counts.js';
-import { commandStatistics, info } from '../../../src/resp/commands/server/info.js';
+import { buildCommandStatsSection, info } from '../../../src/resp/commands/server/info.js';
 
 describe('INFO', () => {
   const counts = new CommandCounts();
   const facts = { Server: { quorate_node: 7 }, CPU: { used_cpu_user: 0.5 } };
   // It asks for nothing else.
   const context = {
-    info: () => ({ ...facts, Commandstats: commandStatistics(counts.stats()) }),
+    info: () => ({ ...facts, Commandstats: buildCommandStatsSection(counts.stats()) }),
   } as unknown as CommandContext;
   const ask = (...sections: string[]): string => {
     const words = sections.map((each) => Buffer.from(each));

@@ -48,8 +48,8 @@ class Port {
     const context = {
       store: { scan: this.scan, write: this.write },
       cluster: { ownSlots: () => this.slots },
-      cursors: this.cursors,
-      mayFlush: true,
+      scanCursors: this.cursors,
+      isFlushEnabled: true,
     } as unknown as CommandContext;
     const words = line.split(' ').map((word) => Buffer.from(word));
     const reply = await dispatchCommandAsync(command, words, context);

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
 import { ListValue } from '../../../src/shard/values/list-value.js';
 import { StoredCollection } from '../../shard/values/stored-collection.js';
@@ -136,7 +136,7 @@ describe('lists of Redis clients', () => {
       ['LTRIM l 1 0', 0],
     ] as const) {
       const command = line.split(' ').map((word) => Buffer.from(word));
-      const { work } = workRequest({ commands: [command], version: 2 }, defaultLimits);
+      const { work } = buildJobRequest({ commands: [command], version: 2 }, defaultLimits);
       const found = [[Buffer.from('l'), { value: list.value, expiresAtMs: 0 }]] as const;
       await work.act(new Keyspace({ nowMs: 1, random: () => 0, found }));
       expect(await list.store(), line).to.equal(records);

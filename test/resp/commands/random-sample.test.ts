@@ -1,20 +1,23 @@
 import { expect } from 'chai';
 import { Random } from '../../../raft/random.js';
-import { randomChoice, type Choosable } from '../../../src/resp/commands/support/random-sample.js';
+import {
+  sampleElements,
+  type SampleSource,
+} from '../../../src/resp/commands/support/random-sample.js';
 
 describe('the choice of random elements', () => {
   const all = ['a', 'b', 'c', 'd'];
   const generator = new Random(1);
   const random = (): number => generator.nextInt(2 ** 30) / 2 ** 30;
-  const from = (elements: readonly string[]): Choosable<string> => ({
+  const from = (elements: readonly string[]): SampleSource<string> => ({
     size: elements.length,
     byteLength: 2 * elements.length,
-    one: (chance) => elements[Math.floor(chance * elements.length)],
-    all: () => elements,
-    nameOf: (element) => Buffer.from(element),
+    pickElement: (chance) => elements[Math.floor(chance * elements.length)],
+    listAll: () => elements,
+    getName: (element) => Buffer.from(element),
   });
   const choose = (count: number, elements = all): Promise<readonly string[]> =>
-    randomChoice(from(elements), count, random);
+    sampleElements(from(elements), count, random);
 
   for (const count of [0, 1, 2, 3, 4, 5])
     it(`of ${count} brings different ones, each as often as others`, async () => {
@@ -40,9 +43,11 @@ describe('the choice of random elements', () => {
   it('reads no more of many than it needs, and brings different ones of them', async () => {
     const many = Array.from({ length: 5000 }, (_, n) => `e${n}`);
     const all = (): never => expect.fail('all were read');
-    const chosen = await randomChoice({ ...from(many), all }, 1000, random);
+    const chosen = await sampleElements({ ...from(many), listAll: all }, 1000, random);
     expect(new Set(chosen)).to.have.property('size', 1000);
-    expect(await randomChoice({ ...from(many), all }, -1000, random)).to.have.length(1000);
+    expect(await sampleElements({ ...from(many), listAll: all }, -1000, random)).to.have.length(
+      1000,
+    );
   });
 
   it('refuses a count that would fill the memory', async () => {

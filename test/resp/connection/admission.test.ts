@@ -3,8 +3,8 @@ import { expect } from 'chai';
 import { ConnectionBudget } from '../../../src/auth/connection-budget.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
@@ -33,27 +33,27 @@ describe('admission of Redis clients', () => {
         argumentBytesMax: 1e6,
         commandBytesMax: 4e6,
         argumentsMax: 100,
-        runningMax: 16,
+        keysInFlightMax: 16,
         unreadBytesMax: 1e6,
-        silentMsMax,
+        stallTimeoutMs: silentMsMax,
       },
       context: {
         store: {
           slotOf,
           limits: defaultLimits,
           monotonicMs: () => 0,
-          perform: unused,
+          executeJob: unused,
           read: unused,
           write: unused,
           scan: unused,
         },
-        cursors: new ScanCursors(),
-        messages: new Messages(() => undefined),
+        scanCursors: new ScanCursors(),
+        broker: new PubSubBroker(() => undefined),
         info: () => ({}),
         wallMs: () => 0,
-        parameters: new Parameters(),
+        parameters: new ConfigParameters(),
         accessControl: new TestControl(state),
-        mayFlush: false,
+        isFlushEnabled: false,
         countKeys: unused,
       },
     });
@@ -138,7 +138,7 @@ describe('admission of Redis clients', () => {
     await withToken.ask(auth);
     const ended = [client, subscriber].map(({ socket }) => once(socket, 'end'));
     state.nowMs = certificate.expiresAtMs;
-    listener.checkRights();
+    listener.recheckPermissions();
     expect(await client.ask('PING')).to.match(/^-NOAUTH/);
     await Promise.all(ended);
     expect(await withToken.ask('PING')).to.equal('PONG');

@@ -2,14 +2,14 @@ import { once } from 'node:events';
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import {
   RespListener,
   type RespListenerOptions,
 } from '../../../src/resp/connection/resp-listener.js';
-import type { Store, WorkParts } from '../../../src/resp/execution/store.js';
+import type { Store, RedisJobRequest } from '../../../src/resp/execution/store.js';
 import type { WriteOperation } from '../../../src/shard/apply/command.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
 import { anySlot, slotOf } from '../../../src/slots/slot.js';
@@ -20,7 +20,7 @@ const limits = {
   argumentBytesMax: 1000,
   commandBytesMax: 10_000,
   argumentsMax: 100,
-  runningMax: 16,
+  keysInFlightMax: 16,
   unreadBytesMax: 100_000,
 };
 const valueBytes = 1000;
@@ -54,7 +54,7 @@ class HeldStore {
       : { key, value: Buffer.from(value), revision: 1, expiresAtMs: 0 };
   }
 
-  async perform({ work }: WorkParts) {
+  async executeJob({ work }: RedisJobRequest) {
     await this.answer('');
     const found = work.keys.map((key) => {
       const value = this.values.get(Buffer.from(key).toString());
@@ -118,15 +118,15 @@ describe('the connection of a Redis client', () => {
     limits,
     context: {
       store,
-      cursors: new ScanCursors(),
-      messages: new Messages(() => undefined),
+      scanCursors: new ScanCursors(),
+      broker: new PubSubBroker(() => undefined),
       info: () => ({}),
       wallMs: () => 0,
       onCommand: (name) => (problem) => {
         counted.push(`${name} ${problem}`.trim());
       },
-      parameters: new Parameters(),
-      mayFlush: false,
+      parameters: new ConfigParameters(),
+      isFlushEnabled: false,
       countKeys: () => Promise.resolve(0),
     },
   });
@@ -163,7 +163,7 @@ describe('the connection of a Redis client', () => {
     it(`is cut off when it ${what}, while an idle client stays`, async () => {
       const strict = await RespListener.open({
         ...listenerOptions(),
-        limits: { ...limits, silentMsMax: 20 },
+        limits: { ...limits, stallTimeoutMs: 20 },
       });
       const [idle, silent] = [new RedisClient(strict.port), new RedisClient(strict.port)];
       try {
@@ -259,7 +259,7 @@ describe('the connection of a Redis client', () => {
     const commands = Array.from({ length: 5000 }, (_, n) => `SET k${n} ${n}`);
     const replies = await client.askAll(commands);
     expect(new Set(replies)).to.deep.equal(new Set(['OK']));
-    expect(store.runningMost).to.equal(limits.runningMax);
+    expect(store.runningMost).to.equal(limits.keysInFlightMax);
   });
 
   it('that reads no replies is served no further than the limit', async () => {

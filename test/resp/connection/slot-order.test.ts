@@ -9,16 +9,17 @@ describe('the order of commands on slots', () => {
     const order = new SlotOrder();
     const free: Slot[] = [];
     const first = order.begin([a, b]);
-    expect(order.earlier([a])).to.have.length(1);
+    expect(order.findPredecessors([a])).to.have.length(1);
     const second = order.begin([b]);
-    expect(order.earlier([c])).to.have.length(0);
+    expect(order.findPredecessors([c])).to.have.length(0);
     const ended: number[] = [];
-    for (const [n, end] of order.earlier([a, b]).entries()) void end.then(() => ended.push(n));
+    for (const [n, end] of order.findPredecessors([a, b]).entries())
+      void end.then(() => ended.push(n));
     order.end(first, (each) => free.push(each));
     await new Promise(setImmediate);
-    expect([ended, free, order.earlier().length]).to.deep.equal([[0], [a], 1]);
+    expect([ended, free, order.findPredecessors().length]).to.deep.equal([[0], [a], 1]);
     order.end(second, (each) => free.push(each));
     await new Promise(setImmediate);
-    expect([ended, free, order.earlier().length]).to.deep.equal([[0, 1], [a, b], 0]);
+    expect([ended, free, order.findPredecessors().length]).to.deep.equal([[0, 1], [a, b], 0]);
   });
 });

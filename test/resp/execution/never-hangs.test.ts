@@ -3,7 +3,7 @@ import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
-import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { isPassing } from '../../../src/router/dispatch.js';
 import type { Work } from '../../../src/shard/shard.js';
 import { noTerms, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
@@ -27,7 +27,7 @@ type Replies = readonly Reply[];
 function workOf(words: readonly string[]): Work<Replies> {
   const commands = [words.map((word) => Buffer.from(word))];
   const wait = { ms: 1e9, waitedMs: 0 };
-  return workRequest({ commands, version: 2, wait }, defaultLimits).work;
+  return buildJobRequest({ commands, version: 2, wait }, defaultLimits).work;
 }
 
 const textOf = (reply: Reply | undefined): string | undefined =>

@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import { Caller } from '../../../src/auth/access.js';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { checkCommand } from '../../../src/resp/execution/permissions.js';
+import { checkPermission } from '../../../src/resp/execution/permissions.js';
 import type { CommandPermission } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import type { WorkParts } from '../../../src/resp/execution/store.js';
+import type { RedisJobRequest } from '../../../src/resp/execution/store.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { rightsOf, TestControl, tokenOf } from '../../auth/sample-permissions.js';
@@ -67,7 +67,7 @@ describe('the rights that Redis commands need', () => {
     const may = Object.keys(users).filter((user) => {
       const access = new Caller(control, () => undefined).access(tokenOf(user));
       try {
-        if (access !== undefined) checkCommand(access, command, words);
+        if (access !== undefined) checkPermission(access, command, words);
         return true;
       } catch {
         return false;
@@ -181,7 +181,7 @@ describe('the rights that Redis commands need', () => {
   });
 });
 
-const work = ({ work: { act, keys } }: WorkParts): ReturnType<typeof act> =>
+const work = ({ work: { act, keys } }: RedisJobRequest): ReturnType<typeof act> =>
   act(new Keyspace({ nowMs: 1, random: () => 0, found: keys.map((key) => [key, undefined]) }));
 
 describe('a Redis client of a cluster with rights', () => {
@@ -200,7 +200,7 @@ describe('a Redis client of a cluster with rights', () => {
         argumentBytesMax: 1000,
         commandBytesMax: 10_000,
         argumentsMax: 100,
-        runningMax: 16,
+        keysInFlightMax: 16,
         unreadBytesMax: 100_000,
       },
       context: {
@@ -208,7 +208,7 @@ describe('a Redis client of a cluster with rights', () => {
           slotOf,
           limits: defaultLimits,
           monotonicMs: () => 0,
-          perform: work,
+          executeJob: work,
           read: (_, done) => setImmediate(done, undefined),
           write: (_, done) =>
             setImmediate(done, {
@@ -228,13 +228,13 @@ describe('a Redis client of a cluster with rights', () => {
             });
           },
         },
-        cursors: new ScanCursors(),
-        messages: new Messages(() => undefined),
+        scanCursors: new ScanCursors(),
+        broker: new PubSubBroker(() => undefined),
         info: () => ({}),
         wallMs: () => 0,
-        parameters: new Parameters(),
+        parameters: new ConfigParameters(),
         accessControl: control,
-        mayFlush: false,
+        isFlushEnabled: false,
         countKeys: () => Promise.resolve(0),
       },
     });
@@ -285,11 +285,11 @@ describe('a Redis client of a cluster with rights', () => {
   it('is cut off when it listens and may not any more', async () => {
     await client.ask(`AUTH ${tokenOf('all')}`);
     await client.ask('SUBSCRIBE news');
-    listener.checkRights();
+    listener.recheckPermissions();
     const closed = new Promise((resolve) => client.socket.on('end', resolve));
     state.rights = { ...state.rights, tokens: [] };
     control.reload();
-    listener.checkRights();
+    listener.recheckPermissions();
     await closed;
   });
 
@@ -300,12 +300,12 @@ describe('a Redis client of a cluster with rights', () => {
         `${subscribe} r:news`,
         `${subscribe} w:news`,
       ]);
-      listener.checkRights();
+      listener.recheckPermissions();
       expect(await codes('PING')).to.deep.equal(['pong']);
       const closed = new Promise((resolve) => client.socket.on('end', resolve));
       state.rights = rightsOf({ ...users, both: { read: ['r'] } });
       control.reload();
-      listener.checkRights();
+      listener.recheckPermissions();
       await closed;
     });
 

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { KiB } from '../../../src/bytes.js';
 import { KvError, type ErrorCode, type Outcome } from '../../../src/errors.js';
-import { TurnRequests } from '../../../src/resp/execution/request-batcher.js';
+import { RequestBatcher } from '../../../src/resp/execution/request-batcher.js';
 
 const failure = (code: ErrorCode, outcome: Outcome = 'notApplied'): KvError =>
   new KvError(code, { code, outcome });
@@ -11,17 +11,17 @@ describe('requests for single keys of one turn', () => {
   let asked: string[];
   let answer: (request: string, together: number) => string | KvError;
   let bytesOf: (request: string) => number;
-  let requests: TurnRequests<string, string>;
+  let requests: RequestBatcher<string, string>;
 
   beforeEach(() => {
     asked = [];
     answer = (request) => request.toUpperCase();
     bytesOf = () => 1;
-    requests = new TurnRequests({
+    requests = new RequestBatcher({
       // Keys of one shard begin with the same letter.
-      ownerOf: ([letter]) => letter,
-      bytesOf: (request) => bytesOf(request),
-      ask: (all) => {
+      getBatchKey: ([letter]) => letter,
+      measureBytes: (request) => bytesOf(request),
+      sendBatch: (all) => {
         asked.push(all.join(' '));
         return Promise.resolve(all.map((each) => answer(each, all.length)));
       },

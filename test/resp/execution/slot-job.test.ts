@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { encodeReply, type Reply } from '../../../src/resp/protocol/reply.js';
-import { readReply } from '../../../src/resp/protocol/reply-reader.js';
-import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { decodeReply } from '../../../src/resp/protocol/reply-reader.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
 
 const key = Buffer.from('k');
@@ -10,7 +10,7 @@ const wordsOf = (line: string): Buffer[] => line.split(' ').map((word) => Buffer
 
 /** Replies to commands on one key, which holds a string. */
 async function replies(value: Buffer, ...lines: readonly string[]): Promise<readonly Reply[]> {
-  const work = workRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
+  const work = buildJobRequest({ commands: lines.map(wordsOf), version: 2 }, defaultLimits);
   const found = [[key, { value, expiresAtMs: 0 }]] as const;
   return work.work.act(new Keyspace({ nowMs: 1, random: () => 0, found }));
 }
@@ -53,7 +53,7 @@ describe('the reply of another node', () => {
     ];
     for (const version of [2, 3] as const) {
       const bytes = encodeReply({ kind: 'array', items }, version);
-      expect(readReply({ kind: 'encoded', bytes })).to.deep.equal({ kind: 'array', items });
+      expect(decodeReply({ kind: 'encoded', bytes })).to.deep.equal({ kind: 'array', items });
     }
   });
 });

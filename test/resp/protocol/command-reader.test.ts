@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { CommandReader, type ReadCommand } from '../../../src/resp/protocol/command-reader.js';
+import { CommandReader, type ParsedCommand } from '../../../src/resp/protocol/command-reader.js';
 
 const limits = { argumentBytesMax: 100, commandBytesMax: 250, argumentsMax: 5 };
 
 /** Everything that is read when the bytes come cut at these places. */
-function readAll(bytes: Buffer, cuts: readonly number[] = []): readonly ReadCommand[] {
+function readAll(bytes: Buffer, cuts: readonly number[] = []): readonly ParsedCommand[] {
   const reader = new CommandReader(limits);
   const places = [0, ...[...cuts].sort((a, b) => a - b), bytes.byteLength];
   return places.flatMap((from, n) => reader.push(bytes.subarray(from, places[n + 1])));
@@ -17,9 +17,9 @@ const encoded = (words: readonly Uint8Array[]): Buffer =>
     ...words.flatMap((word) => [Buffer.from(`$${word.byteLength}\r\n`), word, Buffer.from('\r\n')]),
   ]);
 
-const textsOf = (commands: readonly ReadCommand[]): unknown =>
+const textsOf = (commands: readonly ParsedCommand[]): unknown =>
   commands.map((each) =>
-    each.kind === 'command' ? each.words.map((word) => word.toString('latin1')) : each,
+    each.kind === 'command' ? each.argv.map((word) => word.toString('latin1')) : each,
   );
 const ping = encoded([Buffer.from('PING')]);
 
@@ -143,7 +143,7 @@ describe('commands from the bytes of a Redis client', () => {
         for (const piece of all) {
           const read = reader.push(Buffer.from(piece, 'latin1'));
           for (const each of read)
-            if (each.kind === 'command') expect(each.words.length).to.be.greaterThan(0);
+            if (each.kind === 'command') expect(each.argv.length).to.be.greaterThan(0);
         }
       }),
       { numRuns: 2000 },

@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
-import { commandMethod } from '../../../src/resp/execution/command-service.js';
+import { createCommandMethod } from '../../../src/resp/execution/command-service.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
-import { Relay } from '../../../src/resp/pubsub/relay.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
+import { PubSubRelay } from '../../../src/resp/pubsub/relay.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
 import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
 import type { UnaryDone } from '../../../src/router/unary.js';
@@ -19,11 +19,11 @@ const limits = {
   argumentBytesMax: 1_000_000,
   commandBytesMax: 2_000_000,
   argumentsMax: 100,
-  runningMax: 16,
+  keysInFlightMax: 16,
   unreadBytesMax: 200_000,
 };
 
-async function listenerWith(messages: Messages): Promise<RespListener> {
+async function listenerWith(messages: PubSubBroker): Promise<RespListener> {
   return RespListener.open({
     address: { host: '127.0.0.1', port: 0 },
     limits,
@@ -33,16 +33,16 @@ async function listenerWith(messages: Messages): Promise<RespListener> {
         read: notTested,
         write: notTested,
         scan: notTested,
-        perform: notTested,
+        executeJob: notTested,
         monotonicMs: () => 0,
         limits: defaultLimits,
       },
-      cursors: new ScanCursors(),
-      messages,
+      scanCursors: new ScanCursors(),
+      broker: messages,
       info: () => ({}),
       wallMs: () => 0,
-      parameters: new Parameters(),
-      mayFlush: false,
+      parameters: new ConfigParameters(),
+      isFlushEnabled: false,
       countKeys: notTested,
     },
   });
@@ -59,7 +59,7 @@ describe('messages between Redis clients', () => {
 
   beforeEach(async () => {
     clients = [];
-    listener = await listenerWith(new Messages(() => undefined));
+    listener = await listenerWith(new PubSubBroker(() => undefined));
   });
 
   afterEach(async () => {
@@ -166,13 +166,17 @@ describe('messages to other nodes', () => {
 
   it('go one call after the other, in their order, and arrive there', async () => {
     const [calls, clock, heard] = [new HeldCalls(), new ManualClock(), [] as string[]];
-    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
-    const there = new Messages(() => expect.fail('it is passed on again'));
-    there.add('channel', Buffer.from('c'), {
+    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
+    const there = new PubSubBroker(() => expect.fail('it is passed on again'));
+    there.subscribe('channel', Buffer.from('c'), {
       version: 2,
-      tell: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
+      pushMessage: (bytes) => heard.push(bytes.toString().split('\r\n').at(-2) ?? ''),
     });
-    const answer = commandMethod({ dispatch: {} as never, limits: defaultLimits, messages: there });
+    const answer = createCommandMethod({
+      dispatch: {} as never,
+      limits: defaultLimits,
+      broker: there,
+    });
     for (const text of ['1', '2']) relay.send(message(text));
     await clock.settle();
     expect(calls.held).to.have.length(1);
@@ -186,7 +190,7 @@ describe('messages to other nodes', () => {
 
   it('are dropped also when they are empty, as each takes memory', async () => {
     const [calls, clock] = [new HeldCalls(), new ManualClock()];
-    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
+    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     for (let n = 0; n < 200_000; n++) relay.send(message(''));
     await clock.settle();
     let sent = 0;
@@ -199,7 +203,7 @@ describe('messages to other nodes', () => {
 
   it('are dropped, not kept without end, when a node does not answer', async () => {
     const [calls, clock] = [new HeldCalls(), new ManualClock()];
-    const relay = new Relay({ calls, clock, addresses: () => ['n2:7400'] });
+    const relay = new PubSubRelay({ calls, clock, addresses: () => ['n2:7400'] });
     for (let n = 0; n < 40; n++) relay.send(message('x'.repeat(2 ** 20)));
     await clock.settle();
     let bytes = 0;

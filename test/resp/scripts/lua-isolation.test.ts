@@ -7,7 +7,7 @@ const noCalls: LuaHost = () => Promise.reject(new Error('the script should call 
 
 /** Resolves to the value of the script, or to the text of its error. */
 async function run(source: string, host = noCalls): Promise<LuaValue> {
-  const result = await runLua({ source, keys: ['key'], words: [], seed: 0.5 }, host);
+  const result = await runLua({ source, keys: ['key'], args: [], seed: 0.5 }, host);
   return result.kind === 'value' ? result.value : result.text;
 }
 

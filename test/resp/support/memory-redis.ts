@@ -2,7 +2,7 @@
  * The commands of a slot on values in memory. Between two commands each value is encoded and decoded, as on the disk: a
  * collection as one record, or with a record for each element.
  */
-import { CommandError, keysOf, type SlotCommand } from '../../../src/resp/command.js';
+import { CommandError, extractKeys, type SlotCommand } from '../../../src/resp/command.js';
 import { commands } from '../../../src/resp/command-table.js';
 import {
   encodeReply,
@@ -57,7 +57,7 @@ export class MemoryRedis {
     if (arity > 0 ? words.length !== arity : words.length < -arity)
       return error(`ERR wrong number of arguments for '${name}' command`);
     try {
-      const keys = keysOf(command, words).map((key) => key.toString('latin1'));
+      const keys = extractKeys(command, words).map((key) => key.toString('latin1'));
       const keyspace = new Keyspace({
         nowMs: this.nowMs,
         found: keys.map((key) => [Buffer.from(key, 'latin1'), this.find(key)]),

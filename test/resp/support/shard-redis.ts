@@ -1,8 +1,8 @@
 /** A port for Redis clients over one shard, whose group and clock belong to the test. */
 import { defaultLimits } from '../../../src/config/limits.js';
-import { Parameters } from '../../../src/resp/commands/server/config-parameters.js';
+import { ConfigParameters } from '../../../src/resp/commands/server/config-parameters.js';
 import { RespListener } from '../../../src/resp/connection/resp-listener.js';
-import { Messages } from '../../../src/resp/pubsub/broker.js';
+import { PubSubBroker } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Store } from '../../../src/resp/execution/store.js';
 import { Deadlines } from '../../../src/router/deadlines.js';
@@ -15,7 +15,7 @@ const limits = {
   argumentBytesMax: 10_000,
   commandBytesMax: 100_000,
   argumentsMax: 1000,
-  runningMax: 16,
+  keysInFlightMax: 16,
   unreadBytesMax: 1_000_000,
 };
 
@@ -61,12 +61,12 @@ export class ShardRedis {
           deadlines,
           atEndOfTick: clock.atEndOfTick.bind(clock),
         }),
-        cursors: new ScanCursors(),
-        messages: new Messages(() => undefined),
+        scanCursors: new ScanCursors(),
+        broker: new PubSubBroker(() => undefined),
         info: () => ({}),
         wallMs: () => clock.wallMs(),
-        parameters: new Parameters(),
-        mayFlush: false,
+        parameters: new ConfigParameters(),
+        isFlushEnabled: false,
         countKeys: notTested,
       },
       limits,

@@ -3,7 +3,7 @@
  * to values in memory: `mocha --require ./dist/test/resp/support/through-follower.js FILES`.
  */
 import type { Context, RootHookObject } from 'mocha';
-import { CommandError, keysOf } from '../../../src/resp/command.js';
+import { CommandError, extractKeys } from '../../../src/resp/command.js';
 import { findCommand } from '../../../src/resp/command-table.js';
 import type { RespVersion } from '../../../src/resp/protocol/reply.js';
 import { followerOf, startCluster, type RunningCluster } from '../../processes/support/fixture.js';
@@ -61,7 +61,7 @@ export async function connectToFollower(version: RespVersion): Promise<CommandTa
 function findKeys(argv: readonly Buffer[]): readonly Buffer[] {
   const command = findCommand(argv[0]);
   try {
-    return command?.kind === 'slot' ? keysOf(command, argv) : [];
+    return command?.kind === 'slot' ? extractKeys(command, argv) : [];
   } catch (error) {
     // The node answers a command whose keys cannot be found with this same error.
     if (error instanceof CommandError) return [];

@@ -2,12 +2,12 @@
  * BITFIELD and BITFIELD_RO, which treat a string as an array of integers of arbitrary bit width.
  */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { longIn, parseLong, syntaxError, upper } from '../../protocol/arguments.js';
+import { parseLongArg, parseLong, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, integer, nil, type Reply } from '../../protocol/reply.js';
-import { bitAt, bitPlaceIn, setBitAt } from './bits.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
-import { keepExpiry, padded } from '../support/strings.js';
+import { readBit, parseBitOffset, writeBit } from './bits.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 
 const define = createCommandBuilder('bitmap');
 
@@ -15,7 +15,7 @@ interface Field {
   readonly isSigned: boolean;
   readonly bits: number;
   /** The offset of the field's first bit in the string. */
-  readonly at: number;
+  readonly bitOffset: number;
 }
 
 /** The overflow policy, which decides what happens to a number that does not fit its field. */
@@ -28,36 +28,37 @@ interface FieldOperation {
   readonly overflow: Overflow;
 }
 
-const wordsOf = { GET: 3, SET: 4, INCRBY: 4, OVERFLOW: 2 } as const;
+const operationArities = { GET: 3, SET: 4, INCRBY: 4, OVERFLOW: 2 } as const;
 
-function operationsIn(words: readonly Buffer[]): readonly FieldOperation[] {
+function parseOperations(args: readonly Buffer[]): readonly FieldOperation[] {
   const operations: FieldOperation[] = [];
   let overflow: Overflow = 'WRAP';
-  for (let at = 0; at < words.length;) {
-    const kind = upper(words[at]);
-    if (!isKind(kind) || at + wordsOf[kind] > words.length) throw new CommandError(syntaxError);
-    if (kind === 'OVERFLOW') overflow = overflowIn(words[at + 1]);
+  for (let index = 0; index < args.length;) {
+    const kind = toUpperCase(args[index]);
+    if (!isOperationName(kind) || index + operationArities[kind] > args.length)
+      throw new CommandError(syntaxError);
+    if (kind === 'OVERFLOW') overflow = parseOverflow(args[index + 1]);
     else {
-      const field = fieldIn(words[at + 1], words[at + 2]);
-      const operand = kind === 'GET' ? 0n : longIn(words[at + 3]);
+      const field = parseField(args[index + 1], args[index + 2]);
+      const operand = kind === 'GET' ? 0n : parseLongArg(args[index + 3]);
       operations.push({ kind, field, operand, overflow });
     }
-    at += wordsOf[kind];
+    index += operationArities[kind];
   }
   return operations;
 }
 
-function isKind(name: string): name is keyof typeof wordsOf {
-  return Object.hasOwn(wordsOf, name);
+function isOperationName(name: string): name is keyof typeof operationArities {
+  return Object.hasOwn(operationArities, name);
 }
 
-function overflowIn(word: Buffer | undefined): Overflow {
-  const name = upper(word);
+function parseOverflow(arg: Buffer | undefined): Overflow {
+  const name = toUpperCase(arg);
   if (name === 'WRAP' || name === 'SAT' || name === 'FAIL') return name;
   throw new CommandError('ERR Invalid OVERFLOW type specified');
 }
 
-function fieldIn(type: Buffer | undefined, place: Buffer | undefined): Field {
+function parseField(type: Buffer | undefined, offsetArg: Buffer | undefined): Field {
   const text = type?.toString('latin1') ?? '';
   const bits = Number(parseLong(text.slice(1)) ?? 0);
   const isSigned = text.startsWith('i');
@@ -65,63 +66,64 @@ function fieldIn(type: Buffer | undefined, place: Buffer | undefined): Field {
     throw new CommandError(
       'ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.',
     );
-  return { isSigned, bits, at: bitPlaceIn(place, bits) };
+  return { isSigned, bits, bitOffset: parseBitOffset(offsetArg, bits) };
 }
 
-function read(value: Buffer, { isSigned, bits, at }: Field): bigint {
+function readField(value: Buffer, { isSigned, bits, bitOffset: at }: Field): bigint {
   let number = 0n;
-  for (let bit = at; bit < at + bits; bit++) number = number * 2n + BigInt(bitAt(value, bit));
+  for (let bit = at; bit < at + bits; bit++) number = number * 2n + BigInt(readBit(value, bit));
   return isSigned ? BigInt.asIntN(bits, number) : number;
 }
 
-function write(value: Buffer, { bits, at }: Field, number: bigint): void {
+function writeField(value: Buffer, { bits, bitOffset: at }: Field, number: bigint): void {
   let rest = BigInt.asUintN(bits, number);
   for (let bit = at + bits - 1; bit >= at; bit--, rest /= 2n)
-    setBitAt(value, bit, rest % 2n === 1n ? 1 : 0);
+    writeBit(value, bit, rest % 2n === 1n ? 1 : 0);
 }
 
 /**
  * Applies the overflow policy to a number. Returns undefined if the number does not fit and the
  * policy is FAIL.
  */
-function fitted(number: bigint, field: Field, overflow: Overflow): bigint | undefined {
+function applyOverflow(number: bigint, field: Field, overflow: Overflow): bigint | undefined {
   const { isSigned, bits } = field;
   const span = 2n ** BigInt(bits);
-  const [least, most] = isSigned ? [-span / 2n, span / 2n - 1n] : [0n, span - 1n];
-  if (number >= least && number <= most) return number;
+  const [min, max] = isSigned ? [-span / 2n, span / 2n - 1n] : [0n, span - 1n];
+  if (number >= min && number <= max) return number;
   if (overflow === 'FAIL') return undefined;
-  if (overflow === 'SAT') return number < least ? least : most;
+  if (overflow === 'SAT') return number < min ? min : max;
   return isSigned ? BigInt.asIntN(bits, number) : BigInt.asUintN(bits, number);
 }
 
-function carryOut(value: Buffer, { kind, field, operand, overflow }: FieldOperation): Reply {
-  const old = read(value, field);
+function applyOperation(value: Buffer, { kind, field, operand, overflow }: FieldOperation): Reply {
+  const old = readField(value, field);
   if (kind === 'GET') return integer(old);
   // For an unsigned field, Redis reads a negative operand as an unsigned 64-bit number, so the
   // operand overflows instead of underflowing.
-  const given = field.isSigned ? operand : BigInt.asUintN(64, operand);
-  const wanted = fitted(kind === 'SET' ? given : old + operand, field, overflow);
-  if (wanted === undefined) return nil;
-  write(value, field, wanted);
-  return integer(kind === 'SET' ? old : wanted);
+  const newValue = field.isSigned ? operand : BigInt.asUintN(64, operand);
+  const result = applyOverflow(kind === 'SET' ? newValue : old + operand, field, overflow);
+  if (result === undefined) return nil;
+  writeField(value, field, result);
+  return integer(kind === 'SET' ? old : result);
 }
 
-function bitfield([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
-  const operations = operationsIn(words);
+function bitfield([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const operations = parseOperations(args);
   const written = operations.filter(({ kind }) => kind !== 'GET').map(({ field }) => field);
-  const old = keys.find(key, 'string') ?? none;
-  if (written.length === 0) return array(operations.map((each) => carryOut(old, each)));
-  const bits = Math.max(...written.map(({ at, bits }) => at + bits));
-  const value = padded(old, Math.ceil(bits / 8));
-  const replies = operations.map((each) => carryOut(value, each));
-  keepExpiry(keys, key, value);
+  const old = keyspace.find(key, 'string') ?? emptyBuffer;
+  if (written.length === 0)
+    return array(operations.map((operation) => applyOperation(old, operation)));
+  const bits = Math.max(...written.map(({ bitOffset: at, bits }) => at + bits));
+  const value = copyWithPadding(old, Math.ceil(bits / 8));
+  const replies = operations.map((operation) => applyOperation(value, operation));
+  setKeepingExpiry(keyspace, key, value);
   return array(replies);
 }
 
-function bitfieldRo(words: readonly Buffer[], keys: Keyspace): Reply {
-  if (operationsIn(words.slice(1)).some(({ kind }) => kind !== 'GET'))
+function bitfieldRo(args: readonly Buffer[], keyspace: Keyspace): Reply {
+  if (parseOperations(args.slice(1)).some(({ kind }) => kind !== 'GET'))
     throw new CommandError('ERR BITFIELD_RO only supports the GET subcommand');
-  return bitfield(words, keys);
+  return bitfield(args, keyspace);
 }
 
 export const bitFieldCommands: readonly SlotCommand[] = [

@@ -3,26 +3,29 @@
  * the first byte.
  */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
 import { bitFieldCommands } from './bitfield.js';
-import { bitAt, bitPlaceIn, setBitAt } from './bits.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
-import { keepExpiry, padded } from '../support/strings.js';
+import { readBit, parseBitOffset, writeBit } from './bits.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 
 const define = createCommandBuilder('bitmap');
 
-const notBit = 'ERR bit is not an integer or out of range';
+const invalidBitError = 'ERR bit is not an integer or out of range';
 
-function setbit([key = none, place, word]: readonly Buffer[], keys: Keyspace): Reply {
-  const at = bitPlaceIn(place);
-  const bit = integerIn(word, notBit);
-  if (bit !== 0 && bit !== 1) throw new CommandError(notBit);
-  const value = padded(keys.find(key, 'string') ?? none, Math.floor(at / 8) + 1);
-  const old = bitAt(value, at);
-  setBitAt(value, at, bit);
-  keepExpiry(keys, key, value);
+function setbit([key = emptyBuffer, offsetArg, arg]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const offset = parseBitOffset(offsetArg);
+  const bit = parseIntegerArg(arg, invalidBitError);
+  if (bit !== 0 && bit !== 1) throw new CommandError(invalidBitError);
+  const value = copyWithPadding(
+    keyspace.find(key, 'string') ?? emptyBuffer,
+    Math.floor(offset / 8) + 1,
+  );
+  const old = readBit(value, offset);
+  writeBit(value, offset, bit);
+  setKeepingExpiry(keyspace, key, value);
   return integer(old);
 }
 
@@ -36,96 +39,104 @@ interface BitRange {
  * Converts an inclusive range of bytes (or bits, if `unit` is BIT) to bit offsets. Negative indexes
  * count from the end.
  */
-function rangeIn(value: Buffer, first: number, last: number, unit: string): BitRange {
-  const bitsEach = unit === 'BIT' ? 1 : 8;
-  const length = (value.byteLength * 8) / bitsEach;
-  const place = (at: number): number => (at < 0 ? Math.max(0, length + at) : at);
-  return { from: place(first) * bitsEach, to: Math.min(length, place(last) + 1) * bitsEach };
+function toBitRange(value: Buffer, first: number, last: number, unit: string): BitRange {
+  const bitsPerUnit = unit === 'BIT' ? 1 : 8;
+  const length = (value.byteLength * 8) / bitsPerUnit;
+  const resolveIndex = (offset: number): number =>
+    offset < 0 ? Math.max(0, length + offset) : offset;
+  return {
+    from: resolveIndex(first) * bitsPerUnit,
+    to: Math.min(length, resolveIndex(last) + 1) * bitsPerUnit,
+  };
 }
 
-function unitIn(word: Buffer | undefined): string {
-  const unit = word === undefined ? 'BYTE' : upper(word);
+function parseUnit(arg: Buffer | undefined): string {
+  const unit = arg === undefined ? 'BYTE' : toUpperCase(arg);
   if (unit !== 'BYTE' && unit !== 'BIT') throw new CommandError(syntaxError);
   return unit;
 }
 
-const onesOf = Array.from({ length: 256 }, (_, byte) => byte.toString(2).replace(/0/g, '').length);
+const onesPerByte = Array.from(
+  { length: 256 },
+  (_, byte) => byte.toString(2).replace(/0/g, '').length,
+);
 
 function countOnes(value: Buffer, { from, to }: BitRange): number {
   let ones = 0;
-  for (let at = from; at < to;) {
-    const isByte = at % 8 === 0 && at + 8 <= to;
-    ones += isByte ? (onesOf[value[at / 8] ?? 0] ?? 0) : bitAt(value, at);
-    at += isByte ? 8 : 1;
+  for (let offset = from; offset < to;) {
+    const isByte = offset % 8 === 0 && offset + 8 <= to;
+    ones += isByte ? (onesPerByte[value[offset / 8] ?? 0] ?? 0) : readBit(value, offset);
+    offset += isByte ? 8 : 1;
   }
   return ones;
 }
 
-function bitcount([key = none, ...range]: readonly Buffer[], keys: Keyspace): Reply {
-  const value = keys.find(key, 'string');
+function bitcount([key = emptyBuffer, ...range]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const value = keyspace.find(key, 'string');
   if (value === undefined) return integer(0);
-  if (range.length === 0) return integer(countOnes(value, rangeIn(value, 0, -1, 'BYTE')));
+  if (range.length === 0) return integer(countOnes(value, toBitRange(value, 0, -1, 'BYTE')));
   if (range.length === 1 || range.length > 3) throw new CommandError(syntaxError);
-  const [first, last] = [integerIn(range[0]), integerIn(range[1])];
+  const [first, last] = [parseIntegerArg(range[0]), parseIntegerArg(range[1])];
   if (first < 0 && last < 0 && first > last) return integer(0);
-  return integer(countOnes(value, rangeIn(value, first, last, unitIn(range[2]))));
+  return integer(countOnes(value, toBitRange(value, first, last, parseUnit(range[2]))));
 }
 
 /**
  * Returns the offset of the first bit in the range that equals `bit`, or undefined if there is
  * none.
  */
-function firstBit(value: Buffer, bit: number, { from, to }: BitRange): number | undefined {
-  const without = bit === 1 ? 0 : 255;
-  for (let at = from; at < to;) {
-    if (at % 8 === 0 && value[at / 8] === without) at += 8;
-    else if (bitAt(value, at) === bit) return at;
-    else at++;
+function findFirstBit(value: Buffer, bit: number, { from, to }: BitRange): number | undefined {
+  const skippableByte = bit === 1 ? 0 : 255;
+  for (let offset = from; offset < to;) {
+    if (offset % 8 === 0 && value[offset / 8] === skippableByte) offset += 8;
+    else if (readBit(value, offset) === bit) return offset;
+    else offset++;
   }
   return undefined;
 }
 
-function bitpos([key = none, word, ...range]: readonly Buffer[], keys: Keyspace): Reply {
-  const bit = integerIn(word);
+function bitpos([key = emptyBuffer, arg, ...range]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const bit = parseIntegerArg(arg);
   if (bit !== 0 && bit !== 1) throw new CommandError('ERR The bit argument must be 1 or 0.');
-  const value = keys.find(key, 'string');
+  const value = keyspace.find(key, 'string');
   if (value === undefined) return integer(-bit);
   if (range.length > 3) throw new CommandError(syntaxError);
-  const first = range[0] === undefined ? 0 : integerIn(range[0]);
-  const unit = unitIn(range[2]);
-  const last = range[1] === undefined ? -1 : integerIn(range[1]);
-  const bits = rangeIn(value, first, last, unit);
+  const first = range[0] === undefined ? 0 : parseIntegerArg(range[0]);
+  const unit = parseUnit(range[2]);
+  const last = range[1] === undefined ? -1 : parseIntegerArg(range[1]);
+  const bits = toBitRange(value, first, last, unit);
   // Unless the client gave an end offset, the string is treated as if zero bits followed it.
-  const isOpen = bit === 0 && range.length < 2 && bits.from < bits.to;
-  return integer(firstBit(value, bit, bits) ?? (isOpen ? bits.to : -1));
+  const isOpenEnded = bit === 0 && range.length < 2 && bits.from < bits.to;
+  return integer(findFirstBit(value, bit, bits) ?? (isOpenEnded ? bits.to : -1));
 }
 
-const operations: Readonly<Record<string, (one: number, two: number) => number>> = {
-  AND: (one, two) => one & two,
-  OR: (one, two) => one | two,
-  XOR: (one, two) => one ^ two,
-  NOT: (one) => ~one,
+const operations: Readonly<Record<string, (left: number, right: number) => number>> = {
+  AND: (left, right) => left & right,
+  OR: (left, right) => left | right,
+  XOR: (left, right) => left ^ right,
+  NOT: (left) => ~left,
 };
 
-function bitop([name, to = none, ...from]: readonly Buffer[], keys: Keyspace): Reply {
-  const operation = operations[upper(name)];
+function bitop([name, to = emptyBuffer, ...from]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const operation = operations[toUpperCase(name)];
   if (operation === undefined) throw new CommandError(syntaxError);
-  if (upper(name) === 'NOT' && from.length > 1)
+  if (toUpperCase(name) === 'NOT' && from.length > 1)
     throw new CommandError('ERR BITOP NOT must be called with a single source key.');
-  const values = from.map((key) => keys.find(key, 'string') ?? none);
+  const values = from.map((key) => keyspace.find(key, 'string') ?? emptyBuffer);
   const length = Math.max(...values.map(({ byteLength }) => byteLength));
-  const [first = none, ...others] = values;
-  const result = padded(first, length);
-  for (const other of upper(name) === 'NOT' ? [none] : others)
-    for (let at = 0; at < length; at++) result[at] = operation(result[at] ?? 0, other[at] ?? 0);
-  if (length === 0) keys.delete(to);
-  else keys.set(to, result);
+  const [first = emptyBuffer, ...others] = values;
+  const result = copyWithPadding(first, length);
+  for (const other of toUpperCase(name) === 'NOT' ? [emptyBuffer] : others)
+    for (let offset = 0; offset < length; offset++)
+      result[offset] = operation(result[offset] ?? 0, other[offset] ?? 0);
+  if (length === 0) keyspace.delete(to);
+  else keyspace.set(to, result);
   return integer(length);
 }
 
-const getbit: SlotHandler = ([key = none, place], keys) => {
-  const at = bitPlaceIn(place);
-  return integer(bitAt(keys.find(key, 'string') ?? none, at));
+const getbit: SlotHandler = ([key = emptyBuffer, offsetArg], keyspace) => {
+  const offset = parseBitOffset(offsetArg);
+  return integer(readBit(keyspace.find(key, 'string') ?? emptyBuffer, offset));
 };
 
 export const bitmapCommands: readonly SlotCommand[] = [

@@ -6,26 +6,27 @@ import { parseLong } from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
 import { stringBytesMax } from '../support/strings.js';
 
-export function bitAt(value: Buffer, at: number): 0 | 1 {
-  return ((value[Math.floor(at / 8)] ?? 0) >> (7 - (at % 8))) & 1 ? 1 : 0;
+export function readBit(value: Buffer, offset: number): 0 | 1 {
+  return ((value[Math.floor(offset / 8)] ?? 0) >> (7 - (offset % 8))) & 1 ? 1 : 0;
 }
 
 /** Sets one bit in place. The buffer must be long enough to contain the bit. */
-export function setBitAt(value: Buffer, at: number, bit: 0 | 1): void {
-  const mask = 128 >> (at % 8);
-  const byte = value.readUInt8(Math.floor(at / 8));
-  value.writeUInt8(bit === 1 ? byte | mask : byte & ~mask, Math.floor(at / 8));
+export function writeBit(value: Buffer, offset: number, bit: 0 | 1): void {
+  const mask = 128 >> (offset % 8);
+  const byte = value.readUInt8(Math.floor(offset / 8));
+  value.writeUInt8(bit === 1 ? byte | mask : byte & ~mask, Math.floor(offset / 8));
 }
 
 /**
  * Parses a bit offset. If `fieldBits` is given, `#3` means the offset of the fourth field of that
  * width.
  */
-export function bitPlaceIn(word: Buffer | undefined, fieldBits?: number): number {
-  const text = word?.toString('latin1') ?? '';
+export function parseBitOffset(arg: Buffer | undefined, fieldBits?: number): number {
+  const text = arg?.toString('latin1') ?? '';
   const isField = fieldBits !== undefined && text.startsWith('#');
-  const place = Number(parseLong(isField ? text.slice(1) : text) ?? -1) * (isField ? fieldBits : 1);
-  if (place < 0 || place >= stringBytesMax * 8)
+  const offset =
+    Number(parseLong(isField ? text.slice(1) : text) ?? -1) * (isField ? fieldBits : 1);
+  if (offset < 0 || offset >= stringBytesMax * 8)
     throw new CommandError('ERR bit offset is not an integer or out of range');
-  return place;
+  return offset;
 }

@@ -9,24 +9,24 @@ import { decodeCollection, inMemory } from '../../../shard/values/collections.js
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import { typeOf, type Collection, type Value } from '../../../shard/values/value.js';
-import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, nil, ok, type Reply } from '../../protocol/reply.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
-const sumBytes = 4;
-const blank = 0x20;
-const damaged = 'ERR DUMP payload version or checksum are wrong';
-const foreign = `${damaged}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
+const checksumBytes = 4;
+const spaceByte = 0x20;
+const corruptPayloadError = 'ERR DUMP payload version or checksum are wrong';
+const redisPayloadError = `${corruptPayloadError}: Quorate cannot read what Redis has dumped; copy keys with quorate redis import`;
 
-async function encode(value: Value): Promise<Buffer> {
+async function encodePayload(value: Value): Promise<Buffer> {
   const content = Buffer.isBuffer(value) ? value : (await inMemory(value)).encode();
   const body = Buffer.concat([Buffer.from(`${typeOf(value)} `), content]);
-  const sum = Buffer.alloc(sumBytes);
-  sum.writeUInt32BE(crc32(body));
-  return Buffer.concat([body, sum]);
+  const checksum = Buffer.alloc(checksumBytes);
+  checksum.writeUInt32BE(crc32(body));
+  return Buffer.concat([body, checksum]);
 }
 
 /**
@@ -39,20 +39,21 @@ function isFromRedis(payload: Buffer): boolean {
 }
 
 /** Decodes and validates a DUMP payload. Rejects with CommandError if the payload is invalid. */
-async function decode(payload: Buffer): Promise<Value> {
-  const body = payload.subarray(0, -sumBytes);
-  const isWhole =
-    payload.byteLength > sumBytes && payload.readUInt32BE(body.byteLength) === crc32(body);
-  const end = body.indexOf(blank);
+async function decodePayload(payload: Buffer): Promise<Value> {
+  const body = payload.subarray(0, -checksumBytes);
+  const hasValidChecksum =
+    payload.byteLength > checksumBytes && payload.readUInt32BE(body.byteLength) === crc32(body);
+  const end = body.indexOf(spaceByte);
   const type = body.toString('latin1', 0, Math.max(0, end));
   const content = body.subarray(end + 1);
-  if (!isWhole) throw new CommandError(isFromRedis(payload) ? foreign : damaged);
+  if (!hasValidChecksum)
+    throw new CommandError(isFromRedis(payload) ? redisPayloadError : corruptPayloadError);
   if (type === 'string') return Buffer.from(content);
   if (type !== 'hash' && type !== 'list' && type !== 'set' && type !== 'zset')
-    throw new CommandError(damaged);
+    throw new CommandError(corruptPayloadError);
   const value = decodeCollection(type, content);
-  if (value.size === 0 || !(await rebuilt(value)).encode().equals(content))
-    throw new CommandError(damaged);
+  if (value.size === 0 || !(await rebuildCollection(value)).encode().equals(content))
+    throw new CommandError(corruptPayloadError);
   return value;
 }
 
@@ -60,35 +61,36 @@ async function decode(payload: Buffer): Promise<Value> {
  * Rebuilds a sorted set member by member, because a forged payload may contain duplicate or
  * unsorted members.
  */
-async function rebuilt(value: Collection): Promise<Collection> {
+async function rebuildCollection(value: Collection): Promise<Collection> {
   if (value.type !== 'zset') return value;
   const sorted = new SortedSetValue();
   for (const { member, score } of await value.select({})) await sorted.set(member, score);
   return sorted;
 }
 
-async function restore(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const [key = none, ttl, payload = none, ...options] = words;
-  const names = new Set<string>();
-  for (let at = 0; at < options.length; at++) {
-    const name = upper(options[at]);
-    names.add(name);
-    if (name === 'IDLETIME' || name === 'FREQ') integerIn(options[++at]);
+async function restore(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  const [key = emptyBuffer, ttl, payload = emptyBuffer, ...options] = args;
+  const optionNames = new Set<string>();
+  for (let index = 0; index < options.length; index++) {
+    const name = toUpperCase(options[index]);
+    optionNames.add(name);
+    if (name === 'IDLETIME' || name === 'FREQ') parseIntegerArg(options[++index]);
     else if (name !== 'REPLACE' && name !== 'ABSTTL') throw new CommandError(syntaxError);
   }
-  const ttlMs = integerIn(ttl);
+  const ttlMs = parseIntegerArg(ttl);
   if (ttlMs < 0) throw new CommandError('ERR Invalid TTL value, must be >= 0');
-  if (!names.has('REPLACE') && keys.get(key) !== undefined)
+  if (!optionNames.has('REPLACE') && keyspace.get(key) !== undefined)
     throw new CommandError('BUSYKEY Target key name already exists.');
-  const value = await decode(payload);
-  keys.set(key, value);
-  if (ttlMs > 0) keys.setExpiry(key, names.has('ABSTTL') ? ttlMs : keys.nowMs + ttlMs);
+  const value = await decodePayload(payload);
+  keyspace.set(key, value);
+  if (ttlMs > 0)
+    keyspace.setExpiry(key, optionNames.has('ABSTTL') ? ttlMs : keyspace.nowMs + ttlMs);
   return ok;
 }
 
-const dump: SlotHandler = async ([key = none], keys) => {
-  const value = keys.get(key);
-  return value === undefined ? nil : bulk(await encode(value));
+const dump: SlotHandler = async ([key = emptyBuffer], keyspace) => {
+  const value = keyspace.get(key);
+  return value === undefined ? nil : bulk(await encodePayload(value));
 };
 
 export const dumpCommands: readonly SlotCommand[] = [

@@ -1,10 +1,10 @@
 /** The commands that set and read the expiry of keys, such as EXPIRE, PERSIST and TTL. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { upper } from '../../protocol/arguments.js';
+import { toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
-import { momentIn, type TimeForm } from '../support/expiry-time.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { parseExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
@@ -12,41 +12,41 @@ const define = createCommandBuilder('generic');
  * For each option of EXPIRE, decides whether the new expiry time applies. `old` is 0 if the key has
  * no expiry.
  */
-const conditions: Readonly<Record<string, (moment: number, old: number) => boolean>> = {
+const conditions: Readonly<Record<string, (expiresAtMs: number, old: number) => boolean>> = {
   NX: (_, old) => old === 0,
   XX: (_, old) => old !== 0,
-  GT: (moment, old) => old !== 0 && moment > old,
-  LT: (moment, old) => old === 0 || moment < old,
+  GT: (expiresAtMs, old) => old !== 0 && expiresAtMs > old,
+  LT: (expiresAtMs, old) => old === 0 || expiresAtMs < old,
 };
 
-function conditionsIn(words: readonly Buffer[]): readonly string[] {
-  const names = words.map(upper);
-  const at = names.findIndex((name) => !Object.hasOwn(conditions, name));
-  if (at >= 0)
-    throw new CommandError(`ERR Unsupported option ${words[at]?.toString('latin1') ?? ''}`);
-  const has = (name: string): boolean => names.includes(name);
+function parseConditions(args: readonly Buffer[]): readonly string[] {
+  const conditionNames = args.map(toUpperCase);
+  const index = conditionNames.findIndex((name) => !Object.hasOwn(conditions, name));
+  if (index >= 0)
+    throw new CommandError(`ERR Unsupported option ${args[index]?.toString('latin1') ?? ''}`);
+  const has = (name: string): boolean => conditionNames.includes(name);
   if (has('NX') && (has('XX') || has('GT') || has('LT')))
     throw new CommandError('ERR NX and XX, GT or LT options at the same time are not compatible');
   if (has('GT') && has('LT'))
     throw new CommandError('ERR GT and LT options at the same time are not compatible');
-  return names;
+  return conditionNames;
 }
 
 const createExpireHandler =
-  (command: string, form: TimeForm): SlotHandler =>
-  ([key = none, time, ...options], keys) => {
-    const names = conditionsIn(options);
-    const moment = momentIn(time, { form, nowMs: keys.nowMs, command });
-    if (keys.get(key) === undefined) return integer(0);
-    const old = keys.expiryOf(key);
-    if (!names.every((name) => conditions[name]?.(moment, old))) return integer(0);
-    keys.setExpiry(key, moment);
+  (command: string, form: ExpiryFormat): SlotHandler =>
+  ([key = emptyBuffer, time, ...options], keyspace) => {
+    const conditionNames = parseConditions(options);
+    const expiresAtMs = parseExpiryTime(time, { form, nowMs: keyspace.nowMs, command });
+    if (keyspace.get(key) === undefined) return integer(0);
+    const old = keyspace.expiryOf(key);
+    if (!conditionNames.every((name) => conditions[name]?.(expiresAtMs, old))) return integer(0);
+    keyspace.setExpiry(key, expiresAtMs);
     return integer(1);
   };
 
-function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
-  if (keys.expiryOf(key) === 0) return integer(0);
-  keys.setExpiry(key, 0);
+function persist([key = emptyBuffer]: readonly Buffer[], keyspace: Keyspace): Reply {
+  if (keyspace.expiryOf(key) === 0) return integer(0);
+  keyspace.setExpiry(key, 0);
   return integer(1);
 }
 
@@ -55,11 +55,13 @@ function persist([key = none]: readonly Buffer[], keys: Keyspace): Reply {
  * for a missing key.
  */
 const createTtlHandler =
-  (unitMs: number, from: (keys: Keyspace) => number): SlotHandler =>
-  ([key = none], keys) => {
-    if (keys.get(key) === undefined) return integer(-2);
-    const moment = keys.expiryOf(key);
-    return integer(moment === 0 ? -1 : Math.round((moment - from(keys)) / unitMs));
+  (unitMs: number, getOriginMs: (keyspace: Keyspace) => number): SlotHandler =>
+  ([key = emptyBuffer], keyspace) => {
+    if (keyspace.get(key) === undefined) return integer(-2);
+    const expiresAtMs = keyspace.expiryOf(key);
+    return integer(
+      expiresAtMs === 0 ? -1 : Math.round((expiresAtMs - getOriginMs(keyspace)) / unitMs),
+    );
   };
 
 export const expiryCommands: readonly SlotCommand[] = [
@@ -73,12 +75,12 @@ export const expiryCommands: readonly SlotCommand[] = [
   define.read(
     'ttl',
     2,
-    createTtlHandler(1000, (keys) => keys.nowMs),
+    createTtlHandler(1000, (keyspace) => keyspace.nowMs),
   ),
   define.read(
     'pttl',
     2,
-    createTtlHandler(1, (keys) => keys.nowMs),
+    createTtlHandler(1, (keyspace) => keyspace.nowMs),
   ),
   define.read(
     'expiretime',

@@ -2,7 +2,7 @@
 import { decodeCollection, inMemory } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../../shard/values/value.js';
-import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
   allKeys,
   CommandError,
@@ -16,18 +16,18 @@ import { dumpCommands } from './dump.js';
 import { expiryCommands } from './expire.js';
 import { objectCommand } from './object.js';
 import { scanCommands } from './scan.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { sortCommands } from './sort.js';
 
 const define = createCommandBuilder('generic');
 
 /** Counts the keys that exist. As in Redis, a key that is named twice counts twice. */
-function exists(words: readonly Buffer[], keys: Keyspace): Reply {
-  return integer(words.filter((key) => keys.get(key) !== undefined).length);
+function exists(args: readonly Buffer[], keyspace: Keyspace): Reply {
+  return integer(args.filter((key) => keyspace.get(key) !== undefined).length);
 }
 
-function del(words: readonly Buffer[], keys: Keyspace): Reply {
-  return integer(words.filter((key) => keys.delete(key)).length);
+function del(args: readonly Buffer[], keyspace: Keyspace): Reply {
+  return integer(args.filter((key) => keyspace.delete(key)).length);
 }
 
 /**
@@ -35,39 +35,40 @@ function del(words: readonly Buffer[], keys: Keyspace): Reply {
  * exists.
  */
 function renameKey(
-  [from = none, to = none]: readonly Buffer[],
-  keys: Keyspace,
-  isNew: boolean,
+  [from = emptyBuffer, to = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
+  onlyIfAbsent: boolean,
 ): boolean {
-  const value = keys.get(from);
+  const value = keyspace.get(from);
   if (value === undefined) throw new CommandError('ERR no such key');
-  if (isNew && keys.get(to) !== undefined) return false;
-  const expiresAtMs = keys.expiryOf(from);
-  keys.delete(from);
-  keys.set(to, value, expiresAtMs);
+  if (onlyIfAbsent && keyspace.get(to) !== undefined) return false;
+  const expiresAtMs = keyspace.expiryOf(from);
+  keyspace.delete(from);
+  keyspace.set(to, value, expiresAtMs);
   return true;
 }
 
-function isReplacing(options: readonly Buffer[]): boolean {
-  let isReplacing = false;
-  for (let at = 0; at < options.length; at++) {
-    const name = upper(options[at]);
-    if (name === 'REPLACE') isReplacing = true;
-    else if (name !== 'DB' || at + 1 === options.length) throw new CommandError(syntaxError);
-    else if (integerIn(options[++at]) !== 0) throw new CommandError('ERR DB index is out of range');
+function parseReplaceOption(options: readonly Buffer[]): boolean {
+  let hasReplace = false;
+  for (let index = 0; index < options.length; index++) {
+    const name = toUpperCase(options[index]);
+    if (name === 'REPLACE') hasReplace = true;
+    else if (name !== 'DB' || index + 1 === options.length) throw new CommandError(syntaxError);
+    else if (parseIntegerArg(options[++index]) !== 0)
+      throw new CommandError('ERR DB index is out of range');
   }
-  return isReplacing;
+  return hasReplace;
 }
 
 async function copy(
-  [from = none, to = none, ...options]: readonly Buffer[],
-  keys: Keyspace,
+  [from = emptyBuffer, to = emptyBuffer, ...options]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const isForced = isReplacing(options);
+  const shouldReplace = parseReplaceOption(options);
   if (from.equals(to)) throw new CommandError('ERR source and destination objects are the same');
-  const value = keys.get(from);
-  if (value === undefined || (!isForced && keys.get(to) !== undefined)) return integer(0);
-  keys.set(to, await copyOf(value), keys.expiryOf(from));
+  const value = keyspace.get(from);
+  if (value === undefined || (!shouldReplace && keyspace.get(to) !== undefined)) return integer(0);
+  keyspace.set(to, await cloneValue(value), keyspace.expiryOf(from));
   return integer(1);
 }
 
@@ -75,22 +76,22 @@ async function copy(
  * Returns a deep copy of a value. Collections are modified in place, so two keys must never share
  * one.
  */
-async function copyOf(value: Value): Promise<Value> {
+async function cloneValue(value: Value): Promise<Value> {
   if (Buffer.isBuffer(value)) return value;
   return decodeCollection(value.type, (await inMemory(value)).encode());
 }
 
-const type: SlotHandler = ([key = none], keys) => {
-  const value = keys.get(key);
+const type: SlotHandler = ([key = emptyBuffer], keyspace) => {
+  const value = keyspace.get(key);
   return { kind: 'status', text: value === undefined ? 'none' : typeOf(value) };
 };
 
-const rename: SlotHandler = (words, keys) => {
-  renameKey(words, keys, false);
+const rename: SlotHandler = (args, keyspace) => {
+  renameKey(args, keyspace, false);
   return ok;
 };
 
-const renamenx: SlotHandler = (words, keys) => integer(renameKey(words, keys, true) ? 1 : 0);
+const renamenx: SlotHandler = (args, keyspace) => integer(renameKey(args, keyspace, true) ? 1 : 0);
 
 const sumReplies: ReplyMerger = (parts) =>
   integer(

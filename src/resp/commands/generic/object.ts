@@ -1,14 +1,14 @@
 /** OBJECT, which reports the internal encoding that Redis would use for a value. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Value } from '../../../shard/values/value.js';
-import { parseLong, upper, wrongNumber } from '../../protocol/arguments.js';
+import { parseLong, toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, nil, type Reply } from '../../protocol/reply.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
-const help = [
+const helpLines = [
   'OBJECT <subcommand> [<key>]. Subcommands:',
   'ENCODING <key>',
   '    The name that Redis has for the form of a value of this type and size.',
@@ -33,7 +33,7 @@ const isInteger = (bytes: Buffer): boolean =>
   bytes.byteLength <= 20 && parseLong(bytes.toString('latin1')) !== undefined;
 const isShort = ({ byteLength }: Buffer): boolean => byteLength <= elementBytesMax;
 
-async function encodingOf(value: Value): Promise<string> {
+async function findRedisEncoding(value: Value): Promise<string> {
   if (Buffer.isBuffer(value)) {
     if (isInteger(value)) return 'int';
     return value.byteLength <= embeddedBytesMax ? 'embstr' : 'raw';
@@ -59,8 +59,8 @@ async function encodingOf(value: Value): Promise<string> {
   }
 }
 
-const answers: Readonly<Record<string, (value: Value) => Reply | Promise<Reply>>> = {
-  ENCODING: async (value) => bulk(await encodingOf(value)),
+const subcommandHandlers: Readonly<Record<string, (value: Value) => Reply | Promise<Reply>>> = {
+  ENCODING: async (value) => bulk(await findRedisEncoding(value)),
   REFCOUNT: () => integer(1),
   IDLETIME: () => integer(0),
   FREQ: () => {
@@ -70,19 +70,19 @@ const answers: Readonly<Record<string, (value: Value) => Reply | Promise<Reply>>
   },
 };
 
-function object(words: readonly Buffer[], keys: Keyspace): Reply | Promise<Reply> {
-  const [word, key = none] = words;
-  const name = upper(word);
-  const answer = answers[name];
-  if (answer === undefined && name !== 'HELP')
+function object(args: readonly Buffer[], keyspace: Keyspace): Reply | Promise<Reply> {
+  const [arg, key = emptyBuffer] = args;
+  const name = toUpperCase(arg);
+  const handler = subcommandHandlers[name];
+  if (handler === undefined && name !== 'HELP')
     throw new CommandError(
-      `ERR unknown subcommand '${word?.toString('latin1').slice(0, 128) ?? ''}'. Try OBJECT HELP.`,
+      `ERR unknown subcommand '${arg?.toString('latin1').slice(0, 128) ?? ''}'. Try OBJECT HELP.`,
     );
-  if (words.length !== (answer === undefined ? 1 : 2))
-    throw wrongNumber(`object|${name.toLowerCase()}`);
-  if (answer === undefined) return array(help.map((text) => ({ kind: 'status', text })));
-  const value = keys.get(key);
-  return value === undefined ? nil : answer(value);
+  if (args.length !== (handler === undefined ? 1 : 2))
+    throw arityError(`object|${name.toLowerCase()}`);
+  if (handler === undefined) return array(helpLines.map((text) => ({ kind: 'status', text })));
+  const value = keyspace.get(key);
+  return value === undefined ? nil : handler(value);
 }
 
 export const objectCommand: SlotCommand = define.read('object', -2, object, { keys: [2, 2, 1] });

@@ -14,45 +14,48 @@ import { countSlots, textOfSpans, type SlotSpan } from '../../../slots/slot-span
 
 const hashBits = 38;
 const hashRange = 2 ** hashBits;
-const rememberedMax = 10_000;
+const rememberedCursorsMax = 10_000;
 
 /** The storage cursor at which a scan resumes, and the slots that the scan covers. */
-export interface ScanPlace {
+export interface ScanState {
   readonly cursor: Uint8Array | undefined;
   readonly slots: readonly SlotSpan[];
 }
 
 export class ScanCursors {
-  private readonly places = new Map<number, ScanPlace>();
+  private readonly statesByCursor = new Map<number, ScanState>();
 
-  give(position: ScanPosition, slots: readonly SlotSpan[]): number {
-    const cursor = cursorNumbers(slots)(position);
-    this.places.delete(cursor);
-    this.places.set(cursor, { cursor: encodeCursor(position), slots });
-    const [oldest] = this.places.keys();
-    if (this.places.size > rememberedMax && oldest !== undefined) this.places.delete(oldest);
+  issueCursor(position: ScanPosition, slots: readonly SlotSpan[]): number {
+    const cursor = createCursorEncoder(slots)(position);
+    this.statesByCursor.delete(cursor);
+    this.statesByCursor.set(cursor, { cursor: encodeCursor(position), slots });
+    const [oldest] = this.statesByCursor.keys();
+    if (this.statesByCursor.size > rememberedCursorsMax && oldest !== undefined)
+      this.statesByCursor.delete(oldest);
     return cursor;
   }
 
   /**
    * Returns the state of a recent cursor, or undefined if this node does not remember the cursor.
    */
-  find(cursor: number): ScanPlace | undefined {
-    return this.places.get(cursor);
+  find(cursor: number): ScanState | undefined {
+    return this.statesByCursor.get(cursor);
   }
 }
 
 /** Returns the hash slot that a cursor encodes, or undefined if the cursor is out of range. */
-export function slotOfCursor(cursor: number): Slot | undefined {
-  const place = Math.floor(cursor / hashRange);
-  return place < slotCount ? slot(place) : undefined;
+export function decodeCursorSlot(cursor: number): Slot | undefined {
+  const slotIndex = Math.floor(cursor / hashRange);
+  return slotIndex < slotCount ? slot(slotIndex) : undefined;
 }
 
 /**
  * Returns a function that maps positions in a scan of these slots to cursors. No cursor is 0,
  * because 0 ends a scan.
  */
-export function cursorNumbers(slots: readonly SlotSpan[]): (position: ScanPosition) => number {
+export function createCursorEncoder(
+  slots: readonly SlotSpan[],
+): (position: ScanPosition) => number {
   const salt = countSlots(slots) === slotCount ? '' : sha1(textOfSpans(slots));
   return (position) => {
     const hash = sha1(salt, position.from).readUIntBE(0, 5) % hashRange;

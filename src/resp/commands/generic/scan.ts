@@ -5,10 +5,10 @@ import { behindKey } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount } from '../../../slots/slot.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
 import { array, bulk, nil, type Reply } from '../../protocol/reply.js';
-import { literalPrefix } from '../../protocol/glob.js';
-import { allSlots, keyPage, keyPages, slotsToWalk } from '../support/key-scan.js';
-import { cursorNumbers, slotOfCursor, type ScanPlace } from './scan-cursors.js';
-import { globOf, scanOptions } from '../support/scan-options.js';
+import { findLiteralPrefix } from '../../protocol/glob.js';
+import { allSlots, readKeyPage, scanKeyPages, listSlotsToScan } from '../support/key-scan.js';
+import { createCursorEncoder, decodeCursorSlot, type ScanState } from './scan-cursors.js';
+import { compileGlob, parseScanOptions } from '../support/scan-options.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
@@ -17,20 +17,20 @@ const countMax = 10_000;
 /** KEYS returns all matches in one reply, so their number is limited. */
 const keysMax = 100_000;
 /** RANDOMKEY picks one of this many consecutive keys. */
-const drawnFrom = 32;
-const nothing = new Uint8Array();
+const randomKeyCandidates = 32;
+const emptyBytes = new Uint8Array();
 
-async function scan(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const [position = nothing, ...options] = words;
-  const text = Buffer.from(position).toString('latin1');
+async function scan(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const [cursorArg = emptyBytes, ...options] = args;
+  const text = Buffer.from(cursorArg).toString('latin1');
   const number = /^\d{1,16}$/.test(text) ? Number(text) : -1;
-  const { glob, count, type } = scanOptions(options, true);
-  const { cursors } = context;
-  const { cursor, slots } = await placeOf(number, glob.prefix, context);
+  const { glob, count, type } = parseScanOptions(options, true);
+  const { scanCursors: cursors } = context;
+  const { cursor, slots } = await resolveCursor(number, glob.prefix, context);
   const lengthMax = Math.min(count, countMax);
-  const page = await keyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
-  const place = page.done ? undefined : decodeCursor(page.cursor);
-  const next = place === undefined ? 0 : cursors.give(place, slots);
+  const page = await readKeyPage(context, { slots, prefix: glob.prefix, cursor, lengthMax });
+  const nextPosition = page.done ? undefined : decodeCursor(page.cursor);
+  const next = nextPosition === undefined ? 0 : cursors.issueCursor(nextPosition, slots);
   const found = page.kvs.filter(
     (kv) => glob.matches(kv.key) && (type === undefined || type === (kv.type || 'string')),
   );
@@ -42,36 +42,36 @@ async function scan(words: readonly Buffer[], context: CommandContext): Promise<
  * keys with the pattern's prefix are compared. Otherwise a forged cursor could reveal the existence
  * of a key that the user may not read.
  */
-async function placeOf(
+async function resolveCursor(
   number: number,
   prefix: Uint8Array,
   context: CommandContext,
-): Promise<ScanPlace> {
-  if (number === 0) return { cursor: undefined, slots: slotsToWalk(context) };
-  const { store, cursors } = context;
-  const slot = number < 0 ? undefined : slotOfCursor(number);
+): Promise<ScanState> {
+  if (number === 0) return { cursor: undefined, slots: listSlotsToScan(context) };
+  const { store, scanCursors: cursors } = context;
+  const slot = number < 0 ? undefined : decodeCursorSlot(number);
   if (slot === undefined) throw new CommandError('ERR invalid cursor');
-  const known = cursors.find(number);
-  if (known !== undefined) return known;
-  const beginning = encodeCursor({ slot, from: nothing });
-  const slots = slotsToWalk(context);
-  const numberOf = cursorNumbers(slots);
-  if (numberOf({ slot, from: nothing }) === number) return { cursor: beginning, slots };
-  for (let cursor: Uint8Array | undefined = beginning; cursor !== undefined;) {
+  const remembered = cursors.find(number);
+  if (remembered !== undefined) return remembered;
+  const slotStart = encodeCursor({ slot, from: emptyBytes });
+  const slots = listSlotsToScan(context);
+  const toCursorNumber = createCursorEncoder(slots);
+  if (toCursorNumber({ slot, from: emptyBytes }) === number) return { cursor: slotStart, slots };
+  for (let cursor: Uint8Array | undefined = slotStart; cursor !== undefined;) {
     const page = await store.scan({ prefix, slot, cursor, lengthMax: countMax });
     const found = page.kvs
       .map(({ key }) => ({ slot, from: behindKey(key) }))
-      .find((position) => numberOf(position) === number);
+      .find((position) => toCursorNumber(position) === number);
     if (found !== undefined) return { cursor: encodeCursor(found), slots };
     cursor = page.done ? undefined : page.cursor;
   }
-  return { cursor: beginning, slots: allSlots };
+  return { cursor: slotStart, slots: allSlots };
 }
 
 async function keys([pattern]: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const glob = globOf(pattern ?? Buffer.alloc(0));
+  const glob = compileGlob(pattern ?? Buffer.alloc(0));
   const found: Uint8Array[] = [];
-  for await (const page of keyPages(context, { prefix: glob.prefix, lengthMax: countMax })) {
+  for await (const page of scanKeyPages(context, { prefix: glob.prefix, lengthMax: countMax })) {
     for (const key of page) if (glob.matches(key)) found.push(key);
     if (found.length > keysMax)
       throw new CommandError(
@@ -86,11 +86,11 @@ async function keys([pattern]: readonly Buffer[], context: CommandContext): Prom
  * first keys.
  */
 async function randomkey(_: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const place = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
-  for (const cursor of [place, undefined])
-    for await (const keys of keyPages(context, { cursor, lengthMax: drawnFrom })) {
-      const drawn = keys[randomInt(Math.max(1, keys.length))];
-      if (drawn !== undefined) return bulk(drawn);
+  const randomStart = encodeCursor({ slot: toSlot(randomInt(slotCount)), from: new Uint8Array() });
+  for (const cursor of [randomStart, undefined])
+    for await (const keys of scanKeyPages(context, { cursor, lengthMax: randomKeyCandidates })) {
+      const randomKey = keys[randomInt(Math.max(1, keys.length))];
+      if (randomKey !== undefined) return bulk(randomKey);
     }
   return nil;
 }
@@ -98,11 +98,11 @@ async function randomkey(_: readonly Buffer[], context: CommandContext): Promise
 /** Returns the literal prefix of SCAN's MATCH pattern, for the permission check. */
 function findScanPrefixes([, ...options]: readonly Buffer[]): readonly Uint8Array[] {
   try {
-    return [scanOptions(options, true).glob.prefix];
-  } catch (problem) {
+    return [parseScanOptions(options, true).glob.prefix];
+  } catch (cause) {
     // SCAN will reply with the same error, so it reveals no keys.
-    if (problem instanceof CommandError) return [];
-    throw problem;
+    if (cause instanceof CommandError) return [];
+    throw cause;
   }
 }
 
@@ -115,7 +115,7 @@ export const scanCommands: readonly NodeCommand[] = [
   define.node('keys', 2, keys, {
     flags: ['readonly'],
     permission: 'readPrefix',
-    findPrefixes: (patterns) => patterns.map(literalPrefix),
+    findPrefixes: (patterns) => patterns.map(findLiteralPrefix),
   }),
   define.node('randomkey', 1, randomkey, { flags: ['readonly'], permission: 'readAll' }),
 ];

@@ -5,17 +5,22 @@
 import { newCollection } from '../../../shard/values/collections.js';
 import { WrongType, type Keyspace } from '../../../shard/values/keyspace.js';
 import { typeOf, type Value } from '../../../shard/values/value.js';
-import { floatIn, integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import {
+  parseFloatArg,
+  parseIntegerArg,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import { CommandError, type Argv, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('generic');
 
-const notSortable = "ERR One or more scores can't be converted into double";
+const notSortableError = "ERR One or more scores can't be converted into double";
 
 /** The number of arguments that each option occupies, including the option's name. */
-const wordsOf: Readonly<Record<string, number>> = {
+const optionArities: Readonly<Record<string, number>> = {
   ASC: 1,
   DESC: 1,
   ALPHA: 1,
@@ -31,25 +36,27 @@ interface Option {
   readonly values: readonly Buffer[];
 }
 
-function optionsIn(words: readonly Buffer[]): readonly Option[] {
+function splitOptions(args: readonly Buffer[]): readonly Option[] {
   const options: Option[] = [];
-  for (let at = 0; at < words.length;) {
-    const name = upper(words[at]);
-    const length = wordsOf[name] ?? Infinity;
-    const isWhole = at + length <= words.length;
+  for (let index = 0; index < args.length;) {
+    const name = toUpperCase(args[index]);
+    const length = optionArities[name] ?? Infinity;
+    const isComplete = index + length <= args.length;
     options.push(
-      isWhole ? { name, values: words.slice(at + 1, at + length) } : { name: '', values: [] },
+      isComplete
+        ? { name, values: args.slice(index + 1, index + length) }
+        : { name: '', values: [] },
     );
-    at += isWhole ? length : 1;
+    index += isComplete ? length : 1;
   }
   return options;
 }
 
-interface Order {
+interface SortOptions {
   readonly isDescending: boolean;
-  readonly isByText: boolean;
+  readonly isAlpha: boolean;
   /** True if sorting is skipped, as for `BY nosort`. */
-  readonly isKept: boolean;
+  readonly skipsSorting: boolean;
   readonly offset: number;
   /** The number of elements to return. A negative count means all elements. */
   readonly count: number;
@@ -58,41 +65,46 @@ interface Order {
   readonly store: Buffer | undefined;
 }
 
-function orderIn(words: readonly Buffer[]): Order {
-  const options = optionsIn(words);
+function parseSortOptions(args: readonly Buffer[]): SortOptions {
+  const options = splitOptions(args);
   for (const { name, values } of options) {
     if (name === '') throw new CommandError(syntaxError);
-    if (name === 'LIMIT') values.forEach((value) => integerIn(value));
-    const isForeign = name === 'BY' ? values[0]?.includes('*') : values[0]?.toString() !== '#';
-    if ((name === 'BY' || name === 'GET') && isForeign)
+    if (name === 'LIMIT') values.forEach((value) => parseIntegerArg(value));
+    const refersToOtherKeys =
+      name === 'BY' ? values[0]?.includes('*') : values[0]?.toString() !== '#';
+    if ((name === 'BY' || name === 'GET') && refersToOtherKeys)
       throw new CommandError(`ERR ${name} option of SORT denied in cluster mode.`);
   }
-  const last = (...names: readonly string[]): Option | undefined =>
+  const findLastOption = (...names: readonly string[]): Option | undefined =>
     options.findLast(({ name }) => names.includes(name));
-  const [offset, count] = last('LIMIT')?.values ?? [];
+  const [offset, count] = findLastOption('LIMIT')?.values ?? [];
   return {
-    isDescending: last('ASC', 'DESC')?.name === 'DESC',
-    isByText: last('ALPHA') !== undefined,
-    isKept: last('BY') !== undefined,
-    offset: offset === undefined ? 0 : Math.max(0, integerIn(offset)),
-    count: count === undefined ? -1 : integerIn(count),
+    isDescending: findLastOption('ASC', 'DESC')?.name === 'DESC',
+    isAlpha: findLastOption('ALPHA') !== undefined,
+    skipsSorting: findLastOption('BY') !== undefined,
+    offset: offset === undefined ? 0 : Math.max(0, parseIntegerArg(offset)),
+    count: count === undefined ? -1 : parseIntegerArg(count),
     copies: Math.max(1, options.filter(({ name }) => name === 'GET').length),
-    store: last('STORE')?.values[0],
+    store: findLastOption('STORE')?.values[0],
   };
 }
 
-async function sorted(key: Buffer, order: Order, keys: Keyspace): Promise<readonly Buffer[]> {
-  const value = keys.get(key);
+async function loadSortedElements(
+  key: Buffer,
+  order: SortOptions,
+  keyspace: Keyspace,
+): Promise<readonly Buffer[]> {
+  const value = keyspace.get(key);
   if (value === undefined) return [];
-  const elements = await elementsOf(value);
-  if (!order.isKept) return inOrder(elements, order);
+  const elements = await listElements(value);
+  if (!order.skipsSorting) return sortElements(elements, order);
   // A set has no defined order, so its members are sorted as text before they are stored in a list.
   if (typeOf(value) === 'set' && order.store !== undefined)
-    return inOrder(elements, { ...order, isByText: true });
+    return sortElements(elements, { ...order, isAlpha: true });
   return order.isDescending ? elements.toReversed() : elements;
 }
 
-async function elementsOf(value: Value): Promise<readonly Buffer[]> {
+async function listElements(value: Value): Promise<readonly Buffer[]> {
   if (Buffer.isBuffer(value) || value.type === 'hash') throw new WrongType();
   if (value.type === 'list') return value.slice(0, value.size);
   if (value.type === 'set') return value.members();
@@ -103,20 +115,20 @@ async function elementsOf(value: Value): Promise<readonly Buffer[]> {
  * Sorts elements numerically, or bytewise for ALPHA. Elements with equal numbers are ordered
  * bytewise.
  */
-function inOrder(
+function sortElements(
   elements: readonly Buffer[],
-  { isByText, isDescending }: Order,
+  { isAlpha, isDescending }: SortOptions,
 ): readonly Buffer[] {
-  const numberOf = (element: Buffer): number =>
-    isByText || element.byteLength === 0 ? 0 : floatIn(element, notSortable);
-  const sorted = elements
-    .map((element) => ({ element, number: numberOf(element) }))
-    .sort((one, two) => {
-      if (one.number !== two.number) return one.number < two.number ? -1 : 1;
-      return Buffer.compare(one.element, two.element);
+  const toSortScore = (element: Buffer): number =>
+    isAlpha || element.byteLength === 0 ? 0 : parseFloatArg(element, notSortableError);
+  const result = elements
+    .map((element) => ({ element, number: toSortScore(element) }))
+    .sort((left, right) => {
+      if (left.number !== right.number) return left.number < right.number ? -1 : 1;
+      return Buffer.compare(left.element, right.element);
     })
     .map(({ element }) => element);
-  return isDescending ? sorted.reverse() : sorted;
+  return isDescending ? result.reverse() : result;
 }
 
 /**
@@ -125,29 +137,32 @@ function inOrder(
  */
 const elementsMax = 1_000_000;
 
-async function sort([key = none, ...words]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const order = orderIn(words);
+async function sort(
+  [key = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: Keyspace,
+): Promise<Reply> {
+  const order = parseSortOptions(args);
   const { offset, count, copies, store } = order;
-  const all = await sorted(key, order, keys);
-  const chosen = all.slice(offset, count < 0 ? undefined : offset + count);
-  if (chosen.length * copies > elementsMax)
+  const all = await loadSortedElements(key, order, keyspace);
+  const selected = all.slice(offset, count < 0 ? undefined : offset + count);
+  if (selected.length * copies > elementsMax)
     throw new CommandError(`ERR SORT has more than ${elementsMax} elements: use LIMIT`);
-  const elements = chosen.flatMap((element) => Array.from({ length: copies }, () => element));
+  const elements = selected.flatMap((element) => Array.from({ length: copies }, () => element));
   if (store === undefined) return array(elements.map(bulk));
   const list = newCollection('list');
   await list.splice(0, 0, elements);
-  keys.set(store, list);
+  keyspace.set(store, list);
   return integer(elements.length);
 }
 
-function sortRo(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  if (orderIn(words.slice(1)).store !== undefined) throw new CommandError(syntaxError);
-  return sort(words, keys);
+function sortRo(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  if (parseSortOptions(args.slice(1)).store !== undefined) throw new CommandError(syntaxError);
+  return sort(args, keyspace);
 }
 
 /** Returns the key to sort, followed by the destination of the STORE option if there is one. */
 function findSortKeys(argv: Argv): readonly Buffer[] {
-  const store = optionsIn(argv.slice(2)).findLast(({ name }) => name === 'STORE');
+  const store = splitOptions(argv.slice(2)).findLast(({ name }) => name === 'STORE');
   return [...argv.slice(1, 2), ...(store?.values ?? [])];
 }
 

@@ -5,7 +5,7 @@
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Cut, Scored } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { syntaxError, upper } from '../../protocol/arguments.js';
+import { syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import {
   CommandError,
   firstTwoKeys,
@@ -14,19 +14,25 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { array, bulk, integer, nil, nilArray, type Reply } from '../../protocol/reply.js';
-import { scoresAround } from './search-area.js';
+import { findCoveringScoreSpans } from './search-area.js';
 import {
-  distanceInside,
-  geoSearch,
-  placeIn,
-  unitIn,
+  measureDistanceIfInside,
+  parseGeoSearch,
+  parsePoint,
+  parseDistanceUnit,
   type GeoSearch,
   type Shape,
-  type Storing,
+  type StoreMode,
 } from './search-options.js';
-import { distanceM, geohashText, placeOf, scoreOf, type Place } from './geohash.js';
-import { store } from '../support/scored-members.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import {
+  haversineDistanceM,
+  formatGeohash,
+  decodeGeohash,
+  encodeGeohash,
+  type GeoPoint,
+} from './geohash.js';
+import { storeSortedSet } from '../support/scored-members.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 import { zadd } from '../zset/members.js';
 
 const define = createCommandBuilder('geo');
@@ -34,73 +40,83 @@ const define = createCommandBuilder('geo');
 /** A search reads this many members at a time. */
 const pageLength = 500;
 
-interface Found extends Scored {
-  readonly place: Place;
+interface GeoMatch extends Scored {
+  readonly point: GeoPoint;
   readonly distance: number;
 }
 
-const geoadd: SlotHandler = (words, keys) => {
-  const [key = none, ...rest] = words;
-  const isFlag = (word: Buffer): boolean => ['NX', 'XX', 'CH'].includes(upper(word));
-  const begin = rest.findIndex((word) => !isFlag(word));
-  const [flags, places] = begin < 0 ? [rest, []] : [rest.slice(0, begin), rest.slice(begin)];
-  const isBoth = ['NX', 'XX'].every((name) => flags.some((flag) => upper(flag) === name));
-  if (places.length === 0 || places.length % 3 !== 0 || isBoth) throw new CommandError(syntaxError);
+const geoadd: SlotHandler = (args, keyspace) => {
+  const [key = emptyBuffer, ...rest] = args;
+  const isFlag = (arg: Buffer): boolean => ['NX', 'XX', 'CH'].includes(toUpperCase(arg));
+  const firstPointIndex = rest.findIndex((arg) => !isFlag(arg));
+  const [flags, triples] =
+    firstPointIndex < 0
+      ? [rest, []]
+      : [rest.slice(0, firstPointIndex), rest.slice(firstPointIndex)];
+  const hasNxAndXx = ['NX', 'XX'].every((name) => flags.some((flag) => toUpperCase(flag) === name));
+  if (triples.length === 0 || triples.length % 3 !== 0 || hasNxAndXx)
+    throw new CommandError(syntaxError);
   const scored: Buffer[] = [];
-  for (let at = 0; at < places.length; at += 3) {
-    const score = scoreOf(placeIn(places[at], places[at + 1]));
-    scored.push(Buffer.from(String(score)), places[at + 2] ?? none);
+  for (let index = 0; index < triples.length; index += 3) {
+    const score = encodeGeohash(parsePoint(triples[index], triples[index + 1]));
+    scored.push(Buffer.from(String(score)), triples[index + 2] ?? emptyBuffer);
   }
-  return zadd([key, ...flags, ...scored], keys);
+  return zadd([key, ...flags, ...scored], keyspace);
 };
 
-async function placesOf(
-  [key = none, ...members]: readonly Buffer[],
-  keys: Keyspace,
-): Promise<readonly (Place | undefined)[]> {
-  const set = keys.find(key, 'zset');
-  const places: (Place | undefined)[] = [];
+async function findMemberPoints(
+  [key = emptyBuffer, ...members]: readonly Buffer[],
+  keyspace: Keyspace,
+): Promise<readonly (GeoPoint | undefined)[]> {
+  const set = keyspace.find(key, 'zset');
+  const points: (GeoPoint | undefined)[] = [];
   for (const member of members) {
     const score = await set?.score(member);
-    places.push(score === undefined ? undefined : placeOf(score));
+    points.push(score === undefined ? undefined : decodeGeohash(score));
   }
-  return places;
+  return points;
 }
 
 /** Formats a coordinate with 17 decimal places, without trailing zeros. */
-function degrees(value: number): Reply {
+function coordinateReply(value: number): Reply {
   return { kind: 'double', value, text: value.toFixed(17).replace(/\.?0+$/, '') };
 }
 
-const pairOf = ({ longitude, latitude }: Place): Reply =>
-  array([degrees(longitude), degrees(latitude)]);
+const pointReply = ({ longitude, latitude }: GeoPoint): Reply =>
+  array([coordinateReply(longitude), coordinateReply(latitude)]);
 
 const distanceReply = (distance: number): Reply => bulk(distance.toFixed(4));
 
 const geodist: SlotHandler = async (
-  [key = none, one = none, other = none, unit, ...rest],
-  keys,
+  [key = emptyBuffer, one = emptyBuffer, other = emptyBuffer, unit, ...rest],
+  keyspace,
 ) => {
-  const unitM = unit === undefined ? 1 : unitIn(unit);
+  const unitM = unit === undefined ? 1 : parseDistanceUnit(unit);
   if (rest.length > 0) throw new CommandError(syntaxError);
-  const [from, to] = await placesOf([key, one, other], keys);
-  return from === undefined || to === undefined ? nil : distanceReply(distanceM(from, to) / unitM);
+  const [from, to] = await findMemberPoints([key, one, other], keyspace);
+  return from === undefined || to === undefined
+    ? nil
+    : distanceReply(haversineDistanceM(from, to) / unitM);
 };
 
-async function centerOf(from: Place | Buffer, key: Buffer, keys: Keyspace): Promise<Place> {
+async function resolveCenter(
+  from: GeoPoint | Buffer,
+  key: Buffer,
+  keyspace: Keyspace,
+): Promise<GeoPoint> {
   if (!Buffer.isBuffer(from)) return from;
-  const [place] = await placesOf([key, from], keys);
-  if (place === undefined) throw new CommandError('ERR could not decode requested zset member');
-  return place;
+  const [point] = await findMemberPoints([key, from], keyspace);
+  if (point === undefined) throw new CommandError('ERR could not decode requested zset member');
+  return point;
 }
 
 /** Yields, page by page, all members inside the search area and some members near it. */
-async function* membersAround(
+async function* scanCandidates(
   set: SortedSetValue,
   shape: Shape,
-  center: Place,
+  center: GeoPoint,
 ): AsyncGenerator<readonly Scored[]> {
-  for (const [from, to] of scoresAround(shape, center)) {
+  for (const [from, to] of findCoveringScoreSpans(shape, center)) {
     const end = { score: to, isBehind: false };
     let next: Cut | undefined = { score: from, isBehind: false };
     while (next !== undefined) {
@@ -112,18 +128,23 @@ async function* membersAround(
   }
 }
 
-async function findPlaces(key: Buffer, search: GeoSearch, keys: Keyspace): Promise<Found[]> {
+async function findMatches(
+  key: Buffer,
+  search: GeoSearch,
+  keyspace: Keyspace,
+): Promise<GeoMatch[]> {
   const { from, shape, unitM, isAny, count = Infinity } = search;
-  const set = keys.find(key, 'zset');
+  const set = keyspace.find(key, 'zset');
   if (set === undefined || from === undefined || shape === undefined) return [];
-  const center = await centerOf(from, key, keys);
-  const found: Found[] = [];
-  for await (const page of membersAround(set, shape, center)) {
+  const center = await resolveCenter(from, key, keyspace);
+  const found: GeoMatch[] = [];
+  for await (const page of scanCandidates(set, shape, center)) {
     for (const { member, score } of page) {
-      const place = placeOf(score);
-      const away = place === undefined ? undefined : distanceInside(shape, center, place);
-      if (place !== undefined && away !== undefined)
-        found.push({ member, score, place, distance: away / unitM });
+      const point = decodeGeohash(score);
+      const distanceAway =
+        point === undefined ? undefined : measureDistanceIfInside(shape, center, point);
+      if (point !== undefined && distanceAway !== undefined)
+        found.push({ member, score, point, distance: distanceAway / unitM });
     }
     if (isAny && found.length >= count) break;
   }
@@ -134,48 +155,52 @@ async function findPlaces(key: Buffer, search: GeoSearch, keys: Keyspace): Promi
   return found.slice(0, count);
 }
 
-function foundReply({ member, score, place, distance: away }: Found, shown: Set<string>): Reply {
-  if (shown.size === 0) return bulk(member);
+function matchReply(
+  { member, score, point, distance: distanceAway }: GeoMatch,
+  replyOptions: Set<string>,
+): Reply {
+  if (replyOptions.size === 0) return bulk(member);
   return array([
     bulk(member),
-    ...(shown.has('WITHDIST') ? [distanceReply(away)] : []),
-    ...(shown.has('WITHHASH') ? [integer(Math.trunc(score))] : []),
-    ...(shown.has('WITHCOORD') ? [pairOf(place)] : []),
+    ...(replyOptions.has('WITHDIST') ? [distanceReply(distanceAway)] : []),
+    ...(replyOptions.has('WITHHASH') ? [integer(Math.trunc(score))] : []),
+    ...(replyOptions.has('WITHCOORD') ? [pointReply(point)] : []),
   ]);
 }
 
-interface SearchForm {
+interface SearchVariant {
   readonly name: string;
-  readonly storing: Storing;
+  readonly storeMode: StoreMode;
   readonly target?: Buffer;
 }
 
-async function answer(
-  [key = none, ...words]: readonly Buffer[],
-  keys: Keyspace,
-  { name, storing, target: ownTarget }: SearchForm,
+async function executeSearch(
+  [key = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: Keyspace,
+  { name, storeMode, target: ownTarget }: SearchVariant,
 ): Promise<Reply> {
   // As in Redis, a wrong type is reported before an invalid option.
-  keys.find(key, 'zset');
-  const search = geoSearch(words, storing);
-  const { shown, target = ownTarget, storesDistance } = search;
-  const exactlyOne = (options: string): CommandError =>
+  keyspace.find(key, 'zset');
+  const search = parseGeoSearch(args, storeMode);
+  const { replyOptions, target = ownTarget, storesDistance } = search;
+  const exactlyOneError = (options: string): CommandError =>
     new CommandError(`ERR exactly one of ${options} can be specified for ${name}`);
-  if (target !== undefined && shown.size > 0)
+  if (target !== undefined && replyOptions.size > 0)
     throw new CommandError(
       `ERR ${ownTarget === undefined ? 'STORE option in GEORADIUS' : 'GEOSEARCHSTORE'} is not compatible with WITHDIST, WITHHASH and WITHCOORD options`,
     );
-  if (search.from === undefined) throw exactlyOne('FROMMEMBER or FROMLONLAT');
-  if (search.shape === undefined) throw exactlyOne('BYRADIUS and BYBOX');
+  if (search.from === undefined) throw exactlyOneError('FROMMEMBER or FROMLONLAT');
+  if (search.shape === undefined) throw exactlyOneError('BYRADIUS and BYBOX');
   if (search.isAny && search.count === undefined)
     throw new CommandError('ERR the ANY argument requires COUNT argument');
-  const found = await findPlaces(key, search, keys);
-  if (target === undefined) return array(found.map((each) => foundReply(each, shown)));
-  const scoreIn = (each: Found): number => (storesDistance ? each.distance : each.score);
-  return store(
-    keys,
+  const found = await findMatches(key, search, keyspace);
+  if (target === undefined) return array(found.map((match) => matchReply(match, replyOptions)));
+  const getStoredScore = (match: GeoMatch): number =>
+    storesDistance ? match.distance : match.score;
+  return storeSortedSet(
+    keyspace,
     target,
-    found.map((each) => ({ member: each.member, score: scoreIn(each) })),
+    found.map((match) => ({ member: match.member, score: getStoredScore(match) })),
   );
 }
 
@@ -183,50 +208,56 @@ async function answer(
  * Defines GEORADIUS or GEORADIUSBYMEMBER and its read-only variant. Both rewrite their positional
  * arguments as options of GEOSEARCH.
  */
-function radiusCommand(name: string, from: string, fromLength: number): readonly SlotCommand[] {
-  const optionsAt = 1 + fromLength + 2;
+function defineRadiusCommands(
+  name: string,
+  from: string,
+  fromLength: number,
+): readonly SlotCommand[] {
+  const optionsIndex = 1 + fromLength + 2;
   const createHandler =
-    (storing: Storing): SlotHandler =>
-    ([key = none, ...words], keys) => {
-      const named = [
+    (storeMode: StoreMode): SlotHandler =>
+    ([key = emptyBuffer, ...args], keyspace) => {
+      const searchArgs = [
         key,
         Buffer.from(from),
-        ...words.slice(0, fromLength),
+        ...args.slice(0, fromLength),
         Buffer.from('BYRADIUS'),
-        ...words.slice(fromLength),
+        ...args.slice(fromLength),
       ];
-      return answer(named, keys, { name, storing });
+      return executeSearch(searchArgs, keyspace, { name, storeMode });
     };
   const findKeys = (argv: Argv): readonly Buffer[] => {
     const targets = argv.filter(
-      (_, at) => at > optionsAt + 1 && /^STORE(DIST)?$/.test(upper(argv[at - 1])),
+      (_, index) => index > optionsIndex + 1 && /^STORE(DIST)?$/.test(toUpperCase(argv[index - 1])),
     );
     return [...argv.slice(1, 2), ...targets];
   };
-  const arity = -(optionsAt + 1);
+  const arity = -(optionsIndex + 1);
   return [
     define.write(name, arity, createHandler('byOption'), { findKeys, permission: 'copy' }),
     define.read(`${name}_ro`, arity, createHandler('never')),
   ];
 }
 
-const geopos: SlotHandler = async (words, keys) =>
+const geopos: SlotHandler = async (args, keyspace) =>
   array(
-    (await placesOf(words, keys)).map((place) => (place === undefined ? nilArray : pairOf(place))),
-  );
-
-const geohash: SlotHandler = async (words, keys) =>
-  array(
-    (await placesOf(words, keys)).map((place) =>
-      place === undefined ? nil : bulk(geohashText(place)),
+    (await findMemberPoints(args, keyspace)).map((point) =>
+      point === undefined ? nilArray : pointReply(point),
     ),
   );
 
-const geosearch: SlotHandler = (words, keys) =>
-  answer(words, keys, { name: 'geosearch', storing: 'never' });
+const geohash: SlotHandler = async (args, keyspace) =>
+  array(
+    (await findMemberPoints(args, keyspace)).map((point) =>
+      point === undefined ? nil : bulk(formatGeohash(point)),
+    ),
+  );
 
-const geosearchstore: SlotHandler = ([target = none, ...words], keys) =>
-  answer(words, keys, { name: 'geosearchstore', storing: 'always', target });
+const geosearch: SlotHandler = (args, keyspace) =>
+  executeSearch(args, keyspace, { name: 'geosearch', storeMode: 'never' });
+
+const geosearchstore: SlotHandler = ([target = emptyBuffer, ...args], keyspace) =>
+  executeSearch(args, keyspace, { name: 'geosearchstore', storeMode: 'always', target });
 
 export const geoCommands: readonly SlotCommand[] = [
   define.write('geoadd', -5, geoadd),
@@ -235,6 +266,6 @@ export const geoCommands: readonly SlotCommand[] = [
   define.read('geodist', -4, geodist),
   define.read('geosearch', -7, geosearch),
   define.write('geosearchstore', -8, geosearchstore, { keys: firstTwoKeys, permission: 'store' }),
-  ...radiusCommand('georadius', 'FROMLONLAT', 2),
-  ...radiusCommand('georadiusbymember', 'FROMMEMBER', 1),
+  ...defineRadiusCommands('georadius', 'FROMLONLAT', 2),
+  ...defineRadiusCommands('georadiusbymember', 'FROMMEMBER', 1),
 ];

@@ -4,14 +4,14 @@
  */
 import type { Shape } from './search-options.js';
 import {
-  cellOf,
-  cells,
+  toCellIndex,
+  cellsPerAxis,
   earthRadiusM,
-  latitudes,
-  longitudes,
-  radians,
-  scoreOfCell,
-  type Place,
+  latitudeRange,
+  longitudeRange,
+  toRadians,
+  interleaveCell,
+  type GeoPoint,
   type Range,
 } from './geohash.js';
 
@@ -22,80 +22,92 @@ export type ScoreSpan = readonly [from: number, to: number];
  * The most cells that cover an area along one axis. More cells would fit the area better, but each
  * may need its own range read.
  */
-const sideMax = 4;
+const cellsPerSideMax = 4;
 
 /**
  * Returns sorted score ranges that contain every point inside the shape, and some points near it.
  */
-export function scoresAround(shape: Shape, center: Place): readonly ScoreSpan[] {
-  const { up, across } = extentOf(shape, center);
+export function findCoveringScoreSpans(shape: Shape, center: GeoPoint): readonly ScoreSpan[] {
+  const { latitudeDelta, longitudeDelta } = measureExtent(shape, center);
   const { longitude, latitude } = center;
-  const rows = cellsIn([latitude - up, latitude + up], latitudes);
+  const rows = toCellRanges([latitude - latitudeDelta, latitude + latitudeDelta], latitudeRange);
   const spans = [-360, 0, 360]
-    .map((turn): Range => [longitude - across + turn, longitude + across + turn])
-    .filter(([min, max]) => max >= longitudes[0] && min <= longitudes[1])
-    .flatMap((range) => cellsIn(range, longitudes))
-    .flatMap((columns) => rows.flatMap((some) => spansOf(columns, some)));
-  return joined(spans.sort(([left], [right]) => left - right));
+    .map((wrapOffset): Range => [
+      longitude - longitudeDelta + wrapOffset,
+      longitude + longitudeDelta + wrapOffset,
+    ])
+    .filter(([min, max]) => max >= longitudeRange[0] && min <= longitudeRange[1])
+    .flatMap((range) => toCellRanges(range, longitudeRange))
+    .flatMap((columns) => rows.flatMap((rowRange) => coverWithScoreSpans(columns, rowRange)));
+  return mergeSpans(spans.sort(([left], [right]) => left - right));
 }
 
 /**
  * Returns how far a point inside the shape can be from the center, in degrees of latitude and of
  * longitude.
  */
-function extentOf(shape: Shape, { latitude }: Place): { up: number; across: number } {
+function measureExtent(
+  shape: Shape,
+  { latitude }: GeoPoint,
+): { latitudeDelta: number; longitudeDelta: number } {
   const [height, width] =
     shape.kind === 'circle'
       ? [shape.radiusM, shape.radiusM]
       : [shape.heightM / 2, shape.widthM / 2];
-  const up = height / earthRadiusM;
+  const latitudeDelta = height / earthRadiusM;
   // A given east-west distance spans the most degrees of longitude at the latitude that is closest
   // to the pole.
-  const farthest = Math.min(radians(Math.abs(latitude)) + up, radians(latitudes[1]));
+  const farthest = Math.min(
+    toRadians(Math.abs(latitude)) + latitudeDelta,
+    toRadians(latitudeRange[1]),
+  );
   const half = Math.sin(Math.min(width / earthRadiusM, Math.PI) / 2) / Math.cos(farthest);
-  const across = 2 * Math.asin(Math.min(half, 1));
-  return { up: up / radians(1), across: across / radians(1) };
+  const longitudeDelta = 2 * Math.asin(Math.min(half, 1));
+  return {
+    latitudeDelta: latitudeDelta / toRadians(1),
+    longitudeDelta: longitudeDelta / toRadians(1),
+  };
 }
 
 /**
  * Returns the first and last cell of a coordinate range, widened by one cell on each side to allow
  * for rounding errors.
  */
-function cellsIn([min, max]: Range, all: Range): readonly Range[] {
-  const first = cellOf(Math.max(min, all[0]), all) - 1;
-  const last = cellOf(Math.min(max, all[1]), all) + 1;
-  const inside: Range = [Math.max(first, 0), Math.min(last, cells - 1)];
+function toCellRanges([min, max]: Range, axisRange: Range): readonly Range[] {
+  const first = toCellIndex(Math.max(min, axisRange[0]), axisRange) - 1;
+  const last = toCellIndex(Math.min(max, axisRange[1]), axisRange) + 1;
+  const inside: Range = [Math.max(first, 0), Math.min(last, cellsPerAxis - 1)];
   // Scores beyond the grid decode to its edge, so a range that touches the edge includes them.
   // GEOADD produces such scores only for points exactly on the edge.
-  return last < cells ? [inside] : [inside, [cells, 2 * cells - 1]];
+  return last < cellsPerAxis ? [inside] : [inside, [cellsPerAxis, 2 * cellsPerAxis - 1]];
 }
 
 /**
  * Doubles the cell size until a few cells cover the given columns and rows, and returns the score
  * ranges of these cells.
  */
-function spansOf([left, right]: Range, [bottom, top]: Range): readonly ScoreSpan[] {
+function coverWithScoreSpans([left, right]: Range, [bottom, top]: Range): readonly ScoreSpan[] {
   // The cell size starts at 2, because the highest scores exceed 2^53 and cannot represent a step
   // of 1.
-  let side = 2;
+  let cellSize = 2;
   const count = (first: number, last: number): number =>
-    Math.floor(last / side) - Math.floor(first / side) + 1;
-  while (Math.max(count(left, right), count(bottom, top)) > sideMax) side *= 2;
+    Math.floor(last / cellSize) - Math.floor(first / cellSize) + 1;
+  while (Math.max(count(left, right), count(bottom, top)) > cellsPerSideMax) cellSize *= 2;
   const spans: ScoreSpan[] = [];
-  for (let x = left - (left % side); x <= right; x += side)
-    for (let y = bottom - (bottom % side); y <= top; y += side) {
-      const from = scoreOfCell(x, y);
-      spans.push([from, from + side ** 2]);
+  for (let x = left - (left % cellSize); x <= right; x += cellSize)
+    for (let y = bottom - (bottom % cellSize); y <= top; y += cellSize) {
+      const from = interleaveCell(x, y);
+      spans.push([from, from + cellSize ** 2]);
     }
   return spans;
 }
 
-function joined(spans: readonly ScoreSpan[]): readonly ScoreSpan[] {
-  const all: ScoreSpan[] = [];
+function mergeSpans(spans: readonly ScoreSpan[]): readonly ScoreSpan[] {
+  const merged: ScoreSpan[] = [];
   for (const [from, to] of spans) {
-    const last = all.at(-1);
-    if (last === undefined || last[1] < from) all.push([from, to]);
-    else all[all.length - 1] = [last[0], Math.max(last[1], to)];
+    const last = merged.at(-1);
+    if (last === undefined || last[1] < from) merged.push([from, to]);
+    else merged[merged.length - 1] = [last[0], Math.max(last[1], to)];
   }
-  return all;
+  return merged;
 }

@@ -1,7 +1,12 @@
 /** Parses the options of GEOSEARCH. GEORADIUS rewrites its arguments to the same form. */
-import { floatIn, integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import {
+  parseFloatArg,
+  parseIntegerArg,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import { CommandError } from '../../command.js';
-import { distanceM, latitudes, longitudes, type Place } from './geohash.js';
+import { haversineDistanceM, latitudeRange, longitudeRange, type GeoPoint } from './geohash.js';
 
 export type Shape =
   | { readonly kind: 'circle'; readonly radiusM: number }
@@ -9,7 +14,7 @@ export type Shape =
 
 export interface GeoSearch {
   /** The center of the search: either coordinates, or the name of a member. */
-  from: Place | Buffer | undefined;
+  from: GeoPoint | Buffer | undefined;
   shape: Shape | undefined;
   /** The unit of the distances in the reply, in meters. */
   unitM: number;
@@ -17,30 +22,30 @@ export interface GeoSearch {
   /** True for the ANY option, which returns the first matches found instead of the nearest ones. */
   isAny: boolean;
   order: 'ASC' | 'DESC' | undefined;
-  readonly shown: Set<string>;
+  readonly replyOptions: Set<string>;
   /** The key in which the result is stored. */
   target: Buffer | undefined;
   storesDistance: boolean;
 }
 
 /** Says whether a command stores its result: never, if a STORE option names a key, or always. */
-export type Storing = 'never' | 'byOption' | 'always';
+export type StoreMode = 'never' | 'byOption' | 'always';
 
-const units: Readonly<Record<string, number>> = { M: 1, KM: 1000, FT: 0.3048, MI: 1609.34 };
+const metersPerUnit: Readonly<Record<string, number>> = { M: 1, KM: 1000, FT: 0.3048, MI: 1609.34 };
 
-export function unitIn(word: Buffer | undefined): number {
-  const unit = units[upper(word)];
+export function parseDistanceUnit(arg: Buffer | undefined): number {
+  const unit = metersPerUnit[toUpperCase(arg)];
   if (unit !== undefined) return unit;
   throw new CommandError('ERR unsupported unit provided. please use M, KM, FT, MI');
 }
 
-export function placeIn(longitudeWord?: Buffer, latitudeWord?: Buffer): Place {
-  const [longitude, latitude] = [floatIn(longitudeWord), floatIn(latitudeWord)];
+export function parsePoint(longitudeArg?: Buffer, latitudeArg?: Buffer): GeoPoint {
+  const [longitude, latitude] = [parseFloatArg(longitudeArg), parseFloatArg(latitudeArg)];
   const isOnMap =
-    longitude >= longitudes[0] &&
-    longitude <= longitudes[1] &&
-    latitude >= latitudes[0] &&
-    latitude <= latitudes[1];
+    longitude >= longitudeRange[0] &&
+    longitude <= longitudeRange[1] &&
+    latitude >= latitudeRange[0] &&
+    latitude <= latitudeRange[1];
   if (isOnMap) return { longitude, latitude };
   throw new CommandError(
     `ERR invalid longitude,latitude pair ${longitude.toFixed(6)},${latitude.toFixed(6)}`,
@@ -51,17 +56,21 @@ export function placeIn(longitudeWord?: Buffer, latitudeWord?: Buffer): Place {
  * Returns a point's distance from the center in meters, or undefined if the point is outside the
  * shape.
  */
-export function distanceInside(shape: Shape, center: Place, place: Place): number | undefined {
-  const distance = distanceM(center, place);
+export function measureDistanceIfInside(
+  shape: Shape,
+  center: GeoPoint,
+  point: GeoPoint,
+): number | undefined {
+  const distance = haversineDistanceM(center, point);
   if (shape.kind === 'circle') return distance <= shape.radiusM ? distance : undefined;
-  const { latitude } = place;
+  const { latitude } = point;
   const isInside =
-    distanceM({ ...center, latitude }, center) <= shape.heightM / 2 &&
-    distanceM({ ...center, latitude }, place) <= shape.widthM / 2;
+    haversineDistanceM({ ...center, latitude }, center) <= shape.heightM / 2 &&
+    haversineDistanceM({ ...center, latitude }, point) <= shape.widthM / 2;
   return isInside ? distance : undefined;
 }
 
-export function geoSearch(words: readonly Buffer[], storing: Storing): GeoSearch {
+export function parseGeoSearch(args: readonly Buffer[], storeMode: StoreMode): GeoSearch {
   const search: GeoSearch = {
     from: undefined,
     shape: undefined,
@@ -69,40 +78,46 @@ export function geoSearch(words: readonly Buffer[], storing: Storing): GeoSearch
     count: undefined,
     isAny: false,
     order: undefined,
-    shown: new Set(),
+    replyOptions: new Set(),
     target: undefined,
     storesDistance: false,
   };
-  const left = words[Symbol.iterator]();
+  const remainingArgs = args[Symbol.iterator]();
   const next = (): Buffer => {
-    const { done, value } = left.next();
+    const { done, value } = remainingArgs.next();
     if (done === true) throw new CommandError(syntaxError);
     return value;
   };
-  for (const word of left) readOption(search, upper(word), next, storing);
+  for (const arg of remainingArgs) readOption(search, toUpperCase(arg), next, storeMode);
   return search;
 }
 
-function readOption(search: GeoSearch, name: string, next: () => Buffer, storing: Storing): void {
-  const isStored = name === 'STOREDIST';
-  if (name === 'WITHCOORD' || name === 'WITHDIST' || name === 'WITHHASH') search.shown.add(name);
+function readOption(
+  search: GeoSearch,
+  name: string,
+  next: () => Buffer,
+  storeMode: StoreMode,
+): void {
+  const isStoreDist = name === 'STOREDIST';
+  if (name === 'WITHCOORD' || name === 'WITHDIST' || name === 'WITHHASH')
+    search.replyOptions.add(name);
   else if (name === 'ASC' || name === 'DESC') search.order = name;
   else if (name === 'ANY') search.isAny = true;
   else if (name === 'COUNT') {
-    search.count = integerIn(next());
+    search.count = parseIntegerArg(next());
     if (search.count < 1) throw new CommandError('ERR COUNT must be > 0');
   } else if (name === 'FROMMEMBER' && search.from === undefined) search.from = next();
   else if (name === 'FROMLONLAT' && search.from === undefined)
-    search.from = placeIn(next(), next());
+    search.from = parsePoint(next(), next());
   else if ((name === 'BYRADIUS' || name === 'BYBOX') && search.shape === undefined) {
     const sizes = name === 'BYBOX' ? [next(), next()] : [next()];
     const unit = next();
-    search.shape = shapeIn(sizes, unit);
-    search.unitM = unitIn(unit);
-  } else if (isStored && storing === 'always') search.storesDistance = true;
-  else if ((isStored || name === 'STORE') && storing === 'byOption') {
+    search.shape = parseShape(sizes, unit);
+    search.unitM = parseDistanceUnit(unit);
+  } else if (isStoreDist && storeMode === 'always') search.storesDistance = true;
+  else if ((isStoreDist || name === 'STORE') && storeMode === 'byOption') {
     search.target = next();
-    search.storesDistance = isStored;
+    search.storesDistance = isStoreDist;
   } else throw new CommandError(syntaxError);
 }
 
@@ -110,14 +125,18 @@ function readOption(search: GeoSearch, name: string, next: () => Buffer, storing
  * Parses the sizes of a search area: one size is the radius of a circle, and two are the width and
  * height of a box.
  */
-function shapeIn([first, second]: readonly Buffer[], unit: Buffer): Shape {
+function parseShape([first, second]: readonly Buffer[], unit: Buffer): Shape {
   if (second === undefined) {
-    const radius = floatIn(first, 'ERR need numeric radius');
+    const radius = parseFloatArg(first, 'ERR need numeric radius');
     if (radius < 0) throw new CommandError('ERR radius cannot be negative');
-    return { kind: 'circle', radiusM: radius * unitIn(unit) };
+    return { kind: 'circle', radiusM: radius * parseDistanceUnit(unit) };
   }
-  const width = floatIn(first, 'ERR need numeric width');
-  const height = floatIn(second, 'ERR need numeric height');
+  const width = parseFloatArg(first, 'ERR need numeric width');
+  const height = parseFloatArg(second, 'ERR need numeric height');
   if (width < 0 || height < 0) throw new CommandError('ERR height or width cannot be negative');
-  return { kind: 'box', widthM: width * unitIn(unit), heightM: height * unitIn(unit) };
+  return {
+    kind: 'box',
+    widthM: width * parseDistanceUnit(unit),
+    heightM: height * parseDistanceUnit(unit),
+  };
 }

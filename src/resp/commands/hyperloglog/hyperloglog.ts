@@ -6,49 +6,50 @@ import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { allKeys, CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, ok, type Reply } from '../../protocol/reply.js';
 import { HyperLogLog } from './sketch.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
-import { keepExpiry } from '../support/strings.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('hyperloglog');
 
-function find(key: Buffer, keys: Keyspace): HyperLogLog | undefined {
-  const value = keys.find(key, 'string');
+function findSketch(key: Buffer, keyspace: Keyspace): HyperLogLog | undefined {
+  const value = keyspace.find(key, 'string');
   if (value === undefined) return undefined;
-  const found = decoded(value);
+  const found = decodeSketch(value);
   if (found === undefined)
     throw new CommandError('WRONGTYPE Key is not a valid HyperLogLog string value.');
   return found;
 }
 
-function decoded(value: Buffer): HyperLogLog | undefined {
+function decodeSketch(value: Buffer): HyperLogLog | undefined {
   try {
     return HyperLogLog.decode(value);
-  } catch (problem) {
-    if (problem instanceof RangeError)
+  } catch (cause) {
+    if (cause instanceof RangeError)
       throw new CommandError('INVALIDOBJ Corrupted HLL object detected');
-    throw problem;
+    throw cause;
   }
 }
 
-function pfadd([key = none, ...elements]: readonly Buffer[], keys: Keyspace): Reply {
-  const old = find(key, keys);
-  const log = old ?? new HyperLogLog();
-  const changes = elements.filter((element) => log.add(element)).length;
+function pfadd([key = emptyBuffer, ...elements]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const old = findSketch(key, keyspace);
+  const sketch = old ?? new HyperLogLog();
+  const changes = elements.filter((element) => sketch.add(element)).length;
   if (old !== undefined && changes === 0) return integer(0);
-  keepExpiry(keys, key, log.encode());
+  setKeepingExpiry(keyspace, key, sketch.encode());
   return integer(1);
 }
 
-function merged(words: readonly Buffer[], keys: Keyspace): HyperLogLog {
-  const all = new HyperLogLog();
-  for (const log of words.map((key) => find(key, keys))) if (log !== undefined) all.merge(log);
-  return all;
+function mergeSketches(args: readonly Buffer[], keyspace: Keyspace): HyperLogLog {
+  const union = new HyperLogLog();
+  for (const sketch of args.map((key) => findSketch(key, keyspace)))
+    if (sketch !== undefined) union.merge(sketch);
+  return union;
 }
 
-const pfcount: SlotHandler = (words, keys) => integer(merged(words, keys).count());
+const pfcount: SlotHandler = (args, keyspace) => integer(mergeSketches(args, keyspace).count());
 
-const pfmerge: SlotHandler = (words, keys) => {
-  keepExpiry(keys, words[0] ?? none, merged(words, keys).encode());
+const pfmerge: SlotHandler = (args, keyspace) => {
+  setKeepingExpiry(keyspace, args[0] ?? emptyBuffer, mergeSketches(args, keyspace).encode());
   return ok;
 };
 

@@ -33,23 +33,23 @@ export class HyperLogLog {
    * if they are a corrupt one.
    */
   static decode(bytes: Buffer): HyperLogLog | undefined {
-    const form = bytes[4];
+    const encoding = bytes[4];
     if (bytes.byteLength < headerBytes || bytes.toString('latin1', 0, 4) !== magic)
       return undefined;
-    if (form === 0 && bytes.byteLength === denseBytes)
-      return new HyperLogLog(fromDense(bytes.subarray(headerBytes)));
-    return form === 1 ? new HyperLogLog(fromSparse(bytes.subarray(headerBytes))) : undefined;
+    if (encoding === 0 && bytes.byteLength === denseBytes)
+      return new HyperLogLog(decodeDense(bytes.subarray(headerBytes)));
+    return encoding === 1 ? new HyperLogLog(decodeSparse(bytes.subarray(headerBytes))) : undefined;
   }
 
   encode(): Buffer {
-    const sparse = toSparse(this.registers);
+    const sparse = encodeSparse(this.registers);
     const header = Buffer.alloc(headerBytes);
     header.write(magic);
     header[4] = sparse === undefined ? 0 : 1;
     // The last 8 bytes of the header cache the cardinality. Setting their top bit marks the cache
     // as invalid.
     header[headerBytes - 1] = 128;
-    return Buffer.concat([header, sparse ?? toDense(this.registers)]);
+    return Buffer.concat([header, sparse ?? encodeDense(this.registers)]);
   }
 
   /** Returns whether the estimate may have changed. */
@@ -58,11 +58,11 @@ export class HyperLogLog {
     const index = Number(hash % BigInt(registerCount));
     let run = 1;
     for (let rest = hash >> indexBits; run <= runBits && rest % 2n === 0n; rest /= 2n) run++;
-    return this.raise(index, run);
+    return this.raiseRegister(index, run);
   }
 
   merge(other: HyperLogLog): void {
-    for (const [index, run] of other.registers.entries()) this.raise(index, run);
+    for (const [index, run] of other.registers.entries()) this.raiseRegister(index, run);
   }
 
   /**
@@ -72,16 +72,16 @@ export class HyperLogLog {
   count(): number {
     const histogram = new Array<number>(runBits + 2).fill(0);
     for (const run of this.registers) histogram[run] = (histogram[run] ?? 0) + 1;
-    const share = (run: number): number => (histogram[run] ?? 0) / registerCount;
-    let sum = registerCount * tau(1 - share(runBits + 1));
+    const fraction = (run: number): number => (histogram[run] ?? 0) / registerCount;
+    let sum = registerCount * tau(1 - fraction(runBits + 1));
     for (let run = runBits; run >= 1; run--) sum = (sum + (histogram[run] ?? 0)) / 2;
-    sum += registerCount * sigma(share(0));
+    sum += registerCount * sigma(fraction(0));
     // The estimate is capped, because a client can forge registers that represent any number of
     // elements.
     return Math.min(Math.round(registerCount ** 2 / (2 * Math.LN2 * sum)), Number.MAX_SAFE_INTEGER);
   }
 
-  private raise(index: number, run: number): boolean {
+  private raiseRegister(index: number, run: number): boolean {
     if ((this.registers[index] ?? 0) >= run) return false;
     this.registers[index] = run;
     return true;
@@ -92,37 +92,37 @@ export class HyperLogLog {
  * Computes Ertl's correction for saturated registers, whose run of zeros reached the end of the
  * hash.
  */
-function tau(share: number): number {
-  if (share === 0 || share === 1) return 0;
-  let [x, weight, sum, before] = [share, 1, 1 - share, 0];
+function tau(fraction: number): number {
+  if (fraction === 0 || fraction === 1) return 0;
+  let [x, weight, sum, previousSum] = [fraction, 1, 1 - fraction, 0];
   do {
-    [x, weight, before] = [Math.sqrt(x), weight / 2, sum];
+    [x, weight, previousSum] = [Math.sqrt(x), weight / 2, sum];
     sum -= (1 - x) ** 2 * weight;
-  } while (sum !== before);
+  } while (sum !== previousSum);
   return sum / 3;
 }
 
 /** Computes Ertl's correction for unused registers. */
-function sigma(share: number): number {
-  if (share === 1) return Infinity;
-  let [x, weight, sum, before] = [share, 1, share, 0];
+function sigma(fraction: number): number {
+  if (fraction === 1) return Infinity;
+  let [x, weight, sum, previousSum] = [fraction, 1, fraction, 0];
   do {
-    [x, before] = [x * x, sum];
+    [x, previousSum] = [x * x, sum];
     sum += x * weight;
     weight *= 2;
-  } while (sum !== before);
+  } while (sum !== previousSum);
   return sum;
 }
 
 /** Decodes the dense encoding, which packs 6 bits per register, least significant bits first. */
-function fromDense(bytes: Buffer): Uint8Array {
+function decodeDense(bytes: Buffer): Uint8Array {
   return Uint8Array.from({ length: registerCount }, (_, index) => {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
     return (((bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)) >> shift) & 63;
   });
 }
 
-function toDense(registers: Uint8Array): Buffer {
+function encodeDense(registers: Uint8Array): Buffer {
   const bytes = Buffer.alloc(denseBytes - headerBytes);
   for (const [index, run] of registers.entries()) {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
@@ -142,7 +142,7 @@ function toDense(registers: Uint8Array): Buffer {
  * - `01nnnnnn nnnnnnnn` is the same with a 14-bit n.
  * - `1vvvvvnn` stands for n + 1 registers with the value v + 1.
  */
-function fromSparse(bytes: Buffer): Uint8Array {
+function decodeSparse(bytes: Buffer): Uint8Array {
   const registers = new Uint8Array(registerCount);
   let index = 0;
   for (let at = 0; at < bytes.byteLength; at++) {
@@ -162,7 +162,7 @@ function fromSparse(bytes: Buffer): Uint8Array {
  * Returns the sparse encoding, or undefined if a register is too large for it or the result would
  * be too long.
  */
-function toSparse(registers: Uint8Array): Buffer | undefined {
+function encodeSparse(registers: Uint8Array): Buffer | undefined {
   const bytes: number[] = [];
   for (let index = 0; index < registerCount;) {
     const run = registers[index] ?? 0;
@@ -184,16 +184,16 @@ function toSparse(registers: Uint8Array): Buffer | undefined {
  */
 function murmur64(bytes: Buffer): bigint {
   const factor = 0xc6a4a7935bd1e995n;
-  const times = (value: bigint): bigint => BigInt.asUintN(64, value * factor);
-  const mixed = (value: bigint): bigint => value ^ (value >> 47n);
+  const multiply = (value: bigint): bigint => BigInt.asUintN(64, value * factor);
+  const xorShift = (value: bigint): bigint => value ^ (value >> 47n);
   const tail = bytes.byteLength % 8;
-  let hash = 0xadc83b19n ^ times(BigInt(bytes.byteLength));
-  for (let at = 0; at + 8 <= bytes.byteLength; at += 8)
-    hash = times(hash ^ times(mixed(times(bytes.readBigUInt64LE(at)))));
+  let hash = 0xadc83b19n ^ multiply(BigInt(bytes.byteLength));
+  for (let index = 0; index + 8 <= bytes.byteLength; index += 8)
+    hash = multiply(hash ^ multiply(xorShift(multiply(bytes.readBigUInt64LE(index)))));
   if (tail > 0) {
     const last = Buffer.alloc(8);
     bytes.copy(last, 0, bytes.byteLength - tail);
-    hash = times(hash ^ last.readBigUInt64LE());
+    hash = multiply(hash ^ last.readBigUInt64LE());
   }
-  return mixed(times(mixed(hash)));
+  return xorShift(multiply(xorShift(hash)));
 }

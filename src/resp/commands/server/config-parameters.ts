@@ -6,7 +6,7 @@
 import type { Glob } from '../../protocol/glob.js';
 
 /** The settable parameters, with Redis' default values. */
-const encodings = {
+const encodingParameters = {
   'hash-max-listpack-entries': '512',
   'hash-max-listpack-value': '64',
   'list-max-listpack-size': '-2',
@@ -16,7 +16,7 @@ const encodings = {
   'zset-max-listpack-value': '64',
 };
 /** The read-only parameters, whose values are true of every Quorate node. */
-const fixed = {
+const readOnlyParameters = {
   appendfsync: 'always',
   appendonly: 'yes',
   databases: '1',
@@ -28,8 +28,10 @@ const fixed = {
   timeout: '0',
 };
 
-export class Parameters {
-  private values: ReadonlyMap<string, string> = new Map(Object.entries({ ...fixed, ...encodings }));
+export class ConfigParameters {
+  private values: ReadonlyMap<string, string> = new Map(
+    Object.entries({ ...readOnlyParameters, ...encodingParameters }),
+  );
 
   /**
    * Returns the parameters that match any pattern, under both their current (listpack) and legacy
@@ -38,7 +40,7 @@ export class Parameters {
   find(patterns: readonly Glob[]): readonly (readonly [name: string, value: string])[] {
     const named = [...this.values].flatMap(([name, value]) =>
       [...new Set([name, name.replace('listpack', 'ziplist')])].map(
-        (each) => [each, value] as const,
+        (alias) => [alias, value] as const,
       ),
     );
     return named.filter(([name]) => patterns.some((pattern) => pattern.matches(Buffer.from(name))));
@@ -50,14 +52,14 @@ export class Parameters {
    */
   set(pairs: Iterable<readonly [name: string, value: string]>): string | undefined {
     const values = new Map(this.values);
-    for (const [given, value] of pairs) {
-      const name = given.toLowerCase().replace('ziplist', 'listpack');
+    for (const [givenName, value] of pairs) {
+      const name = givenName.toLowerCase().replace('ziplist', 'listpack');
       const old = values.get(name);
       if (old === undefined)
-        return `ERR Unknown option or number of arguments for CONFIG SET - '${given}'`;
-      const problem = value === old ? undefined : problemOf(name, value);
+        return `ERR Unknown option or number of arguments for CONFIG SET - '${givenName}'`;
+      const problem = value === old ? undefined : validateParameter(name, value);
       if (problem !== undefined)
-        return `ERR CONFIG SET failed (possibly related to argument '${given}') - ${problem}`;
+        return `ERR CONFIG SET failed (possibly related to argument '${givenName}') - ${problem}`;
       values.set(name, value);
     }
     this.values = values;
@@ -65,8 +67,8 @@ export class Parameters {
   }
 }
 
-function problemOf(name: string, value: string): string | undefined {
-  if (!(name in encodings)) return "can't set immutable config";
+function validateParameter(name: string, value: string): string | undefined {
+  if (!(name in encodingParameters)) return "can't set immutable config";
   if (!/^-?\d{1,18}$/.test(value)) return "argument couldn't be parsed into an integer";
   if (value.startsWith('-') && name !== 'list-max-listpack-size')
     return `argument must be between 0 and ${2n ** 63n - 1n} inclusive`;

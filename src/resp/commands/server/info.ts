@@ -1,38 +1,38 @@
 /** INFO, which reports the state of this node in sections. */
 import type { CommandStats } from '../../../observe/command-counts.js';
-import type { CommandContext, Section } from '../../command.js';
+import type { CommandContext, InfoSection } from '../../command.js';
 import { bulk, type Reply } from '../../protocol/reply.js';
 
 /** The Redis version that Quorate reports to clients, and whose behaviour it follows. */
 export const redisVersion = '7.0.15';
 
-const everything = ['all', 'everything'];
+const allSectionsNames = ['all', 'everything'];
 /** INFO includes this long section only on request. */
-const longSection = 'commandstats';
+const optionalSection = 'commandstats';
 
-export function info(words: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
-  const wanted = words.map((word) => word.toString('latin1').toLowerCase());
-  const isAll = everything.some((each) => wanted.includes(each));
+export function info(args: readonly Buffer[], context: CommandContext): Reply | Promise<Reply> {
+  const wanted = args.map((arg) => arg.toString('latin1').toLowerCase());
+  const isAll = allSectionsNames.some((name) => wanted.includes(name));
   const isDefault = wanted.length === 0 || wanted.includes('default');
   const isWanted = (section: string): boolean =>
-    isAll || wanted.includes(section) || (isDefault && section !== longSection);
+    isAll || wanted.includes(section) || (isDefault && section !== optionalSection);
   const reply = (keys?: number): Reply => {
     // As in Redis, an empty database has no line. `expires` is always 0, because shards do not
     // count their keys with a TTL.
-    const Keyspace: Section = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
-    const sections = Object.entries({ ...sectionsOf(context), Keyspace });
+    const Keyspace: InfoSection = keys ? { db0: `keys=${keys},expires=0,avg_ttl=0` } : {};
+    const sections = Object.entries({ ...collectSections(context), Keyspace });
     const shown = sections.filter(([name]) => isWanted(name.toLowerCase()));
-    return bulk(shown.map(([name, section]) => textOf(name, section)).join('\r\n'));
+    return bulk(shown.map(([name, section]) => formatSection(name, section)).join('\r\n'));
   };
   return (isWanted('keyspace') ? context.keyCount?.read().then(reply) : undefined) ?? reply();
 }
 
 /** Returns the command totals for the Stats section of INFO. */
-export function commandTotals(
-  counted: Iterable<readonly [command: string, figures: CommandStats]>,
-): Section {
+export function buildStatsSection(
+  statsByCommand: Iterable<readonly [command: string, figures: CommandStats]>,
+): InfoSection {
   let [processed, errors] = [0, 0];
-  for (const [, { calls, rejected, failed }] of counted) {
+  for (const [, { calls, rejected, failed }] of statsByCommand) {
     processed += calls;
     errors += rejected + failed;
   }
@@ -44,22 +44,25 @@ export function commandTotals(
  * Returns the Commandstats section of INFO. A command's time is measured from its arrival to its
  * reply.
  */
-export function commandStatistics(
-  counted: Iterable<readonly [command: string, figures: CommandStats]>,
-): Section {
-  const lines = [...counted].map(([command, { calls, seconds, rejected, failed }]) => {
+export function buildCommandStatsSection(
+  statsByCommand: Iterable<readonly [command: string, figures: CommandStats]>,
+): InfoSection {
+  const lines = [...statsByCommand].map(([command, { calls, seconds, rejected, failed }]) => {
     const us = Math.round(seconds * 1e6);
-    const each = (calls === 0 ? 0 : us / calls).toFixed(2);
+    const usPerCall = (calls === 0 ? 0 : us / calls).toFixed(2);
     return [
       `cmdstat_${command}`,
-      `calls=${calls},usec=${us},usec_per_call=${each},rejected_calls=${rejected},failed_calls=${failed}`,
+      `calls=${calls},usec=${us},usec_per_call=${usPerCall},rejected_calls=${rejected},failed_calls=${failed}`,
     ];
   });
-  return Object.fromEntries(lines) as Section;
+  return Object.fromEntries(lines) as InfoSection;
 }
 
-function sectionsOf({ info: facts, cluster }: CommandContext): Record<string, Section> {
-  const { Server, ...others } = facts();
+function collectSections({
+  info: getNodeSections,
+  cluster,
+}: CommandContext): Record<string, InfoSection> {
+  const { Server, ...others } = getNodeSections();
   const isCluster = cluster !== undefined;
   return {
     Server: {
@@ -74,7 +77,7 @@ function sectionsOf({ info: facts, cluster }: CommandContext): Record<string, Se
   };
 }
 
-function textOf(name: string, section: Section): string {
+function formatSection(name: string, section: InfoSection): string {
   const lines = Object.entries(section).map(([field, value]) => `${field}:${value}\r\n`);
   return `# ${name}\r\n${lines.join('')}`;
 }

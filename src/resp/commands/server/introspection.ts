@@ -1,15 +1,15 @@
 /** COMMAND, which describes the command table. Some clients refuse to send a command that COMMAND does not list. */
-import { syntaxError, upper, wrongNumber } from '../../protocol/arguments.js';
+import { syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
   CommandError,
-  keysOf,
+  extractKeys,
   matchesArity,
   type Argv,
   type Command,
   type NodeCommand,
 } from '../../command.js';
 import { array, bulk, error, integer, nil, type Reply } from '../../protocol/reply.js';
-import { globOf } from '../support/scan-options.js';
+import { compileGlob } from '../support/scan-options.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
@@ -49,16 +49,16 @@ function command([subcommand, ...args]: readonly Buffer[], table: CommandTable):
  * Handles COMMAND LIST and its option `FILTERBY PATTERN p`. No command belongs to a module or an
  * ACL category.
  */
-function commandList(words: readonly Buffer[], table: CommandTable): readonly string[] {
-  const [option, filter, value] = words;
-  const all = [...table.keys()];
-  if (option === undefined) return all;
-  if (upper(option) !== 'FILTERBY' || value === undefined || words.length > 3)
+function commandList(args: readonly Buffer[], table: CommandTable): readonly string[] {
+  const [option, filter, value] = args;
+  const names = [...table.keys()];
+  if (option === undefined) return names;
+  if (toUpperCase(option) !== 'FILTERBY' || value === undefined || args.length > 3)
     throw new CommandError(syntaxError);
-  if (['MODULE', 'ACLCAT'].includes(upper(filter))) return [];
-  if (upper(filter) !== 'PATTERN') throw new CommandError(syntaxError);
-  const glob = globOf(Buffer.from(value.toString('latin1').toLowerCase(), 'latin1'));
-  return all.filter((name) => glob.matches(Buffer.from(name)));
+  if (['MODULE', 'ACLCAT'].includes(toUpperCase(filter))) return [];
+  if (toUpperCase(filter) !== 'PATTERN') throw new CommandError(syntaxError);
+  const glob = compileGlob(Buffer.from(value.toString('latin1').toLowerCase(), 'latin1'));
+  return names.filter((name) => glob.matches(Buffer.from(name)));
 }
 
 function commandInfo(name: Buffer, table: CommandTable): Reply {
@@ -70,21 +70,21 @@ function commandInfo(name: Buffer, table: CommandTable): Reply {
  * Handles COMMAND GETKEYS, which Redis Cluster clients send for commands with the flag
  * `movablekeys`.
  */
-function commandGetKeys(words: Argv, table: CommandTable): Reply {
-  const [name, first] = words;
-  if (first === undefined) throw wrongNumber('command|getkeys');
+function commandGetKeys(argv: Argv, table: CommandTable): Reply {
+  const [name, first] = argv;
+  if (first === undefined) throw arityError('command|getkeys');
   const command = table.get(name?.toString('latin1').toLowerCase() ?? '');
   if (command === undefined) return error('ERR Invalid command specified');
-  if (!matchesArity(command, words))
+  if (!matchesArity(command, argv))
     return error('ERR Invalid number of arguments specified for command');
-  const keys = keysOf(command, words);
+  const keys = extractKeys(command, argv);
   if (keys.length === 0 && command.findKeys === undefined)
     return error('ERR The command has no key arguments');
   return array(keys.map(bulk));
 }
 
 function describeCommand({ name, arity, flags, keys, findKeys }: Command): Reply {
-  const all = findKeys === undefined ? flags : [...flags, 'movablekeys'];
-  const words = all.map((flag): Reply => ({ kind: 'status', text: flag }));
-  return array([bulk(name), integer(arity), array(words), ...keys.map(integer)]);
+  const reportedFlags = findKeys === undefined ? flags : [...flags, 'movablekeys'];
+  const flagReplies = reportedFlags.map((flag): Reply => ({ kind: 'status', text: flag }));
+  return array([bulk(name), integer(arity), array(flagReplies), ...keys.map(integer)]);
 }

@@ -10,11 +10,11 @@ const waitMsMax = 500;
 export class KeyCount {
   private readonly clock: Clock;
   private readonly count: () => Promise<number>;
-  private known: number | undefined;
+  private lastKnownCount: number | undefined;
   /**
    * Resolves when the count in flight finishes or times out. Concurrent callers share this promise.
    */
-  private counting: Promise<void> | undefined;
+  private countInFlight: Promise<void> | undefined;
 
   constructor(clock: Clock, count: () => Promise<number>) {
     this.clock = clock;
@@ -23,8 +23,8 @@ export class KeyCount {
 
   /** Refreshes and returns the key count. Resolves to undefined if no count has succeeded yet. */
   async read(): Promise<number | undefined> {
-    await (this.counting ??= this.refresh());
-    return this.known;
+    await (this.countInFlight ??= this.refresh());
+    return this.lastKnownCount;
   }
 
   private refresh(): Promise<void> {
@@ -32,11 +32,11 @@ export class KeyCount {
       const cancel = this.clock.after(waitMsMax, resolve);
       const end = (keys: number | undefined): void => {
         cancel();
-        [this.known, this.counting] = [keys, undefined];
+        [this.lastKnownCount, this.countInFlight] = [keys, undefined];
         resolve();
       };
       this.count().then(end, () => {
-        end(this.known);
+        end(this.lastKnownCount);
       });
     });
   }

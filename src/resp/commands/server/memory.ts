@@ -1,5 +1,5 @@
 /** MEMORY USAGE, which reports how many bytes a key takes in storage. */
-import { upper, wrongNumber } from '../../protocol/arguments.js';
+import { toUpperCase, arityError } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer, nil } from '../../protocol/reply.js';
 import { createCommandBuilder } from '../support/command-builder.js';
@@ -7,18 +7,18 @@ import { createCommandBuilder } from '../support/command-builder.js';
 const define = createCommandBuilder('server');
 
 /** The size of a record's header, which holds the revision and the expiry time. */
-const headBytes = 24;
+const recordHeaderBytes = 24;
 
-const memory: SlotHandler = ([action, key, ...samples], keys) => {
-  if (upper(action) !== 'USAGE')
+const memory: SlotHandler = ([subcommand, key, ...samples], keyspace) => {
+  if (toUpperCase(subcommand) !== 'USAGE')
     throw new CommandError(
-      `ERR unknown subcommand '${action?.toString('latin1').slice(0, 128) ?? ''}'. Try MEMORY USAGE.`,
+      `ERR unknown subcommand '${subcommand?.toString('latin1').slice(0, 128) ?? ''}'. Try MEMORY USAGE.`,
     );
   // The SAMPLES option is accepted and ignored, because the exact size is known.
   if (key === undefined || (samples.length !== 0 && samples.length !== 2))
-    throw wrongNumber('memory|usage');
-  const value = keys.get(key);
-  return value === undefined ? nil : integer(headBytes + key.byteLength + value.byteLength);
+    throw arityError('memory|usage');
+  const value = keyspace.get(key);
+  return value === undefined ? nil : integer(recordHeaderBytes + key.byteLength + value.byteLength);
 };
 
 export const memoryCommand: SlotCommand = define.read('memory', -2, memory, { keys: [2, 2, 1] });

@@ -3,9 +3,9 @@ import { toKvError } from '../../../wire/status.js';
 import {
   isFlushMode,
   syntaxError,
-  unknownAction,
-  upper,
-  wrongNumber,
+  unknownSubcommandError,
+  toUpperCase,
+  arityError,
 } from '../../protocol/arguments.js';
 import {
   CommandError,
@@ -15,39 +15,48 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { info } from './info.js';
-import { all, partlyApplied, promised } from '../../execution/partial-failure.js';
+import {
+  awaitAllParts,
+  partlyAppliedError,
+  callbackToPromise,
+} from '../../execution/partial-failure.js';
 import { array, bulk, error, integer, ok, type Reply } from '../../protocol/reply.js';
 import { Glob } from '../../protocol/glob.js';
-import { keyPages } from '../support/key-scan.js';
+import { scanKeyPages } from '../support/key-scan.js';
 import { memoryCommand } from './memory.js';
 import { createCommandBuilder } from '../support/command-builder.js';
 
 const define = createCommandBuilder('server');
 
 /** FLUSHALL deletes this many keys concurrently. */
-const flushedAtOnce = 1000;
+const flushBatchLength = 1000;
 
-function config(words: readonly Buffer[], { parameters, resetCounts }: CommandContext): Reply {
-  const [action, ...rest] = words;
-  const texts = rest.map((word) => word.toString('latin1'));
-  switch (upper(action)) {
+function config(
+  args: readonly Buffer[],
+  { parameters, resetStats: resetCounts }: CommandContext,
+): Reply {
+  const [subcommand, ...rest] = args;
+  const texts = rest.map((arg) => arg.toString('latin1'));
+  switch (toUpperCase(subcommand)) {
     case 'GET': {
-      if (texts.length === 0) throw wrongNumber('config|get');
+      if (texts.length === 0) throw arityError('config|get');
       const patterns = texts.map((text) => new Glob(Buffer.from(text.toLowerCase(), 'latin1')));
       const found = parameters.find(patterns);
       return { kind: 'map', entries: found.map(([name, value]) => [bulk(name), bulk(value)]) };
     }
     case 'SET': {
-      if (texts.length === 0 || texts.length % 2 === 1) throw wrongNumber('config|set');
-      const places = Array.from({ length: texts.length / 2 }, (_, at) => 2 * at);
-      const problem = parameters.set(places.map((at) => [texts[at] ?? '', texts[at + 1] ?? '']));
+      if (texts.length === 0 || texts.length % 2 === 1) throw arityError('config|set');
+      const nameIndexes = Array.from({ length: texts.length / 2 }, (_, index) => 2 * index);
+      const problem = parameters.set(
+        nameIndexes.map((index) => [texts[index] ?? '', texts[index + 1] ?? '']),
+      );
       return problem === undefined ? ok : error(problem);
     }
     case 'RESETSTAT':
       resetCounts?.();
       return ok;
     default:
-      throw unknownAction(action, 'CONFIG GET, SET or RESETSTAT');
+      throw unknownSubcommandError(subcommand, 'CONFIG GET, SET or RESETSTAT');
   }
 }
 
@@ -55,9 +64,9 @@ function config(words: readonly Buffer[], { parameters, resetCounts }: CommandCo
  * Handles FLUSHALL and FLUSHDB by scanning and deleting page by page. The command is not atomic, so
  * keys written meanwhile may survive.
  */
-async function flushall(words: readonly Buffer[], context: CommandContext): Promise<Reply> {
-  const { store, mayFlush } = context;
-  if (!isFlushMode(words)) throw new CommandError(syntaxError);
+async function flushall(args: readonly Buffer[], context: CommandContext): Promise<Reply> {
+  const { store, isFlushEnabled: mayFlush } = context;
+  if (!isFlushMode(args)) throw new CommandError(syntaxError);
   if (!mayFlush)
     throw new CommandError(
       'ERR this command deletes all keys, and is off: start each node with --redis-flush true',
@@ -65,24 +74,24 @@ async function flushall(words: readonly Buffer[], context: CommandContext): Prom
   const condition = { kind: 'none' } as const;
   let hasDeleted = false;
   try {
-    for await (const keys of keyPages(context, { lengthMax: flushedAtOnce })) {
-      await all(
+    for await (const keys of scanKeyPages(context, { lengthMax: flushBatchLength })) {
+      await awaitAllParts(
         keys.map((key) =>
-          promised((done) => {
+          callbackToPromise((done) => {
             store.write({ kind: 'delete', key, condition, returnPrevious: false }, done);
           }),
         ),
       );
       hasDeleted ||= keys.length > 0;
     }
-  } catch (problem) {
-    throw hasDeleted ? partlyApplied(toKvError(problem)) : problem;
+  } catch (cause) {
+    throw hasDeleted ? partlyAppliedError(toKvError(cause)) : cause;
   }
   return ok;
 }
 
-function acl([action]: readonly Buffer[], { caller }: CommandContext): Reply {
-  if (upper(action) === 'WHOAMI') return bulk(caller.login.name);
+function acl([subcommand]: readonly Buffer[], { client: caller }: CommandContext): Reply {
+  if (toUpperCase(subcommand) === 'WHOAMI') return bulk(caller.login.userName);
   throw new CommandError(
     'ERR unknown subcommand. Try ACL WHOAMI; `quorate auth` changes users and rights.',
   );

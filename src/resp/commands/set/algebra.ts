@@ -2,7 +2,12 @@
 import { newCollection } from '../../../shard/values/collections.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { countIn, keysBehindCount, syntaxError, upper } from '../../protocol/arguments.js';
+import {
+  parseCountArg,
+  findKeysAfterCount,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import {
   allKeys,
   CommandError,
@@ -11,8 +16,8 @@ import {
   type SlotHandler,
 } from '../../command.js';
 import { integer, type Reply } from '../../protocol/reply.js';
-import { membersReply, setOf } from './members.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { setReply, findSetOrEmpty } from './members.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('set');
 
@@ -20,24 +25,24 @@ const define = createCommandBuilder('set');
  * Returns up to `countMax` members of the first set that are in all other sets or, if `mustContain`
  * is false, in none of them.
  */
-async function sifted(
+async function filterMembers(
   [first, ...others]: readonly SetValue[],
-  have: boolean,
+  mustContain: boolean,
   countMax = Infinity,
 ): Promise<SetValue> {
   const result = newCollection('set');
   for (const member of (await first?.members()) ?? []) {
     if (result.size >= countMax) break;
-    let isFound = true;
-    for (const other of others) isFound &&= (await other.has(member)) === have;
-    if (isFound) await result.add(member);
+    let isKept = true;
+    for (const other of others) isKept &&= (await other.has(member)) === mustContain;
+    if (isKept) await result.add(member);
   }
   return result;
 }
 
 function intersection(sets: readonly SetValue[], countMax?: number): Promise<SetValue> {
   const smallestFirst = [...sets].sort((one, other) => one.size - other.size);
-  return sifted(smallestFirst, true, countMax);
+  return filterMembers(smallestFirst, true, countMax);
 }
 
 async function union(sets: readonly SetValue[]): Promise<SetValue> {
@@ -46,44 +51,44 @@ async function union(sets: readonly SetValue[]): Promise<SetValue> {
   return result;
 }
 
-const difference = (sets: readonly SetValue[]): Promise<SetValue> => sifted(sets, false);
+const difference = (sets: readonly SetValue[]): Promise<SetValue> => filterMembers(sets, false);
 
 type SetOperation = (sets: readonly SetValue[]) => Promise<SetValue>;
 
 /** Creates the handler of SINTER, SUNION or SDIFF. */
 function createReplyHandler(operation: SetOperation): SlotHandler {
-  return async (sources, keys) => {
-    const result = await operation(sources.map((key) => setOf(keys, key)));
-    return membersReply(await result.members());
+  return async (sources, keyspace) => {
+    const result = await operation(sources.map((key) => findSetOrEmpty(keyspace, key)));
+    return setReply(await result.members());
   };
 }
 
 /** Creates the handler of SINTERSTORE, SUNIONSTORE or SDIFFSTORE. */
 function createStoreHandler(operation: SetOperation): SlotHandler {
-  return async ([target = none, ...sources], keys) => {
-    const result = await operation(sources.map((key) => setOf(keys, key)));
+  return async ([target = emptyBuffer, ...sources], keyspace) => {
+    const result = await operation(sources.map((key) => findSetOrEmpty(keyspace, key)));
     // Storing an empty set deletes the key.
-    keys.set(target, result);
+    keyspace.set(target, result);
     return integer(result.size);
   };
 }
 
-async function sintercard(words: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const count = countIn(words[0], 1, 'ERR numkeys should be greater than 0');
-  if (count >= words.length)
+async function sintercard(args: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  const count = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0');
+  if (count >= args.length)
     throw new CommandError("ERR Number of keys can't be greater than number of args");
   let limit = 0;
-  for (let at = count + 1; at < words.length; at += 2) {
-    if (upper(words[at]) !== 'LIMIT' || at + 1 === words.length)
+  for (let index = count + 1; index < args.length; index += 2) {
+    if (toUpperCase(args[index]) !== 'LIMIT' || index + 1 === args.length)
       throw new CommandError(syntaxError);
-    limit = countIn(words[at + 1], 0, "ERR LIMIT can't be negative");
+    limit = parseCountArg(args[index + 1], 0, "ERR LIMIT can't be negative");
   }
-  const sets = keysBehindCount(0)(words).map((key) => setOf(keys, key));
+  const sets = findKeysAfterCount(0)(args).map((key) => findSetOrEmpty(keyspace, key));
   // LIMIT 0 means no limit.
   return integer((await intersection(sets, limit === 0 ? Infinity : limit)).size);
 }
 
-export const setAlgebra: readonly SlotCommand[] = [
+export const setAlgebraCommands: readonly SlotCommand[] = [
   define.read('sinter', -2, createReplyHandler(intersection), { keys: allKeys }),
   define.write('sinterstore', -3, createStoreHandler(intersection), {
     keys: allKeys,
@@ -99,5 +104,5 @@ export const setAlgebra: readonly SlotCommand[] = [
     keys: allKeys,
     permission: 'store',
   }),
-  define.read('sintercard', -3, sintercard, { keys: noKeys, findKeys: keysBehindCount(1) }),
+  define.read('sintercard', -3, sintercard, { keys: noKeys, findKeys: findKeysAfterCount(1) }),
 ];

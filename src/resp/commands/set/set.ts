@@ -1,105 +1,111 @@
 /** The set commands, such as SADD, SMEMBERS and SPOP. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { SetValue } from '../../../shard/values/set-value.js';
-import { countIn, integerIn, syntaxError } from '../../protocol/arguments.js';
+import { parseCountArg, parseIntegerArg, syntaxError } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { array, bulk, bulkOrNil, integer, nil, type Reply } from '../../protocol/reply.js';
-import { elementScan } from '../support/element-scan.js';
-import { randomChoice, randomSome, type Choosable } from '../support/random-sample.js';
-import { setAlgebra } from './algebra.js';
-import { membersReply, setOf } from './members.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createElementScanHandler } from '../support/element-scan.js';
+import { sampleElements, sampleDistinct, type SampleSource } from '../support/random-sample.js';
+import { setAlgebraCommands } from './algebra.js';
+import { setReply, findSetOrEmpty } from './members.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('set');
 
-async function sadd([key = none, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const set = keys.open(key, 'set');
+async function sadd(
+  [key = emptyBuffer, ...members]: readonly Buffer[],
+  keyspace: Keyspace,
+): Promise<Reply> {
+  const set = keyspace.open(key, 'set');
   let added = 0;
   for (const member of members) if (await set.add(member)) added++;
   return integer(added);
 }
 
-async function srem([key, ...members]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
-  const set = setOf(keys, key);
+async function srem([key, ...members]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
+  const set = findSetOrEmpty(keyspace, key);
   let removed = 0;
   for (const member of members) if (await set.delete(member)) removed++;
   return integer(removed);
 }
 
 /** Returns the reply 1 for each given member that is in the set, and 0 for each that is not. */
-async function memberships(
+async function checkMemberships(
   [key, ...members]: readonly Buffer[],
-  keys: Keyspace,
+  keyspace: Keyspace,
 ): Promise<readonly Reply[]> {
-  const set = setOf(keys, key);
+  const set = findSetOrEmpty(keyspace, key);
   const replies: Reply[] = [];
   for (const member of members) replies.push(integer((await set.has(member)) ? 1 : 0));
   return replies;
 }
 
 async function smove(
-  [from = none, to = none, member = none]: readonly Buffer[],
-  keys: Keyspace,
+  [from = emptyBuffer, to = emptyBuffer, member = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
-  const source = keys.find(from, 'set');
+  const source = keyspace.find(from, 'set');
   if (source === undefined) return integer(0);
   // This lookup throws if the destination has the wrong type, before anything has changed.
-  keys.find(to, 'set');
+  keyspace.find(to, 'set');
   if (!(await source.has(member))) return integer(0);
   if (!from.equals(to)) {
     await source.delete(member);
-    await keys.open(to, 'set').add(member);
+    await keyspace.open(to, 'set').add(member);
   }
   return integer(1);
 }
 
 async function srandmember(
-  [key, word, ...rest]: readonly Buffer[],
-  keys: Keyspace,
+  [key, arg, ...rest]: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
-  const { random } = keys;
-  if (word === undefined) return bulkOrNil(await setOf(keys, key).any(random()));
-  const count = integerIn(word);
-  const set = setOf(keys, key);
-  return array((await randomChoice(choosable(set), count, random)).map(bulk));
+  const { random } = keyspace;
+  if (arg === undefined) return bulkOrNil(await findSetOrEmpty(keyspace, key).any(random()));
+  const count = parseIntegerArg(arg);
+  const set = findSetOrEmpty(keyspace, key);
+  return array((await sampleElements(toSampleSource(set), count, random)).map(bulk));
 }
 
-function choosable(set: SetValue): Choosable<Buffer> {
+function toSampleSource(set: SetValue): SampleSource<Buffer> {
   const { size, byteLength } = set;
   return {
     size,
     byteLength,
-    nameOf: (member) => member,
-    one: (chance) => set.any(chance),
-    all: () => set.members(),
+    getName: (member) => member,
+    pickElement: (randomValue) => set.any(randomValue),
+    listAll: () => set.members(),
   };
 }
 
-async function spop([key, word, ...rest]: readonly Buffer[], keys: Keyspace): Promise<Reply> {
+async function spop([key, arg, ...rest]: readonly Buffer[], keyspace: Keyspace): Promise<Reply> {
   if (rest.length > 0) throw new CommandError(syntaxError);
-  if (word === undefined) {
-    const set = setOf(keys, key);
-    const member = await set.any(keys.random());
+  if (arg === undefined) {
+    const set = findSetOrEmpty(keyspace, key);
+    const member = await set.any(keyspace.random());
     if (member !== undefined) await set.delete(member);
     return bulkOrNil(member);
   }
-  const count = countIn(word, 0, 'ERR value is out of range, must be positive');
-  const set = setOf(keys, key);
-  const members = await randomSome(choosable(set), count, keys.random);
+  const count = parseCountArg(arg, 0, 'ERR value is out of range, must be positive');
+  const set = findSetOrEmpty(keyspace, key);
+  const members = await sampleDistinct(toSampleSource(set), count, keyspace.random);
   for (const member of members) await set.delete(member);
-  return membersReply(members);
+  return setReply(members);
 }
 
-const scard: SlotHandler = ([key], keys) => integer(setOf(keys, key).size);
+const scard: SlotHandler = ([key], keyspace) => integer(findSetOrEmpty(keyspace, key).size);
 
-const sismember: SlotHandler = async (words, keys) => (await memberships(words, keys))[0] ?? nil;
+const sismember: SlotHandler = async (args, keyspace) =>
+  (await checkMemberships(args, keyspace))[0] ?? nil;
 
-const smismember: SlotHandler = async (words, keys) => array(await memberships(words, keys));
+const smismember: SlotHandler = async (args, keyspace) =>
+  array(await checkMemberships(args, keyspace));
 
-const smembers: SlotHandler = async ([key], keys) => membersReply(await setOf(keys, key).members());
+const smembers: SlotHandler = async ([key], keyspace) =>
+  setReply(await findSetOrEmpty(keyspace, key).members());
 
-const sscan = elementScan('set', async (set, cursor, count) => {
+const sscan = createElementScanHandler('set', async (set, cursor, count) => {
   const { elements, next } = await set.scan(cursor, count);
   return { elements: elements.map(({ name }) => [name]), next };
 });
@@ -115,5 +121,5 @@ export const setCommands: readonly SlotCommand[] = [
   define.write('srem', -3, srem, { permission: 'write', needsDiskSpace: false }),
   define.write('spop', -2, spop, { needsDiskSpace: false }),
   define.write('smove', 4, smove, { keys: firstTwoKeys, permission: 'move' }),
-  ...setAlgebra,
+  ...setAlgebraCommands,
 ];

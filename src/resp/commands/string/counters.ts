@@ -1,39 +1,39 @@
 /** The counter commands, such as INCR, which treat a string as a number. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { isLong, longIn, notFloat, parseLong } from '../../protocol/arguments.js';
+import { fitsInLong, parseLongArg, notFloatError, parseLong } from '../../protocol/arguments.js';
 import { CommandError, type SlotCommand, type SlotHandler } from '../../command.js';
 import { bulk, integer, type Reply } from '../../protocol/reply.js';
 import { LongDouble } from '../support/long-double.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
-import { keepExpiry } from '../support/strings.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { setKeepingExpiry } from '../support/strings.js';
 
 const define = createCommandBuilder('string');
 
-function add(key: Buffer, increment: bigint, keys: Keyspace): Reply {
-  const old = keys.find(key, 'string');
-  const sum = (old === undefined ? 0n : longIn(old)) + increment;
-  if (!isLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
-  keepExpiry(keys, key, Buffer.from(String(sum)));
+function incrementBy(key: Buffer, increment: bigint, keyspace: Keyspace): Reply {
+  const old = keyspace.find(key, 'string');
+  const sum = (old === undefined ? 0n : parseLongArg(old)) + increment;
+  if (!fitsInLong(sum)) throw new CommandError('ERR increment or decrement would overflow');
+  setKeepingExpiry(keyspace, key, Buffer.from(String(sum)));
   return integer(sum);
 }
 
-function subtract(key: Buffer, word: Buffer | undefined, keys: Keyspace): Reply {
-  const decrement = longIn(word);
-  if (!isLong(-decrement)) throw new CommandError('ERR decrement would overflow');
-  return add(key, -decrement, keys);
+function decrementBy(key: Buffer, arg: Buffer | undefined, keyspace: Keyspace): Reply {
+  const decrement = parseLongArg(arg);
+  if (!fitsInLong(-decrement)) throw new CommandError('ERR decrement would overflow');
+  return incrementBy(key, -decrement, keyspace);
 }
 
-function floatOf(word: Buffer | undefined): LongDouble {
-  const value = LongDouble.parse(word?.toString('latin1') ?? '0');
-  if (value === undefined) throw new CommandError(notFloat);
+function parseLongDouble(arg: Buffer | undefined): LongDouble {
+  const value = LongDouble.parse(arg?.toString('latin1') ?? '0');
+  if (value === undefined) throw new CommandError(notFloatError);
   return value;
 }
 
-function incrbyfloat([key = none, increment]: readonly Buffer[], keys: Keyspace): Reply {
-  const sum = floatOf(keys.find(key, 'string')).plus(floatOf(increment));
+function incrbyfloat([key = emptyBuffer, increment]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const sum = parseLongDouble(keyspace.find(key, 'string')).plus(parseLongDouble(increment));
   if (sum === undefined) throw new CommandError('ERR increment would produce NaN or Infinity');
   const value = Buffer.from(String(sum));
-  keepExpiry(keys, key, value);
+  setKeepingExpiry(keyspace, key, value);
   return bulk(value);
 }
 
@@ -49,15 +49,17 @@ function createIncrementConverter(sign: 1 | -1): SlotCommand['toWriteOperation']
   };
 }
 
-const incr: SlotHandler = ([key = none], keys) => add(key, 1n, keys);
+const incr: SlotHandler = ([key = emptyBuffer], keyspace) => incrementBy(key, 1n, keyspace);
 
-const decr: SlotHandler = ([key = none], keys) => add(key, -1n, keys);
+const decr: SlotHandler = ([key = emptyBuffer], keyspace) => incrementBy(key, -1n, keyspace);
 
-const incrby: SlotHandler = ([key = none, increment], keys) => add(key, longIn(increment), keys);
+const incrby: SlotHandler = ([key = emptyBuffer, increment], keyspace) =>
+  incrementBy(key, parseLongArg(increment), keyspace);
 
-const decrby: SlotHandler = ([key = none, decrement], keys) => subtract(key, decrement, keys);
+const decrby: SlotHandler = ([key = emptyBuffer, decrement], keyspace) =>
+  decrementBy(key, decrement, keyspace);
 
-export const numberCommands: readonly SlotCommand[] = [
+export const counterCommands: readonly SlotCommand[] = [
   define.write('incr', 2, incr, { toWriteOperation: createIncrementConverter(1) }),
   define.write('decr', 2, decr, { toWriteOperation: createIncrementConverter(-1) }),
   define.write('incrby', 3, incrby, { toWriteOperation: createIncrementConverter(1) }),

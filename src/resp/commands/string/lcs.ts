@@ -1,9 +1,9 @@
 /** LCS, which finds the longest common subsequence of two strings by dynamic programming. */
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import { parseIntegerArg, syntaxError, toUpperCase } from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand } from '../../command.js';
 import { array, bulk, integer, type Reply } from '../../protocol/reply.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('string');
 
@@ -11,37 +11,38 @@ const define = createCommandBuilder('string');
  * The largest table that LCS may fill. A table of this size takes 64 MiB, and blocks the event loop
  * for about 0.1 s.
  */
-const pairsMax = 2 ** 24;
+const tableCellsMax = 2 ** 24;
 
 /** A run of bytes that both strings contain, with its offset in each string. */
 interface Match {
-  readonly inOne: number;
-  readonly inTwo: number;
+  readonly firstOffset: number;
+  readonly secondOffset: number;
   readonly length: number;
 }
 
 /** Returns the runs that make up the longest common subsequence, from the last to the first. */
-function matchesOf(one: Buffer, two: Buffer): readonly Match[] {
-  const width = two.byteLength + 1;
-  if ((one.byteLength + 1) * width > pairsMax)
+function findMatches(firstString: Buffer, secondString: Buffer): readonly Match[] {
+  const width = secondString.byteLength + 1;
+  if ((firstString.byteLength + 1) * width > tableCellsMax)
     throw new CommandError(
-      `ERR LCS compares strings with a product of lengths up to ${pairsMax}: use shorter ones`,
+      `ERR LCS compares strings with a product of lengths up to ${tableCellsMax}: use shorter ones`,
     );
   // Cell (i, j) holds the LCS length of the first i bytes of one string and the first j bytes of
   // the other.
-  const lengths = new Uint32Array((one.byteLength + 1) * width);
+  const lengths = new Uint32Array((firstString.byteLength + 1) * width);
   const lengthAt = (i: number, j: number): number => lengths[i * width + j] ?? 0;
-  for (let i = 1; i <= one.byteLength; i++)
-    for (let j = 1; j <= two.byteLength; j++)
+  for (let i = 1; i <= firstString.byteLength; i++)
+    for (let j = 1; j <= secondString.byteLength; j++)
       lengths[i * width + j] =
-        one[i - 1] === two[j - 1]
+        firstString[i - 1] === secondString[j - 1]
           ? lengthAt(i - 1, j - 1) + 1
           : Math.max(lengthAt(i - 1, j), lengthAt(i, j - 1));
   const matches: Match[] = [];
-  for (let [i, j] = [one.byteLength, two.byteLength]; i > 0 && j > 0;) {
+  for (let [i, j] = [firstString.byteLength, secondString.byteLength]; i > 0 && j > 0;) {
     let length = 0;
-    while (i > 0 && j > 0 && one[i - 1] === two[j - 1]) [i, j, length] = [i - 1, j - 1, length + 1];
-    if (length > 0) matches.push({ inOne: i, inTwo: j, length });
+    while (i > 0 && j > 0 && firstString[i - 1] === secondString[j - 1])
+      [i, j, length] = [i - 1, j - 1, length + 1];
+    if (length > 0) matches.push({ firstOffset: i, secondOffset: j, length });
     else if (lengthAt(i - 1, j) > lengthAt(i, j - 1)) i--;
     else j--;
   }
@@ -53,12 +54,13 @@ interface LcsOptions {
   readonly lengthMin: number;
 }
 
-function optionsIn(words: readonly Buffer[]): LcsOptions {
+function parseLcsOptions(args: readonly Buffer[]): LcsOptions {
   const names = new Set<string>();
   let lengthMin = 0;
-  for (let at = 0; at < words.length; at++) {
-    const name = upper(words[at]);
-    if (name === 'MINMATCHLEN' && at + 1 < words.length) lengthMin = integerIn(words[++at]);
+  for (let index = 0; index < args.length; index++) {
+    const name = toUpperCase(args[index]);
+    if (name === 'MINMATCHLEN' && index + 1 < args.length)
+      lengthMin = parseIntegerArg(args[++index]);
     else if (['IDX', 'LEN', 'WITHMATCHLEN'].includes(name)) names.add(name);
     else throw new CommandError(syntaxError);
   }
@@ -67,36 +69,44 @@ function optionsIn(words: readonly Buffer[]): LcsOptions {
   return { names, lengthMin };
 }
 
-function stringAt(key: Buffer, keys: Keyspace): Buffer {
-  const value = keys.get(key) ?? none;
+function getStringOrEmpty(key: Buffer, keyspace: Keyspace): Buffer {
+  const value = keyspace.get(key) ?? emptyBuffer;
   if (Buffer.isBuffer(value)) return value;
   throw new CommandError('ERR The specified keys must contain string values');
 }
 
-function lcs([first = none, second = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
-  const [one, two] = [stringAt(first, keys), stringAt(second, keys)];
-  const { names, lengthMin } = optionsIn(words);
-  const matches = matchesOf(one, two);
+function lcs(
+  [first = emptyBuffer, second = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: Keyspace,
+): Reply {
+  const [firstString, secondString] = [
+    getStringOrEmpty(first, keyspace),
+    getStringOrEmpty(second, keyspace),
+  ];
+  const { names, lengthMin } = parseLcsOptions(args);
+  const matches = findMatches(firstString, secondString);
   const total = integer(matches.reduce((sum, { length }) => sum + length, 0));
   if (names.has('LEN')) return total;
   if (!names.has('IDX'))
     return bulk(
       Buffer.concat(
-        matches.map(({ inOne, length }) => one.subarray(inOne, inOne + length)).reverse(),
+        matches
+          .map(({ firstOffset, length }) => firstString.subarray(firstOffset, firstOffset + length))
+          .reverse(),
       ),
     );
-  const rangeFrom = (at: number, length: number): Reply =>
-    array([integer(at), integer(at + length - 1)]);
-  const shown = matches
+  const rangeReply = (index: number, length: number): Reply =>
+    array([integer(index), integer(index + length - 1)]);
+  const matchReplies = matches
     .filter(({ length }) => length >= lengthMin)
-    .map(({ inOne, inTwo, length }) => {
-      const ranges = [rangeFrom(inOne, length), rangeFrom(inTwo, length)];
+    .map(({ firstOffset, secondOffset, length }) => {
+      const ranges = [rangeReply(firstOffset, length), rangeReply(secondOffset, length)];
       return array(names.has('WITHMATCHLEN') ? [...ranges, integer(length)] : ranges);
     });
   return {
     kind: 'map',
     entries: [
-      [bulk('matches'), array(shown)],
+      [bulk('matches'), array(matchReplies)],
       [bulk('len'), total],
     ],
   };

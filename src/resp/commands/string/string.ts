@@ -1,7 +1,7 @@
 /** The string commands, such as GET, SET, MGET and APPEND. */
 import type { WriteOperation } from '../../../shard/apply/command.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
-import { integerIn, syntaxError, upper, wrongNumber } from '../../protocol/arguments.js';
+import { parseIntegerArg, syntaxError, toUpperCase, arityError } from '../../protocol/arguments.js';
 import {
   allKeys,
   CommandError,
@@ -12,151 +12,171 @@ import {
 } from '../../command.js';
 import { array, bulk, integer, nil, ok, type Reply } from '../../protocol/reply.js';
 import { lcsCommand } from './lcs.js';
-import { laterMomentIn, type TimeForm } from '../support/expiry-time.js';
-import { numberCommands } from './counters.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
-import { checkLength, keepExpiry, padded } from '../support/strings.js';
+import { parsePositiveExpiryTime, type ExpiryFormat } from '../support/expiry-time.js';
+import { counterCommands } from './counters.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
+import { checkStringLength, setKeepingExpiry, copyWithPadding } from '../support/strings.js';
 
 const define = createCommandBuilder('string');
 
-const timeForms: readonly string[] = ['EX', 'PX', 'EXAT', 'PXAT'] satisfies TimeForm[];
+const expiryOptions: readonly string[] = ['EX', 'PX', 'EXAT', 'PXAT'] satisfies ExpiryFormat[];
 /** The options within each of these groups are mutually exclusive. */
-const exclusive = [
+const exclusiveOptionGroups = [
   ['NX', 'XX'],
-  ['KEEPTTL', 'PERSIST', ...timeForms],
+  ['KEEPTTL', 'PERSIST', ...expiryOptions],
 ];
 
-const pairs = [1, -1, 2] as const;
+const alternatingKeys = [1, -1, 2] as const;
 
-const valueOf = (value: Buffer | undefined): Reply => (value === undefined ? nil : bulk(value));
+const stringReply = (value: Buffer | undefined): Reply => (value === undefined ? nil : bulk(value));
 
 /** Maps each given option to its argument, or to undefined if the option takes none. */
 type Options = ReadonlyMap<string, Buffer | undefined>;
 
-function optionsIn(words: readonly Buffer[], flags: readonly string[]): Options {
+function parseOptions(args: readonly Buffer[], flags: readonly string[]): Options {
   const options = new Map<string, Buffer | undefined>();
-  for (let at = 0; at < words.length; at++) {
-    const name = upper(words[at]);
-    const isTime = timeForms.includes(name) && at + 1 < words.length;
-    const others = exclusive.find((group) => group.includes(name)) ?? [];
+  for (let index = 0; index < args.length; index++) {
+    const name = toUpperCase(args[index]);
+    const isTime = expiryOptions.includes(name) && index + 1 < args.length;
+    const others = exclusiveOptionGroups.find((group) => group.includes(name)) ?? [];
     const isExcluded = others.some((other) => other !== name && options.has(other));
     if (isExcluded || !(isTime || flags.includes(name))) throw new CommandError(syntaxError);
-    options.set(name, isTime ? words[++at] : undefined);
+    options.set(name, isTime ? args[++index] : undefined);
   }
   return options;
 }
 
 /** Returns the expiry time that the options specify, or undefined if they specify none. */
-function expiryIn(options: Options, command: string, { nowMs }: Keyspace): number | undefined {
+function parseExpiryOption(
+  options: Options,
+  command: string,
+  { nowMs }: Keyspace,
+): number | undefined {
   for (const form of ['EX', 'PX', 'EXAT', 'PXAT'] as const)
-    if (options.has(form)) return laterMomentIn(options.get(form), { form, nowMs, command });
+    if (options.has(form))
+      return parsePositiveExpiryTime(options.get(form), { form, nowMs, command });
   return undefined;
 }
 
-function set([key = none, value = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
-  const options = optionsIn(words, ['NX', 'XX', 'GET', 'KEEPTTL']);
-  const expiresAtMs = expiryIn(options, 'set', keys);
-  const isReturned = options.has('GET');
-  const old = isReturned ? valueOf(keys.find(key, 'string')) : nil;
-  const isRefused = options.has(keys.get(key) === undefined ? 'XX' : 'NX');
-  if (isRefused) return old;
-  if (options.has('KEEPTTL')) keepExpiry(keys, key, value);
-  else store(keys, key, value, expiresAtMs);
-  return isReturned ? old : ok;
+function set(
+  [key = emptyBuffer, value = emptyBuffer, ...args]: readonly Buffer[],
+  keyspace: Keyspace,
+): Reply {
+  const options = parseOptions(args, ['NX', 'XX', 'GET', 'KEEPTTL']);
+  const expiresAtMs = parseExpiryOption(options, 'set', keyspace);
+  const returnsOldValue = options.has('GET');
+  const old = returnsOldValue ? stringReply(keyspace.find(key, 'string')) : nil;
+  const isConditionUnmet = options.has(keyspace.get(key) === undefined ? 'XX' : 'NX');
+  if (isConditionUnmet) return old;
+  if (options.has('KEEPTTL')) setKeepingExpiry(keyspace, key, value);
+  else setWithExpiry(keyspace, key, value, expiresAtMs);
+  return returnsOldValue ? old : ok;
 }
 
 /** Stores a string with an expiry time. An expiry time in the past deletes the key. */
-function store(keys: Keyspace, key: Buffer, value: Buffer, expiresAtMs = 0): void {
-  keys.set(key, value);
-  keys.setExpiry(key, expiresAtMs);
+function setWithExpiry(keyspace: Keyspace, key: Buffer, value: Buffer, expiresAtMs = 0): void {
+  keyspace.set(key, value);
+  keyspace.setExpiry(key, expiresAtMs);
 }
 
 const createSetexHandler =
-  (name: string, form: TimeForm): SlotHandler =>
-  ([key = none, time, value = none], keys) => {
-    store(keys, key, value, laterMomentIn(time, { form, nowMs: keys.nowMs, command: name }));
+  (name: string, form: ExpiryFormat): SlotHandler =>
+  ([key = emptyBuffer, time, value = emptyBuffer], keyspace) => {
+    setWithExpiry(
+      keyspace,
+      key,
+      value,
+      parsePositiveExpiryTime(time, { form, nowMs: keyspace.nowMs, command: name }),
+    );
     return ok;
   };
 
-function getex([key = none, ...words]: readonly Buffer[], keys: Keyspace): Reply {
-  const options = optionsIn(words, ['PERSIST']);
-  const value = keys.find(key, 'string');
+function getex([key = emptyBuffer, ...args]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const options = parseOptions(args, ['PERSIST']);
+  const value = keyspace.find(key, 'string');
   if (value === undefined) return nil;
-  const expiresAtMs = options.has('PERSIST') ? 0 : expiryIn(options, 'getex', keys);
-  if (expiresAtMs !== undefined) keys.setExpiry(key, expiresAtMs);
+  const expiresAtMs = options.has('PERSIST') ? 0 : parseExpiryOption(options, 'getex', keyspace);
+  if (expiresAtMs !== undefined) keyspace.setExpiry(key, expiresAtMs);
   return bulk(value);
 }
 
-function setrange([key = none, place, bytes = none]: readonly Buffer[], keys: Keyspace): Reply {
-  const offset = integerIn(place);
+function setrange(
+  [key = emptyBuffer, offsetArg, bytes = emptyBuffer]: readonly Buffer[],
+  keyspace: Keyspace,
+): Reply {
+  const offset = parseIntegerArg(offsetArg);
   if (offset < 0) throw new CommandError('ERR offset is out of range');
-  const old = keys.find(key, 'string') ?? none;
+  const old = keyspace.find(key, 'string') ?? emptyBuffer;
   if (bytes.byteLength === 0) return integer(old.byteLength);
-  checkLength(offset + bytes.byteLength);
-  const value = padded(old, offset + bytes.byteLength);
+  checkStringLength(offset + bytes.byteLength);
+  const value = copyWithPadding(old, offset + bytes.byteLength);
   bytes.copy(value, offset);
-  keepExpiry(keys, key, value);
+  setKeepingExpiry(keyspace, key, value);
   return integer(value.byteLength);
 }
 
 /** Returns the bytes in an inclusive range. Negative offsets count from the end. */
-function getrange([key = none, from, to]: readonly Buffer[], keys: Keyspace): Reply {
-  const [first, last] = [integerIn(from), integerIn(to)];
-  const value = keys.find(key, 'string') ?? none;
-  if (first < 0 && last < 0 && first > last) return bulk(none);
-  const place = (at: number): number => (at < 0 ? Math.max(0, value.byteLength + at) : at);
-  return bulk(value.subarray(place(first), place(last) + 1));
+function getrange([key = emptyBuffer, from, to]: readonly Buffer[], keyspace: Keyspace): Reply {
+  const [first, last] = [parseIntegerArg(from), parseIntegerArg(to)];
+  const value = keyspace.find(key, 'string') ?? emptyBuffer;
+  if (first < 0 && last < 0 && first > last) return bulk(emptyBuffer);
+  const resolveOffset = (index: number): number =>
+    index < 0 ? Math.max(0, value.byteLength + index) : index;
+  return bulk(value.subarray(resolveOffset(first), resolveOffset(last) + 1));
 }
 
 /**
  * Sets all key-value pairs. Returns false, and sets none, if `onlyIfAbsent` is set and any of the
  * keys exists.
  */
-function setAll(words: readonly Buffer[], keys: Keyspace, isNew: boolean): boolean {
-  if (words.length % 2 === 1) throw wrongNumber(isNew ? 'msetnx' : 'mset');
-  const isKey = (_: Buffer, at: number): boolean => at % 2 === 0;
-  if (isNew && words.filter(isKey).some((key) => keys.get(key) !== undefined)) return false;
-  for (let at = 0; at < words.length; at += 2) keys.set(words[at] ?? none, words[at + 1] ?? none);
+function setAll(args: readonly Buffer[], keyspace: Keyspace, onlyIfAbsent: boolean): boolean {
+  if (args.length % 2 === 1) throw arityError(onlyIfAbsent ? 'msetnx' : 'mset');
+  const isKey = (_: Buffer, index: number): boolean => index % 2 === 0;
+  if (onlyIfAbsent && args.filter(isKey).some((key) => keyspace.get(key) !== undefined))
+    return false;
+  for (let index = 0; index < args.length; index += 2)
+    keyspace.set(args[index] ?? emptyBuffer, args[index + 1] ?? emptyBuffer);
   return true;
 }
 
-const get: SlotHandler = ([key = none], keys) => valueOf(keys.find(key, 'string'));
+const get: SlotHandler = ([key = emptyBuffer], keyspace) =>
+  stringReply(keyspace.find(key, 'string'));
 
-const strlen: SlotHandler = ([key = none], keys) =>
-  integer(keys.find(key, 'string')?.byteLength ?? 0);
+const strlen: SlotHandler = ([key = emptyBuffer], keyspace) =>
+  integer(keyspace.find(key, 'string')?.byteLength ?? 0);
 
-const mget: SlotHandler = (words, keys) =>
+const mget: SlotHandler = (args, keyspace) =>
   array(
-    words.map((key) => {
-      const value = keys.get(key);
+    args.map((key) => {
+      const value = keyspace.get(key);
       return Buffer.isBuffer(value) ? bulk(value) : nil;
     }),
   );
 
-const setnx: SlotHandler = (words, keys) => integer(setAll(words, keys, true) ? 1 : 0);
+const setnx: SlotHandler = (args, keyspace) => integer(setAll(args, keyspace, true) ? 1 : 0);
 
-const msetnx: SlotHandler = (words, keys) => integer(setAll(words, keys, true) ? 1 : 0);
+const msetnx: SlotHandler = (args, keyspace) => integer(setAll(args, keyspace, true) ? 1 : 0);
 
-const mset: SlotHandler = (words, keys) => {
-  setAll(words, keys, false);
+const mset: SlotHandler = (args, keyspace) => {
+  setAll(args, keyspace, false);
   return ok;
 };
 
-const getset: SlotHandler = ([key = none, value = none], keys) => {
-  const old = valueOf(keys.find(key, 'string'));
-  keys.set(key, value);
+const getset: SlotHandler = ([key = emptyBuffer, value = emptyBuffer], keyspace) => {
+  const old = stringReply(keyspace.find(key, 'string'));
+  keyspace.set(key, value);
   return old;
 };
 
-const getdel: SlotHandler = ([key = none], keys) => {
-  const old = valueOf(keys.find(key, 'string'));
-  keys.delete(key);
+const getdel: SlotHandler = ([key = emptyBuffer], keyspace) => {
+  const old = stringReply(keyspace.find(key, 'string'));
+  keyspace.delete(key);
   return old;
 };
 
-const append: SlotHandler = ([key = none, bytes = none], keys) => {
-  const value = Buffer.concat([keys.find(key, 'string') ?? none, bytes]);
-  keepExpiry(keys, key, value);
+const append: SlotHandler = ([key = emptyBuffer, bytes = emptyBuffer], keyspace) => {
+  const value = Buffer.concat([keyspace.find(key, 'string') ?? emptyBuffer, bytes]);
+  setKeepingExpiry(keyspace, key, value);
   return integer(value.byteLength);
 };
 
@@ -192,9 +212,9 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('setex', 4, createSetexHandler('setex', 'EX'), { permission: 'write' }),
   define.write('psetex', 4, createSetexHandler('psetex', 'PX'), { permission: 'write' }),
   define.write('setnx', 3, setnx),
-  define.write('msetnx', -3, msetnx, { keys: pairs }),
+  define.write('msetnx', -3, msetnx, { keys: alternatingKeys }),
   define.write('mset', -3, mset, {
-    keys: pairs,
+    keys: alternatingKeys,
     permission: 'write',
     toWriteOperation: toPutOperation,
     mergeReplies: () => ok,
@@ -205,5 +225,5 @@ export const stringCommands: readonly SlotCommand[] = [
   define.write('append', 3, append),
   define.write('setrange', 4, setrange),
   lcsCommand,
-  ...numberCommands,
+  ...counterCommands,
 ];

@@ -29,7 +29,7 @@ export interface CommandBuilder {
 }
 
 /** A default value for arguments that the arity check guarantees, which the type checker cannot know. */
-export const none: Buffer = Buffer.alloc(0);
+export const emptyBuffer: Buffer = Buffer.alloc(0);
 
 /** Returns the functions that define the commands of one Redis group. */
 export function createCommandBuilder(group: CommandGroup): CommandBuilder {

@@ -11,7 +11,7 @@ import { slot as slotNumber, slotCount } from '../../../slots/slot.js';
 import type { SlotSpan } from '../../../slots/slot-spans.js';
 import type { CommandContext } from '../../command.js';
 
-export interface Walk {
+export interface KeyScan {
   readonly slots: readonly SlotSpan[];
   readonly prefix?: Uint8Array;
   /** The position at which the scan resumes. Without a cursor, the scan starts at the first key. */
@@ -20,37 +20,38 @@ export interface Walk {
   readonly lengthMax: number;
 }
 
-type Sources = Pick<CommandContext, 'store' | 'cluster'>;
+type ScanContext = Pick<CommandContext, 'store' | 'cluster'>;
 
-const nothing = new Uint8Array();
+const emptyBytes = new Uint8Array();
 
 export const allSlots: readonly SlotSpan[] = [{ first: 0, last: slotCount - 1 }];
 
 /** Returns the slots that a scan covers if it starts now. */
-export function slotsToWalk({ cluster }: Sources): readonly SlotSpan[] {
-  return cluster?.ownSlots() ?? allSlots;
+export function listSlotsToScan({ cluster }: ScanContext): readonly SlotSpan[] {
+  return cluster?.listOwnSlots() ?? allSlots;
 }
 
-export async function keyPage(
-  { store }: Sources,
-  { slots, prefix = nothing, cursor, lengthMax }: Walk,
+export async function readKeyPage(
+  { store }: ScanContext,
+  { slots, prefix = emptyBytes, cursor, lengthMax }: KeyScan,
 ): Promise<Pick<ScanPage, 'kvs' | 'cursor' | 'done'>> {
-  const place = cursor === undefined ? firstPlace : decodeCursor(cursor);
-  const span = slots.find(({ last }) => last >= place.slot);
-  if (span === undefined) return { kvs: [], cursor: nothing, done: true };
-  const start = span.first <= place.slot ? place : { slot: slotNumber(span.first), from: nothing };
+  const position = cursor === undefined ? firstPosition : decodeCursor(cursor);
+  const span = slots.find(({ last }) => last >= position.slot);
+  if (span === undefined) return { kvs: [], cursor: emptyBytes, done: true };
+  const start =
+    span.first <= position.slot ? position : { slot: slotNumber(span.first), from: emptyBytes };
   return store.scan({ prefix, slot: undefined, lengthMax, cursor: encodeCursor(start) });
 }
 
-const firstPlace = { slot: slotNumber(0), from: nothing };
+const firstPosition = { slot: slotNumber(0), from: emptyBytes };
 
-export async function* keyPages(
-  sources: Sources,
-  walk: Omit<Walk, 'slots'>,
+export async function* scanKeyPages(
+  context: ScanContext,
+  scan: Omit<KeyScan, 'slots'>,
 ): AsyncGenerator<readonly Uint8Array[]> {
-  const slots = slotsToWalk(sources);
-  for (let { cursor } = walk; ;) {
-    const page = await keyPage(sources, { ...walk, slots, cursor });
+  const slots = listSlotsToScan(context);
+  for (let { cursor } = scan; ;) {
+    const page = await readKeyPage(context, { ...scan, slots, cursor });
     yield page.kvs.map(({ key }) => key);
     if (page.done) return;
     ({ cursor } = page);

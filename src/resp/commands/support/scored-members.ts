@@ -4,12 +4,12 @@ import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import type { Keyspace } from '../../../shard/values/keyspace.js';
 import { array, bulk, double, integer, type Reply } from '../../protocol/reply.js';
 
-export function membersReply(members: readonly Scored[], withScores: boolean): Reply {
+export function scoredMembersReply(members: readonly Scored[], withScores: boolean): Reply {
   if (!withScores) return array(members.map(({ member }) => bulk(member)));
-  return { kind: 'pairs', entries: members.map(pairOf) };
+  return { kind: 'pairs', entries: members.map(toMemberScorePair) };
 }
 
-export function pairOf({ member, score }: Scored): readonly [Reply, Reply] {
+export function toMemberScorePair({ member, score }: Scored): readonly [Reply, Reply] {
   return [bulk(member), double(score)];
 }
 
@@ -17,15 +17,15 @@ export function pairOf({ member, score }: Scored): readonly [Reply, Reply] {
  * Replaces the key's value with a sorted set of these members, and replies with their number. An
  * empty result deletes the key.
  */
-export async function store(
-  keys: Keyspace,
+export async function storeSortedSet(
+  keyspace: Keyspace,
   key: Buffer,
   members: readonly Scored[],
 ): Promise<Reply> {
   const set = new SortedSetValue();
   // The members are inserted in sorted order, so that each insertion is an append.
   for (const { member, score } of members.toSorted(compareScored)) await set.set(member, score);
-  if (set.size > 0) keys.set(key, set);
-  else keys.delete(key);
+  if (set.size > 0) keyspace.set(key, set);
+  else keyspace.delete(key);
   return integer(set.size);
 }

@@ -8,18 +8,18 @@ import { CommandError } from '../../command.js';
  */
 export const stringBytesMax = 64 * 1024 * 1024;
 
-export function checkLength(bytes: number): void {
+export function checkStringLength(bytes: number): void {
   if (bytes > stringBytesMax)
     throw new CommandError('ERR string exceeds maximum allowed size (proto-max-bulk-len)');
 }
 
 /** Stores a string at the key, and keeps the key's expiry time. */
-export function keepExpiry(keys: Keyspace, key: Buffer, value: Buffer): void {
-  keys.set(key, value, keys.expiryOf(key));
+export function setKeepingExpiry(keyspace: Keyspace, key: Buffer, value: Buffer): void {
+  keyspace.set(key, value, keyspace.expiryOf(key));
 }
 
 /** Returns a copy of the string, padded with zero bytes to at least `length` bytes. */
-export function padded(value: Buffer, length: number): Buffer {
+export function copyWithPadding(value: Buffer, length: number): Buffer {
   const copy = Buffer.alloc(Math.max(value.byteLength, length));
   value.copy(copy);
   return copy;

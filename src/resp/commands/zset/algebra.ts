@@ -7,21 +7,25 @@ import { compareScored, type Scored } from '../../../shard/values/score-order.js
 import type { SetValue } from '../../../shard/values/set-value.js';
 import { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
-  countIn,
-  floatIn,
-  integerIn,
-  keysBehindCount,
+  parseCountArg,
+  parseFloatArg,
+  parseIntegerArg,
+  findKeysAfterCount,
   syntaxError,
-  upper,
+  toUpperCase,
 } from '../../protocol/arguments.js';
 import { CommandError, noKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
-import { membersReply, store } from '../support/scored-members.js';
-import { createCommandBuilder, none, type CommandOptions } from '../support/command-builder.js';
+import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
+import {
+  createCommandBuilder,
+  emptyBuffer,
+  type CommandOptions,
+} from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
-interface Source {
+interface WeightedInput {
   readonly value: SortedSetValue | SetValue;
   readonly weight: number;
 }
@@ -37,30 +41,33 @@ interface Options {
   countMax: number;
 }
 
-type Combine = (sources: readonly Source[], options: Options) => Promise<readonly Scored[]>;
+type Combine = (sources: readonly WeightedInput[], options: Options) => Promise<readonly Scored[]>;
 
 /**
  * Replaces NaN by 0, as Redis does. NaN results from infinity minus infinity, and from 0 times
  * infinity.
  */
-const orZero = (score: number): number => (Number.isNaN(score) ? 0 : score);
+const nanToZero = (score: number): number => (Number.isNaN(score) ? 0 : score);
 
-const sum: Aggregate = (left, right) => orZero(left + right);
+const sum: Aggregate = (left, right) => nanToZero(left + right);
 const aggregates: ReadonlyMap<string, Aggregate> = new Map([
   ['SUM', sum],
   ['MIN', (left, right) => (right < left ? right : left)],
   ['MAX', (left, right) => (right > left ? right : left)],
 ]);
 
-async function membersOf({ value, weight }: Source): Promise<readonly Scored[]> {
+async function listWeightedMembers({ value, weight }: WeightedInput): Promise<readonly Scored[]> {
   const members =
     value.type === 'zset'
       ? await value.select({})
       : (await value.members()).map((member) => ({ member, score: 1 }));
-  return members.map(({ member, score }) => ({ member, score: orZero(score * weight) }));
+  return members.map(({ member, score }) => ({ member, score: nanToZero(score * weight) }));
 }
 
-async function scoreIn({ value, weight }: Source, member: Buffer): Promise<number | undefined> {
+async function findWeightedScore(
+  { value, weight }: WeightedInput,
+  member: Buffer,
+): Promise<number | undefined> {
   if (value.type === 'set') return (await value.has(member)) ? weight : undefined;
   const score = await value.score(member);
   return score === undefined ? undefined : score * weight;
@@ -70,13 +77,13 @@ async function scoreIn({ value, weight }: Source, member: Buffer): Promise<numbe
  * Sorts the inputs by size, as Redis does. The order in which scores are added affects
  * floating-point rounding.
  */
-const smallestFirst = (sources: readonly Source[]): Source[] =>
+const sortBySize = (sources: readonly WeightedInput[]): WeightedInput[] =>
   sources.toSorted((left, right) => left.value.size - right.value.size);
 
 const unite: Combine = async (sources, { aggregate }) => {
   const all = new Map<string, Scored>();
-  for (const source of smallestFirst(sources))
-    for (const { member, score } of await membersOf(source)) {
+  for (const source of sortBySize(sources))
+    for (const { member, score } of await listWeightedMembers(source)) {
       const name = member.toString('latin1');
       const known = all.get(name);
       all.set(name, {
@@ -88,12 +95,14 @@ const unite: Combine = async (sources, { aggregate }) => {
 };
 
 const intersect: Combine = async (sources, { aggregate, countMax }) => {
-  const [smallest, ...others] = smallestFirst(sources);
+  const [smallest, ...others] = sortBySize(sources);
   const common: Scored[] = [];
-  for (const { member, score } of smallest === undefined ? [] : await membersOf(smallest)) {
+  for (const { member, score } of smallest === undefined
+    ? []
+    : await listWeightedMembers(smallest)) {
     let total: number | undefined = score;
     for (const other of others) {
-      const found = await scoreIn(other, member);
+      const found = await findWeightedScore(other, member);
       total = found === undefined ? undefined : aggregate(total, found);
       if (total === undefined) break;
     }
@@ -104,22 +113,27 @@ const intersect: Combine = async (sources, { aggregate, countMax }) => {
 };
 
 const subtract: Combine = async ([first, ...others]) => {
-  const left: Scored[] = [];
-  for (const scored of first === undefined ? [] : await membersOf(first)) {
-    let isLeft = true;
-    for (const other of others) isLeft &&= (await scoreIn(other, scored.member)) === undefined;
-    if (isLeft) left.push(scored);
+  const remaining: Scored[] = [];
+  for (const scored of first === undefined ? [] : await listWeightedMembers(first)) {
+    let isKept = true;
+    for (const other of others)
+      isKept &&= (await findWeightedScore(other, scored.member)) === undefined;
+    if (isKept) remaining.push(scored);
   }
-  return left;
+  return remaining;
 };
 
 /** Parses `numkeys key [key ...]`, and returns the values of these keys. */
-function valuesIn(name: string, words: readonly Buffer[], keys: Keyspace): Source['value'][] {
-  const count = integerIn(words[0]);
+function parseInputKeys(
+  name: string,
+  args: readonly Buffer[],
+  keyspace: Keyspace,
+): WeightedInput['value'][] {
+  const count = parseIntegerArg(args[0]);
   if (count < 1) throw new CommandError(`ERR at least 1 input key is needed for '${name}' command`);
-  if (count >= words.length) throw new CommandError(syntaxError);
-  return keysBehindCount(0)(words).map((key) => {
-    const value = keys.get(key) ?? new SortedSetValue();
+  if (count >= args.length) throw new CommandError(syntaxError);
+  return findKeysAfterCount(0)(args).map((key) => {
+    const value = keyspace.get(key) ?? new SortedSetValue();
     if (Buffer.isBuffer(value) || (value.type !== 'zset' && value.type !== 'set'))
       throw new WrongType();
     return value;
@@ -130,22 +144,26 @@ function valuesIn(name: string, words: readonly Buffer[], keys: Keyspace): Sourc
  * Parses the options that follow the keys. `allowedNames` lists the options that the command
  * accepts.
  */
-function optionsIn(words: readonly Buffer[], names: readonly string[], sources: number): Options {
+function parseOptions(
+  args: readonly Buffer[],
+  allowedNames: readonly string[],
+  inputCount: number,
+): Options {
   const options: Options = { weights: [], aggregate: sum, withScores: false, countMax: Infinity };
-  for (let at = 0; at < words.length; at++) {
-    const name = upper(words[at]);
-    const aggregate = aggregates.get(upper(words[at + 1]));
-    if (!names.includes(name)) throw new CommandError(syntaxError);
+  for (let index = 0; index < args.length; index++) {
+    const name = toUpperCase(args[index]);
+    const aggregate = aggregates.get(toUpperCase(args[index + 1]));
+    if (!allowedNames.includes(name)) throw new CommandError(syntaxError);
     if (name === 'WITHSCORES') options.withScores = true;
-    else if (name === 'WEIGHTS' && at + sources < words.length) {
-      const weights = words.slice(at + 1, at + 1 + sources);
-      options.weights = weights.map((word) => floatIn(word, 'ERR weight value is not a float'));
-      at += sources;
+    else if (name === 'WEIGHTS' && index + inputCount < args.length) {
+      const weights = args.slice(index + 1, index + 1 + inputCount);
+      options.weights = weights.map((arg) => parseFloatArg(arg, 'ERR weight value is not a float'));
+      index += inputCount;
     } else if (name === 'AGGREGATE' && aggregate !== undefined) {
       options.aggregate = aggregate;
-      at++;
-    } else if (name === 'LIMIT' && at + 1 < words.length)
-      options.countMax = countIn(words[++at], 0, "ERR LIMIT can't be negative") || Infinity;
+      index++;
+    } else if (name === 'LIMIT' && index + 1 < args.length)
+      options.countMax = parseCountArg(args[++index], 0, "ERR LIMIT can't be negative") || Infinity;
     else throw new CommandError(syntaxError);
   }
   return options;
@@ -157,14 +175,14 @@ interface Operation {
   readonly options: readonly string[];
 }
 
-async function combined(
+async function executeOperation(
   { name, combine, options: names }: Operation,
-  words: readonly Buffer[],
-  keys: Keyspace,
+  args: readonly Buffer[],
+  keyspace: Keyspace,
 ): Promise<{ members: readonly Scored[]; withScores: boolean }> {
-  const values = valuesIn(name, words, keys);
-  const options = optionsIn(words.slice(values.length + 1), names, values.length);
-  const sources = values.map((value, at) => ({ value, weight: options.weights[at] ?? 1 }));
+  const values = parseInputKeys(name, args, keyspace);
+  const options = parseOptions(args.slice(values.length + 1), names, values.length);
+  const sources = values.map((value, index) => ({ value, weight: options.weights[index] ?? 1 }));
   return { members: await combine(sources, options), withScores: options.withScores };
 }
 
@@ -175,9 +193,9 @@ function createReplyHandler(
   options: readonly string[],
 ): SlotHandler {
   const operation = { name, combine, options: [...options, 'WITHSCORES'] };
-  return async (words, keys) => {
-    const { members, withScores } = await combined(operation, words, keys);
-    return membersReply(members.toSorted(compareScored), withScores);
+  return async (args, keyspace) => {
+    const { members, withScores } = await executeOperation(operation, args, keyspace);
+    return scoredMembersReply(members.toSorted(compareScored), withScores);
   };
 }
 
@@ -187,25 +205,25 @@ function createStoreHandler(
   combine: Combine,
   options: readonly string[],
 ): SlotHandler {
-  return async ([target = none, ...words], keys) => {
-    const { members } = await combined({ name, combine, options }, words, keys);
-    return store(keys, target, members);
+  return async ([target = emptyBuffer, ...args], keyspace) => {
+    const { members } = await executeOperation({ name, combine, options }, args, keyspace);
+    return storeSortedSet(keyspace, target, members);
   };
 }
 
-const zintercard: SlotHandler = async (words, keys) => {
+const zintercard: SlotHandler = async (args, keyspace) => {
   const operation = { name: 'zintercard', combine: intersect, options: ['LIMIT'] };
-  return integer((await combined(operation, words, keys)).members.length);
+  return integer((await executeOperation(operation, args, keyspace)).members.length);
 };
 
 const scoringOptionNames = ['WEIGHTS', 'AGGREGATE'];
-const readOptions: CommandOptions<SlotCommand> = { keys: noKeys, findKeys: keysBehindCount(1) };
+const readOptions: CommandOptions<SlotCommand> = { keys: noKeys, findKeys: findKeysAfterCount(1) };
 const storeOptions: CommandOptions<SlotCommand> = {
-  findKeys: (argv) => [...argv.slice(1, 2), ...keysBehindCount(2)(argv)],
+  findKeys: (argv) => [...argv.slice(1, 2), ...findKeysAfterCount(2)(argv)],
   permission: 'store',
 };
 
-export const algebraCommands: readonly SlotCommand[] = [
+export const sortedSetAlgebraCommands: readonly SlotCommand[] = [
   define.read('zunion', -3, createReplyHandler('zunion', unite, scoringOptionNames), readOptions),
   define.write(
     'zunionstore',

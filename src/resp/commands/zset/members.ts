@@ -6,13 +6,13 @@ import type { Keyspace } from '../../../shard/values/keyspace.js';
 import type { Scored } from '../../../shard/values/score-order.js';
 import { scoredOf, type SortedSetValue } from '../../../shard/values/sorted-set-value.js';
 import {
-  countIn,
-  floatIn,
-  integerIn,
-  keysBehindCount,
+  parseCountArg,
+  parseFloatArg,
+  parseIntegerArg,
+  findKeysAfterCount,
   syntaxError,
-  timeoutIn,
-  upper,
+  parseTimeoutArg,
+  toUpperCase,
 } from '../../protocol/arguments.js';
 import {
   allKeysButLast,
@@ -25,22 +25,26 @@ import {
   array,
   bulk,
   double,
-  doubleText,
+  formatDouble,
   integer,
   nil,
   nilArray,
   type Reply,
 } from '../../protocol/reply.js';
-import { elementScan } from '../support/element-scan.js';
-import { randomChoice } from '../support/random-sample.js';
-import { membersReply, pairOf } from '../support/scored-members.js';
-import { createCommandBuilder, none, type CommandOptions } from '../support/command-builder.js';
+import { createElementScanHandler } from '../support/element-scan.js';
+import { sampleElements } from '../support/random-sample.js';
+import { scoredMembersReply, toMemberScorePair } from '../support/scored-members.js';
+import {
+  createCommandBuilder,
+  emptyBuffer,
+  type CommandOptions,
+} from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
-const addFlags = ['NX', 'XX', 'GT', 'LT', 'CH', 'INCR'];
+const zaddFlags = ['NX', 'XX', 'GT', 'LT', 'CH', 'INCR'];
 
-function checkFlags(flags: ReadonlySet<string>, pairs: number): void {
+function checkZaddFlags(flags: ReadonlySet<string>, pairs: number): void {
   if (flags.has('NX') && flags.has('XX'))
     throw new CommandError('ERR XX and NX options at the same time are not compatible');
   if (['NX', 'GT', 'LT'].filter((flag) => flags.has(flag)).length > 1)
@@ -50,32 +54,32 @@ function checkFlags(flags: ReadonlySet<string>, pairs: number): void {
 }
 
 /** Returns a member's score after ZADD, or undefined if the flags prevent the update. */
-function scoreAfter(
+function computeNewScore(
   old: number | undefined,
-  given: number,
+  givenScore: number,
   flags: ReadonlySet<string>,
 ): number | undefined {
-  if (old === undefined) return flags.has('XX') ? undefined : given;
+  if (old === undefined) return flags.has('XX') ? undefined : givenScore;
   if (flags.has('NX')) return undefined;
-  const score = flags.has('INCR') ? old + given : given;
+  const score = flags.has('INCR') ? old + givenScore : givenScore;
   if (Number.isNaN(score)) throw new CommandError('ERR resulting score is not a number (NaN)');
-  const isRefused = (flags.has('LT') && score >= old) || (flags.has('GT') && score <= old);
-  return isRefused ? undefined : score;
+  const isConditionUnmet = (flags.has('LT') && score >= old) || (flags.has('GT') && score <= old);
+  return isConditionUnmet ? undefined : score;
 }
 
-export const zadd: SlotHandler = async ([key = none, ...words], keys) => {
-  const flagsEnd = words.findIndex((word) => !addFlags.includes(upper(word)));
-  const flags = new Set(words.slice(0, flagsEnd < 0 ? words.length : flagsEnd).map(upper));
-  const pairs = flagsEnd < 0 ? [] : words.slice(flagsEnd);
+export const zadd: SlotHandler = async ([key = emptyBuffer, ...args], keyspace) => {
+  const flagsEnd = args.findIndex((arg) => !zaddFlags.includes(toUpperCase(arg)));
+  const flags = new Set(args.slice(0, flagsEnd < 0 ? args.length : flagsEnd).map(toUpperCase));
+  const pairs = flagsEnd < 0 ? [] : args.slice(flagsEnd);
   if (pairs.length === 0 || pairs.length % 2 !== 0) throw new CommandError(syntaxError);
-  checkFlags(flags, pairs.length / 2);
-  const scores = pairs.filter((_, at) => at % 2 === 0).map((word) => floatIn(word));
-  const set = flags.has('XX') ? keys.find(key, 'zset') : keys.open(key, 'zset');
+  checkZaddFlags(flags, pairs.length / 2);
+  const scores = pairs.filter((_, index) => index % 2 === 0).map((arg) => parseFloatArg(arg));
+  const set = flags.has('XX') ? keyspace.find(key, 'zset') : keyspace.open(key, 'zset');
   let [added, updated, last]: [number, number, number | undefined] = [0, 0, undefined];
-  for (const [at, given] of scores.entries()) {
-    const member = pairs[2 * at + 1] ?? none;
+  for (const [index, givenScore] of scores.entries()) {
+    const member = pairs[2 * index + 1] ?? emptyBuffer;
     const old = await set?.score(member);
-    last = scoreAfter(old, given, flags);
+    last = computeNewScore(old, givenScore, flags);
     if (last === undefined) continue;
     await set?.set(member, last);
     if (old === undefined) added++;
@@ -85,104 +89,116 @@ export const zadd: SlotHandler = async ([key = none, ...words], keys) => {
   return integer(flags.has('CH') ? added + updated : added);
 };
 
-const zincrby: SlotHandler = ([key = none, ...pair], keys) =>
-  zadd([key, Buffer.from('INCR'), ...pair], keys);
+const zincrby: SlotHandler = ([key = emptyBuffer, ...pair], keyspace) =>
+  zadd([key, Buffer.from('INCR'), ...pair], keyspace);
 
-const zrem: SlotHandler = async ([key = none, ...members], keys) => {
-  const set = keys.find(key, 'zset');
+const zrem: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
+  const set = keyspace.find(key, 'zset');
   let removed = 0;
   for (const member of members) if ((await set?.delete(member)) === true) removed++;
   return integer(removed);
 };
 
-const zscore: SlotHandler = async ([key = none, member = none], keys) => {
-  const score = await keys.find(key, 'zset')?.score(member);
+const zscore: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+  const score = await keyspace.find(key, 'zset')?.score(member);
   return score === undefined ? nil : double(score);
 };
 
-const zmscore: SlotHandler = async ([key = none, ...members], keys) => {
+const zmscore: SlotHandler = async ([key = emptyBuffer, ...members], keyspace) => {
   const replies: Reply[] = [];
-  for (const member of members) replies.push(await zscore([key, member], keys));
+  for (const member of members) replies.push(await zscore([key, member], keyspace));
   return array(replies);
 };
 
-const zcard: SlotHandler = ([key = none], keys) => integer(keys.find(key, 'zset')?.size ?? 0);
+const zcard: SlotHandler = ([key = emptyBuffer], keyspace) =>
+  integer(keyspace.find(key, 'zset')?.size ?? 0);
 
-const zrank: SlotHandler = async ([key = none, member = none], keys) => {
-  const place = await keys.find(key, 'zset')?.rank(member);
-  return place === undefined ? nil : integer(place);
+const zrank: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+  const rank = await keyspace.find(key, 'zset')?.rank(member);
+  return rank === undefined ? nil : integer(rank);
 };
 
-const zrevrank: SlotHandler = async ([key = none, member = none], keys) => {
-  const set = keys.find(key, 'zset');
-  const place = await set?.rank(member);
-  return set === undefined || place === undefined ? nil : integer(set.size - 1 - place);
+const zrevrank: SlotHandler = async ([key = emptyBuffer, member = emptyBuffer], keyspace) => {
+  const set = keyspace.find(key, 'zset');
+  const rank = await set?.rank(member);
+  return set === undefined || rank === undefined ? nil : integer(set.size - 1 - rank);
 };
 
-type EndOfSet = 'MIN' | 'MAX';
+type SortedSetEnd = 'MIN' | 'MAX';
 
-const take = (set: SortedSetValue, end: EndOfSet, count: number): Promise<readonly Scored[]> =>
-  set.take({ isReversed: end === 'MAX', count });
+const popMembers = (
+  set: SortedSetValue,
+  end: SortedSetEnd,
+  count: number,
+): Promise<readonly Scored[]> => set.take({ isReversed: end === 'MAX', count });
 
-function popFrom(end: EndOfSet): SlotHandler {
-  return async ([key = none, count, ...rest], keys) => {
+function createPopHandler(end: SortedSetEnd): SlotHandler {
+  return async ([key = emptyBuffer, count, ...rest], keyspace) => {
     if (rest.length > 0) throw new CommandError(syntaxError);
     const length =
-      count === undefined ? 1 : countIn(count, 0, 'ERR value is out of range, must be positive');
-    const set = keys.find(key, 'zset');
-    const taken = set === undefined ? [] : await take(set, end, length);
-    return count === undefined ? array(taken.flatMap(pairOf)) : membersReply(taken, true);
+      count === undefined
+        ? 1
+        : parseCountArg(count, 0, 'ERR value is out of range, must be positive');
+    const set = keyspace.find(key, 'zset');
+    const popped = set === undefined ? [] : await popMembers(set, end, length);
+    return count === undefined
+      ? array(popped.flatMap(toMemberScorePair))
+      : scoredMembersReply(popped, true);
   };
 }
 
 interface PopRequest {
-  readonly names: readonly Buffer[];
-  readonly end: EndOfSet;
+  readonly keys: readonly Buffer[];
+  readonly end: SortedSetEnd;
   readonly count: number;
 }
 
 /** Parses the arguments of ZMPOP. */
-function popRequest(words: readonly Buffer[]): PopRequest {
-  const behind = countIn(words[0], 1, 'ERR numkeys should be greater than 0') + 1;
-  const [endWord, option, countWord, ...rest] = words.slice(behind);
-  const end = upper(endWord);
+function parseMultiPop(args: readonly Buffer[]): PopRequest {
+  const keysEnd = parseCountArg(args[0], 1, 'ERR numkeys should be greater than 0') + 1;
+  const [endArg, option, countArg, ...rest] = args.slice(keysEnd);
+  const end = toUpperCase(endArg);
   if (end !== 'MIN' && end !== 'MAX') throw new CommandError(syntaxError);
-  if (option !== undefined && (upper(option) !== 'COUNT' || countWord === undefined))
+  if (option !== undefined && (toUpperCase(option) !== 'COUNT' || countArg === undefined))
     throw new CommandError(syntaxError);
   const count =
-    option === undefined ? 1 : countIn(countWord, 1, 'ERR count should be greater than 0');
+    option === undefined ? 1 : parseCountArg(countArg, 1, 'ERR count should be greater than 0');
   if (rest.length > 0) throw new CommandError(syntaxError);
-  return { names: keysBehindCount(0)(words), end, count };
+  return { keys: findKeysAfterCount(0)(args), end, count };
 }
 
 /**
  * Pops members from the first key that holds a sorted set. Returns undefined if none of the keys
  * exists.
  */
-async function popFirst(
-  { names, end, count }: PopRequest,
-  keys: Keyspace,
+async function popFromFirstKey(
+  { keys: names, end, count }: PopRequest,
+  keyspace: Keyspace,
 ): Promise<readonly [key: Reply, members: readonly (readonly Reply[])[]] | undefined> {
   for (const key of names) {
-    const set = keys.find(key, 'zset');
-    if (set !== undefined) return [bulk(key), (await take(set, end, count)).map(pairOf)];
+    const set = keyspace.find(key, 'zset');
+    if (set !== undefined)
+      return [bulk(key), (await popMembers(set, end, count)).map(toMemberScorePair)];
   }
   return undefined;
 }
 
 /** Executes a parsed ZMPOP or BZMPOP, and builds its reply. */
-async function popSome(request: PopRequest, keys: Keyspace): Promise<Reply> {
-  const popped = await popFirst(request, keys);
+async function executeMultiPop(request: PopRequest, keyspace: Keyspace): Promise<Reply> {
+  const popped = await popFromFirstKey(request, keyspace);
   return popped === undefined ? nilArray : array([popped[0], array(popped[1].map(array))]);
 }
 
-const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest], keys) => {
-  const count = countWord === undefined ? 1 : integerIn(countWord);
-  const withScores = upper(option) === 'WITHSCORES';
+const zrandmember: SlotHandler = async (
+  [key = emptyBuffer, countArg, option, ...rest],
+  keyspace,
+) => {
+  const count = countArg === undefined ? 1 : parseIntegerArg(countArg);
+  const withScores = toUpperCase(option) === 'WITHSCORES';
   if (rest.length > 0 || (option !== undefined && !withScores)) throw new CommandError(syntaxError);
-  const set = keys.find(key, 'zset');
-  if (countWord === undefined) {
-    const found = await set?.any(keys.random());
+  const set = keyspace.find(key, 'zset');
+  if (countArg === undefined) {
+    const found = await set?.any(keyspace.random());
     return found === undefined ? nil : bulk(found.member);
   }
   if (set === undefined) return array([]);
@@ -190,37 +206,37 @@ const zrandmember: SlotHandler = async ([key = none, countWord, option, ...rest]
   const source = {
     size,
     byteLength,
-    nameOf: ({ member }: Scored) => member,
-    one: (chance: number) => set.any(chance),
-    all: () => set.select({}),
+    getName: ({ member }: Scored) => member,
+    pickElement: (randomValue: number) => set.any(randomValue),
+    listAll: () => set.select({}),
   };
-  return membersReply(await randomChoice(source, count, keys.random), withScores);
+  return scoredMembersReply(await sampleElements(source, count, keyspace.random), withScores);
 };
 
-const zscan = elementScan('zset', async (set, cursor, count) => {
+const zscan = createElementScanHandler('zset', async (set, cursor, count) => {
   const { elements, next } = await set.scan(cursor, count);
   const members = elements.map(scoredOf);
   return {
-    elements: members.map(({ member, score }) => [member, Buffer.from(doubleText(score))]),
+    elements: members.map(({ member, score }) => [member, Buffer.from(formatDouble(score))]),
     next,
   };
 });
 
 /** Creates the handler of BZPOPMIN or BZPOPMAX. The handler only validates the timeout, and replies nil to make the command block. */
-function createBlockingPopHandler(end: EndOfSet): SlotHandler {
-  return async (words, keys) => {
-    timeoutIn(words.at(-1));
-    const popped = await popFirst({ names: words.slice(0, -1), end, count: 1 }, keys);
+function createBlockingPopHandler(end: SortedSetEnd): SlotHandler {
+  return async (args, keyspace) => {
+    parseTimeoutArg(args.at(-1));
+    const popped = await popFromFirstKey({ keys: args.slice(0, -1), end, count: 1 }, keyspace);
     return popped === undefined ? nilArray : array([popped[0], ...popped[1].flat()]);
   };
 }
 
-const zmpop: SlotHandler = (words, keys) => popSome(popRequest(words), keys);
+const zmpop: SlotHandler = (args, keyspace) => executeMultiPop(parseMultiPop(args), keyspace);
 
-const bzmpop: SlotHandler = ([timeout, ...words], keys) => {
-  const request = popRequest(words);
-  timeoutIn(timeout);
-  return popSome(request, keys);
+const bzmpop: SlotHandler = ([timeout, ...args], keyspace) => {
+  const request = parseMultiPop(args);
+  parseTimeoutArg(timeout);
+  return executeMultiPop(request, keyspace);
 };
 
 const blockingPopOptions: CommandOptions<SlotCommand> = {
@@ -241,16 +257,16 @@ export const memberCommands: readonly SlotCommand[] = [
   define.read('zrevrank', 3, zrevrank),
   define.read('zrandmember', -2, zrandmember),
   define.read('zscan', -3, zscan),
-  define.write('zpopmin', -2, popFrom('MIN'), { needsDiskSpace: false }),
-  define.write('zpopmax', -2, popFrom('MAX'), { needsDiskSpace: false }),
+  define.write('zpopmin', -2, createPopHandler('MIN'), { needsDiskSpace: false }),
+  define.write('zpopmax', -2, createPopHandler('MAX'), { needsDiskSpace: false }),
   define.write('zmpop', -4, zmpop, {
     keys: noKeys,
-    findKeys: keysBehindCount(1),
+    findKeys: findKeysAfterCount(1),
     needsDiskSpace: false,
   }),
   define.write('bzmpop', -5, bzmpop, {
     keys: noKeys,
-    findKeys: keysBehindCount(2),
+    findKeys: findKeysAfterCount(2),
     needsDiskSpace: false,
     forbiddenInScripts: true,
     blocking: { type: 'zset', keysMax: Infinity, timeoutIndex: 1 },

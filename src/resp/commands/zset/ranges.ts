@@ -13,11 +13,16 @@ import {
   type Selection,
 } from '../../../shard/values/score-order.js';
 import type { SortedSetValue } from '../../../shard/values/sorted-set-value.js';
-import { floatIn, integerIn, syntaxError, upper } from '../../protocol/arguments.js';
+import {
+  parseFloatArg,
+  parseIntegerArg,
+  syntaxError,
+  toUpperCase,
+} from '../../protocol/arguments.js';
 import { CommandError, firstTwoKeys, type SlotCommand, type SlotHandler } from '../../command.js';
 import { integer } from '../../protocol/reply.js';
-import { membersReply, store } from '../support/scored-members.js';
-import { createCommandBuilder, none } from '../support/command-builder.js';
+import { scoredMembersReply, storeSortedSet } from '../support/scored-members.js';
+import { createCommandBuilder, emptyBuffer } from '../support/command-builder.js';
 
 const define = createCommandBuilder('sorted-set');
 
@@ -36,14 +41,18 @@ interface RangeOptions {
  * Parses the options of a range command. `implied` holds the options that the command's name
  * implies, such as REV for ZREVRANGE.
  */
-function optionsIn(words: readonly Buffer[], fixed: RangeOptions, isStored: boolean): RangeOptions {
-  const options = { ...fixed };
-  for (let at = 0; at < words.length; at++) {
-    const name = upper(words[at]);
+function parseRangeOptions(
+  args: readonly Buffer[],
+  implied: RangeOptions,
+  isStored: boolean,
+): RangeOptions {
+  const options = { ...implied };
+  for (let index = 0; index < args.length; index++) {
+    const name = toUpperCase(args[index]);
     if (name === 'WITHSCORES' && !isStored) options.withScores = true;
-    else if (name === 'LIMIT' && at + 2 < words.length) {
-      options.offset = integerIn(words[++at]);
-      options.count = integerIn(words[++at]);
+    else if (name === 'LIMIT' && index + 2 < args.length) {
+      options.offset = parseIntegerArg(args[++index]);
+      options.count = parseIntegerArg(args[++index]);
     } else if (name === 'REV' && options.isReversed === undefined) options.isReversed = true;
     else if (name === 'BYSCORE' && options.order === undefined) options.order = 'score';
     else if (name === 'BYLEX' && options.order === undefined) options.order = 'lex';
@@ -60,38 +69,41 @@ function optionsIn(words: readonly Buffer[], fixed: RangeOptions, isStored: bool
 }
 
 /** Returns one bound of a lexicographical range, among the members that have the given score. */
-type LexCut = (score: number) => Cut;
+type LexBound = (score: number) => Cut;
 
 /** Resolves a parsed range against a sorted set, and returns which members to select. */
-type Range = (set: SortedSetValue) => Awaitable<Selection>;
+type RangeResolver = (set: SortedSetValue) => Awaitable<Selection>;
 
-const [exclusive, inclusive] = Buffer.from('([');
+const [exclusiveMarker, inclusiveMarker] = Buffer.from('([');
 
 /** Parses a score bound, such as `1.5` (inclusive), `(1.5` (exclusive) or `-inf`. */
-function scoreCut(word: Buffer, isLast: boolean): Cut {
-  const isExclusive = word[0] === exclusive;
-  const score = floatIn(isExclusive ? word.subarray(1) : word, 'ERR min or max is not a float');
-  return { score, isBehind: isLast !== isExclusive };
+function parseScoreBound(arg: Buffer, isUpperBound: boolean): Cut {
+  const isExclusive = arg[0] === exclusiveMarker;
+  const score = parseFloatArg(isExclusive ? arg.subarray(1) : arg, 'ERR min or max is not a float');
+  return { score, isBehind: isUpperBound !== isExclusive };
 }
 
 /**
  * Parses a lexicographical bound: `[member` (inclusive), `(member` (exclusive), `-` (before all
  * members) or `+` (after all members).
  */
-function lexCut(word: Buffer, isLast: boolean): LexCut {
-  const text = word.toString('latin1');
+function parseLexBound(arg: Buffer, isUpperBound: boolean): LexBound {
+  const text = arg.toString('latin1');
   if (text === '-') return () => beforeAll;
   if (text === '+') return () => behindAll;
-  const isExclusive = word[0] === exclusive;
-  if (!isExclusive && word[0] !== inclusive)
+  const isExclusive = arg[0] === exclusiveMarker;
+  if (!isExclusive && arg[0] !== inclusiveMarker)
     throw new CommandError('ERR min or max not valid string range item');
-  const member = word.subarray(1);
-  return (score) => ({ score, member, isBehind: isLast !== isExclusive });
+  const member = arg.subarray(1);
+  return (score) => ({ score, member, isBehind: isUpperBound !== isExclusive });
 }
 
 /** Parses an inclusive range of zero-based ranks. Negative ranks count from the end. */
-function rankRange([firstWord, lastWord]: readonly Buffer[], isReversed: boolean): Range {
-  const [first, last] = [integerIn(firstWord), integerIn(lastWord)];
+function parseRankRange(
+  [firstArg, lastArg]: readonly Buffer[],
+  isReversed: boolean,
+): RangeResolver {
+  const [first, last] = [parseIntegerArg(firstArg), parseIntegerArg(lastArg)];
   return ({ size }) => {
     const from = Math.max(0, first < 0 ? first + size : first);
     const to = Math.min(size, (last < 0 ? last + size : last) + 1);
@@ -103,22 +115,23 @@ function rankRange([firstWord, lastWord]: readonly Buffer[], isReversed: boolean
  * Parses the two bounds of a range. For a reversed range by score or by member, the upper bound
  * comes first.
  */
-function rangeIn(
-  ends: readonly Buffer[],
+function parseRange(
+  bounds: readonly Buffer[],
   { order = 'rank', isReversed = false, offset = 0, count = -1 }: RangeOptions,
-): Range {
-  if (order === 'rank') return rankRange(ends, isReversed);
-  const [min = none, max = none] = isReversed ? ends.toReversed() : ends;
-  const some = { isReversed, offset, count: offset < 0 ? 0 : count < 0 ? Infinity : count };
+): RangeResolver {
+  if (order === 'rank') return parseRankRange(bounds, isReversed);
+  const [min = emptyBuffer, max = emptyBuffer] = isReversed ? bounds.toReversed() : bounds;
+  const paging = { isReversed, offset, count: offset < 0 ? 0 : count < 0 ? Infinity : count };
   if (order === 'score') {
-    const range = { from: scoreCut(min, false), to: scoreCut(max, true), ...some };
+    const range = { from: parseScoreBound(min, false), to: parseScoreBound(max, true), ...paging };
     return () => range;
   }
-  const [from, to] = [lexCut(min, false), lexCut(max, true)];
+  const [from, to] = [parseLexBound(min, false), parseLexBound(max, true)];
   return async (set) => {
-    if (set.stored === undefined) return { ...byBytes(await set.select({}), from, to), ...some };
+    if (set.stored === undefined)
+      return { ...resolveLexRange(await set.select({}), from, to), ...paging };
     const [{ score } = { score: 0 }] = await set.select({ count: 1 });
-    return { from: from(score), to: to(score), ...some };
+    return { from: from(score), to: to(score), ...paging };
   };
 }
 
@@ -126,47 +139,54 @@ function rangeIn(
  * Resolves a lexicographical range when scores may differ. As in Redis, members stay in score
  * order, but only their bytes are compared with the bounds.
  */
-function byBytes(all: readonly Scored[], from: LexCut, to: LexCut): ScoreRange {
-  const first = all.findIndex((each) => !isBefore(each, from(each.score)));
+function resolveLexRange(all: readonly Scored[], from: LexBound, to: LexBound): ScoreRange {
+  const first = all.findIndex((member) => !isBefore(member, from(member.score)));
   const rest = first < 0 ? [] : all.slice(first);
-  const cutAt = (scored: Scored | undefined): Cut =>
+  const boundBefore = (scored: Scored | undefined): Cut =>
     scored === undefined ? behindAll : { ...scored, isBehind: false };
-  const behind = rest.find((each) => !isBefore(each, to(each.score)));
-  return { from: cutAt(rest[0]), to: cutAt(behind) };
+  const firstAfter = rest.find((member) => !isBefore(member, to(member.score)));
+  return { from: boundBefore(rest[0]), to: boundBefore(firstAfter) };
 }
 
-function createRangeHandler(fixed: RangeOptions): SlotHandler {
-  return async ([key = none, first = none, last = none, ...rest], keys) => {
-    const options = optionsIn(rest, fixed, false);
-    const range = rangeIn([first, last], options);
-    const set = keys.find(key, 'zset');
+function createRangeHandler(implied: RangeOptions): SlotHandler {
+  return async (
+    [key = emptyBuffer, first = emptyBuffer, last = emptyBuffer, ...rest],
+    keyspace,
+  ) => {
+    const options = parseRangeOptions(rest, implied, false);
+    const range = parseRange([first, last], options);
+    const set = keyspace.find(key, 'zset');
     const found = set === undefined ? [] : await set.select(await range(set));
-    return membersReply(found, options.withScores === true);
+    return scoredMembersReply(found, options.withScores === true);
   };
 }
 
 const zrangestore: SlotHandler = async (
-  [target = none, key = none, first = none, last = none, ...rest],
-  keys,
+  [target = emptyBuffer, key = emptyBuffer, first = emptyBuffer, last = emptyBuffer, ...rest],
+  keyspace,
 ) => {
-  const range = rangeIn([first, last], optionsIn(rest, {}, true));
-  const set = keys.find(key, 'zset');
-  return store(keys, target, set === undefined ? [] : await set.select(await range(set)));
+  const range = parseRange([first, last], parseRangeOptions(rest, {}, true));
+  const set = keyspace.find(key, 'zset');
+  return storeSortedSet(
+    keyspace,
+    target,
+    set === undefined ? [] : await set.select(await range(set)),
+  );
 };
 
 const createCountHandler =
   (order: Order): SlotHandler =>
-  async ([key = none, ...ends], keys) => {
-    const range = rangeIn(ends, { order });
-    const set = keys.find(key, 'zset');
+  async ([key = emptyBuffer, ...bounds], keyspace) => {
+    const range = parseRange(bounds, { order });
+    const set = keyspace.find(key, 'zset');
     return integer(set === undefined ? 0 : await set.count(await range(set)));
   };
 
 const createRemoveHandler =
   (order: Order): SlotHandler =>
-  async ([key = none, ...ends], keys) => {
-    const range = rangeIn(ends, { order });
-    const set = keys.find(key, 'zset');
+  async ([key = emptyBuffer, ...bounds], keyspace) => {
+    const range = parseRange(bounds, { order });
+    const set = keyspace.find(key, 'zset');
     return integer(set === undefined ? 0 : (await set.take(await range(set))).length);
   };
 

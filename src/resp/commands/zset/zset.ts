@@ -1,11 +1,11 @@
 /** Collects the sorted-set commands of this directory. */
 import type { SlotCommand } from '../../command.js';
-import { algebraCommands } from './algebra.js';
+import { sortedSetAlgebraCommands } from './algebra.js';
 import { memberCommands } from './members.js';
 import { rangeCommands } from './ranges.js';
 
 export const sortedSetCommands: readonly SlotCommand[] = [
   ...memberCommands,
   ...rangeCommands,
-  ...algebraCommands,
+  ...sortedSetAlgebraCommands,
 ];
