@@ -10,74 +10,88 @@ import type { Keyspace } from '../shard/values/keyspace.js';
 import type { ClusterTopology } from './cluster/cluster-topology.js';
 import type { Reply, RespVersion } from './protocol/reply.js';
 import type { KeyCount } from './commands/server/key-count.js';
-import type { Listening } from './pubsub/subscriptions.js';
-import type { Messages } from './pubsub/broker.js';
+import type { Subscriptions } from './pubsub/subscriptions.js';
+import type { PubSubBroker } from './pubsub/broker.js';
 import type { Login } from './connection/login.js';
-import type { Parameters } from './commands/server/config-parameters.js';
+import type { ConfigParameters } from './commands/server/config-parameters.js';
 import type { ScanCursors } from './commands/generic/scan-cursors.js';
 import type { Store } from './execution/store.js';
 
-/** Part of INFO: values by their names. */
-export type Section = Readonly<Record<string, string | number>>;
+/** One section of the INFO reply, which maps field names to values. */
+export type InfoSection = Readonly<Record<string, string | number>>;
 
-/** MULTI and WATCH of a connection. */
+/** The MULTI and WATCH state of a connection. */
 export interface TransactionState {
   begin(): Reply;
   discard(): Reply;
   unwatch(): void;
-  /** Ends it, and unwatches all keys. */
-  forget(): void;
+  /** Discards the queued commands, and unwatches all keys. */
+  reset(): void;
 }
 
-/** What a command may know and change of its connection. */
-export interface Caller {
-  readonly isGone: boolean;
+/** The state of a client's connection that commands may read and change. */
+export interface ClientState {
+  readonly isDisconnected: boolean;
   readonly id: number;
   version: RespVersion;
   name: string;
-  /** Said READONLY: followers answer its reads, too. */
+  /** True after READONLY, which lets followers serve the client's reads. */
   readsReplicas: boolean;
-  readonly listening: Listening;
-  /** The connection ends behind the reply. */
-  isLeaving: boolean;
+  readonly subscriptions: Subscriptions;
+  /** True if the connection closes after the pending replies are sent. */
+  isClosing: boolean;
   readonly transaction: TransactionState;
   readonly login: Login;
-  /** Aborted when the running blocking command has to end: by CLIENT UNBLOCK, or because the client has gone. */
-  readonly unblocked: AbortSignal | undefined;
-  /** The reply of the blocking command then, unless it has already taken an element. */
-  readonly farewell: Reply;
+  /**
+   * Aborts when the current blocking command must end, because of CLIENT UNBLOCK or a disconnect.
+   */
+  readonly unblockSignal: AbortSignal | undefined;
+  /**
+   * The reply that an aborted blocking command returns, unless the command has already popped an
+   * element.
+   */
+  readonly unblockReply: Reply;
 }
 
 export interface CommandContext {
   readonly store: Pick<
     Store,
-    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'perform' | 'monotonicMs'
+    'slotOf' | 'limits' | 'read' | 'write' | 'scan' | 'executeJob' | 'monotonicMs'
   >;
-  readonly messages: Messages;
-  /** What this node remembers of scans, for all connections. */
-  readonly cursors: ScanCursors;
-  readonly caller: Caller;
-  /** Undefined on a port for clients without cluster mode. */
+  readonly broker: PubSubBroker;
+  /** The SCAN cursors that this node remembers, shared by all connections. */
+  readonly scanCursors: ScanCursors;
+  readonly client: ClientState;
+  /**
+   * The Redis Cluster view. This field is undefined on the plain port, whose clients do not use
+   * cluster mode.
+   */
   readonly cluster?: ClusterTopology | undefined;
-  /** What this node tells of itself, in sections of INFO. */
-  readonly info: () => Readonly<Record<string, Section>>;
-  /** The keys that INFO reports: the same that DBSIZE counts. */
+  /** Returns this node's sections of the INFO reply. */
+  readonly info: () => Readonly<Record<string, InfoSection>>;
+  /** Provides the key count for INFO, which counts the same keys as DBSIZE. */
   readonly keyCount?: KeyCount;
   readonly wallMs: () => number;
-  /** Ends the wait of another client of this port with a reply. Resolves to whether the client got that reply. */
+  /**
+   * Unblocks another client of this port with the given reply. Resolves to whether that client
+   * received this reply.
+   */
   readonly unblock?: (client: number, reply: Reply) => Promise<boolean> | boolean;
-  /** A command begins; the function is called with the code of its error, or with none. */
+  /**
+   * Called when a command starts. The returned function is called with the command's error code, or
+   * with '' on success.
+   */
   readonly onCommand?: (name: string) => (error: string) => void;
-  /** A command has a wrong number of words. */
-  readonly onMalformed?: (name: string) => void;
-  /** INFO begins to count anew. */
-  readonly resetCounts?: () => void;
-  /** What CONFIG sets, for all connections. */
-  readonly parameters: Parameters;
-  /** Absent: there are no rights to check. */
+  /** Called when a command is rejected for having the wrong number of arguments. */
+  readonly onArityError?: (name: string) => void;
+  /** Resets the command statistics that INFO reports. */
+  readonly resetStats?: () => void;
+  /** The parameters of CONFIG GET and CONFIG SET, shared by all connections. */
+  readonly parameters: ConfigParameters;
+  /** Authenticates users. If this field is absent, no permissions are checked. */
   readonly accessControl?: AccessControl | undefined;
-  /** Whether a client may delete all keys at once. */
-  readonly mayFlush: boolean;
+  /** True if FLUSHALL and FLUSHDB are enabled. */
+  readonly isFlushEnabled: boolean;
   /** Counts the keys of all shards. Rejects with KvError. */
   readonly countKeys: () => Promise<number>;
 }
@@ -220,7 +234,10 @@ export type ReplyMerger = (
 
 export type Command = NodeCommand | SlotCommand;
 
-/** A mistake in the arguments; the message is the reply. */
+/**
+ * An error caused by the client, such as an invalid argument. The message is sent as the error
+ * reply.
+ */
 export class CommandError extends Error {
   override readonly name = 'CommandError';
 }
@@ -235,12 +252,15 @@ export function matchesArity({ arity }: Command, { length }: Argv): boolean {
   return arity > 0 ? length === arity : length >= -arity;
 }
 
-/** The keys among all words of a command. */
-export function keysOf({ keys, findKeys }: Command, words: readonly Buffer[]): readonly Buffer[] {
-  if (findKeys !== undefined) return findKeys(words);
+/** Returns the keys in a command's argv. */
+export function extractKeys(
+  { keys, findKeys }: Command,
+  argv: readonly Buffer[],
+): readonly Buffer[] {
+  if (findKeys !== undefined) return findKeys(argv);
   const { 0: first, 1: last, 2: step } = keys;
   if (first === 0) return [];
-  if (first === last) return words.slice(first, first + 1);
-  const end = last < 0 ? words.length + last : last;
-  return words.filter((_, at) => at >= first && at <= end && (at - first) % step === 0);
+  if (first === last) return argv.slice(first, first + 1);
+  const end = last < 0 ? argv.length + last : last;
+  return argv.filter((_, index) => index >= first && index <= end && (index - first) % step === 0);
 }

@@ -1,6 +1,9 @@
 /**
- * The cluster as clients of Redis Cluster see it: every node is a master, and has the slots of the shards that it
- * leads. A node that clients cannot reach is not named; where it leads, any other node forwards for it.
+ * Presents the cluster in the terms of Redis Cluster: every node is a master that owns the slots of
+ * the shards it leads.
+ *
+ * Nodes that Redis clients cannot reach are left out. The slots that such a node leads are assigned
+ * to another node, which forwards the commands.
  */
 import { createHash } from 'node:crypto';
 import type { ClusterView } from '../../cluster/cluster-view.js';
@@ -10,7 +13,7 @@ import type { ShardRecord } from '../../meta/topology.js';
 import { joinSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 
-/** Another node, as the connection to it tells. */
+/** Another node, as the transport connection to that node reports it. */
 export interface Peer {
   readonly node: number;
   readonly connected: boolean;
@@ -19,14 +22,17 @@ export interface Peer {
 
 export interface ClusterTopologyOptions {
   readonly clock: Pick<Clock, 'monotonicMs' | 'after'>;
-  /** This node, and where its clients reach it. */
+  /** This node's id, and the address at which Redis clients reach this node. */
   readonly own: { readonly node: number; readonly redisAddress: Address };
   readonly view: Pick<ClusterView, 'topology' | 'findOwningShard'>;
   readonly peers: () => readonly Peer[];
-  /** As far as this node knows. */
-  readonly leaderOf: (shard: ShardRecord) => number | undefined;
-  /** What tells a data directory from all others; undefined for a node that was never met. */
-  readonly directoryOf: (node: number) => Uint8Array | undefined;
+  /** Returns the shard's leader, as far as this node knows. */
+  readonly findLeader: (shard: ShardRecord) => number | undefined;
+  /**
+   * Returns the unique id of a node's data directory, or undefined if this node has never been
+   * connected to that node.
+   */
+  readonly findDirectoryId: (node: number) => Uint8Array | undefined;
 }
 
 export interface Master extends Address {
@@ -43,37 +49,44 @@ export class ClusterTopology {
     this.clock = options.clock;
   }
 
-  get own(): number {
+  get ownNodeId(): number {
     return this.options.own.node;
   }
 
-  /** Says where commands for a slot go; undefined while its shard has no leader that can be reached. */
-  serverOf(slot: Slot): Address | 'here' | undefined {
-    const { view, leaderOf, peers } = this.options;
+  /**
+   * Returns the node that serves a slot's commands, or undefined while the slot's shard has no
+   * reachable leader.
+   */
+  findServer(slot: Slot): Address | 'here' | undefined {
+    const { view, findLeader, peers } = this.options;
     const shard = view.findOwningShard(slot);
     if (shard === undefined) return undefined;
-    const leader = leaderOf(shard);
-    if (leader === this.own) return 'here';
+    const leader = findLeader(shard);
+    if (leader === this.ownNodeId) return 'here';
     const peer = peers().find(({ node, connected }) => node === leader && connected);
-    // A node without a replica may know an old leader. It finds the next one when it forwards.
-    if (peer === undefined) return this.hasReplicaOf(slot) ? undefined : 'here';
+    // A node without a replica may have a stale view of the leader. Such a node forwards the
+    // command, and thereby learns the new leader.
+    if (peer === undefined) return this.hasLocalReplica(slot) ? undefined : 'here';
     return peer.redisAddress ?? 'here';
   }
 
-  hasReplicaOf(slot: Slot): boolean {
+  hasLocalReplica(slot: Slot): boolean {
     const replicas = this.options.view.findOwningShard(slot)?.replicas ?? [];
-    return replicas.some(({ node }) => node === this.own);
+    return replicas.some(({ node }) => node === this.ownNodeId);
   }
 
-  /** All nodes that clients can reach, by number; together they have all slots. */
-  masters(): readonly Master[] {
-    const { view, leaderOf } = this.options;
+  /**
+   * Returns all nodes that clients can reach, sorted by node id. Together these nodes cover all
+   * slots.
+   */
+  listMasters(): readonly Master[] {
+    const { view, findLeader } = this.options;
     const { topology } = view;
     const nodes = this.nodes();
     const servers = new Map<number, number | undefined>();
     const spans = new Map<number | undefined, SlotSpan[]>();
     for (const shard of topology.shards) {
-      const leader = leaderOf(shard);
+      const leader = findLeader(shard);
       const replicas = new Set<number>(shard.replicas.map(({ node }) => node));
       const server =
         nodes.find(({ node }) => node === leader) ??
@@ -83,35 +96,38 @@ export class ClusterTopology {
     }
     for (const range of topology.slots) {
       const server = servers.get(range.shard);
-      const others = spans.get(server);
-      if (others === undefined) spans.set(server, [range]);
-      else others.push(range);
+      const serverSpans = spans.get(server);
+      if (serverSpans === undefined) spans.set(server, [range]);
+      else serverSpans.push(range);
     }
-    return nodes.map((each) => ({ ...each, slots: joinSpans(spans.get(each.node) ?? []) }));
+    return nodes.map((node) => ({ ...node, slots: joinSpans(spans.get(node.node) ?? []) }));
   }
 
-  /** The hash slots that clients find at this node. */
-  ownSlots(): readonly SlotSpan[] {
-    return this.masters().find(({ node }) => node === this.own)?.slots ?? [];
+  /** Returns the hash slots that this node advertises to Redis Cluster clients. */
+  listOwnSlots(): readonly SlotSpan[] {
+    return this.listMasters().find(({ node }) => node === this.ownNodeId)?.slots ?? [];
   }
 
-  /** Every shard has a leader. */
-  get isWhole(): boolean {
-    const { view, leaderOf } = this.options;
-    return view.topology.shards.every((shard) => leaderOf(shard) !== undefined);
+  /** Returns whether every shard has a known leader. */
+  get hasAllLeaders(): boolean {
+    const { view, findLeader } = this.options;
+    return view.topology.shards.every((shard) => findLeader(shard) !== undefined);
   }
 
-  /** 40 hexadecimal digits that no other node has, whatever its address. */
-  idOf(node: number): string {
-    const directory = this.options.directoryOf(node) ?? String(node);
+  /**
+   * Returns the node's Redis Cluster id: 40 hexadecimal digits that are unique and independent of
+   * the node's address.
+   */
+  getRedisNodeId(node: number): string {
+    const directory = this.options.findDirectoryId(node) ?? String(node);
     const hash = createHash('sha1').update(this.options.view.topology.clusterId).update(directory);
     return hash.digest('hex');
   }
 
   private nodes(): readonly (Address & { readonly node: number })[] {
-    const { own, peers } = this.options;
-    const reachable = peers().filter(({ connected }) => connected);
-    return [own, ...reachable]
+    const { own: ownNodeId, peers } = this.options;
+    const connectedPeers = peers().filter(({ connected }) => connected);
+    return [ownNodeId, ...connectedPeers]
       .flatMap(({ node, redisAddress }) =>
         redisAddress === undefined ? [] : [{ node, ...redisAddress }],
       )

@@ -1,88 +1,110 @@
 /**
- * Commands of one pipeline on one slot. While the first of them runs, those behind it are gathered, and go to the leader
- * of the slot together: each by itself would cost a round to a majority.
+ * Batches the pipelined commands of one connection that address the same slot.
+ *
+ * While one command is in flight, the following commands collect in a batch, which then goes to the
+ * slot's leader as one job. For example, ten pipelined HSETs on one key need two Raft round trips
+ * instead of ten.
  */
 import { KiB } from '../../bytes.js';
 import { toKvError } from '../../wire/status.js';
-import { keysOf, type Argv, type CommandContext, type SlotCommand } from '../command.js';
+import { extractKeys, type Argv, type CommandContext, type SlotCommand } from '../command.js';
 import { dispatchCommandAsync } from '../execution/dispatch.js';
-import { connectionClosed, errorReply } from '../protocol/errors.js';
-import { redirect } from '../cluster/redirects.js';
+import { connectionClosedReply, kvErrorToReply } from '../protocol/errors.js';
+import { findRedirect } from '../cluster/redirects.js';
 import { error, type Reply } from '../protocol/reply.js';
 import { executeSlotJob } from '../execution/slot-job.js';
 
-interface Step {
+interface BatchedCommand {
   readonly command: SlotCommand;
-  readonly words: Argv;
+  readonly argv: Argv;
   readonly resolve: (reply: Reply) => void;
 }
 
-/** Larger commands gain nothing. */
+/** The size limit of a batch. Batching more bytes than this gains no throughput. */
 const bytesMax = 256 * KiB;
-/** One command may be the reason for such an error: the others are carried out without it. */
-const ownProblems: ReadonlySet<string> = new Set(['KV_TOO_LARGE', 'KV_INVALID', 'KV_DISK_FULL']);
+/**
+ * Errors that a single command of a batch may have caused. After such an error, the commands are
+ * retried one by one.
+ */
+const singleCommandErrorCodes: ReadonlySet<string> = new Set([
+  'KV_TOO_LARGE',
+  'KV_INVALID',
+  'KV_DISK_FULL',
+]);
 
-export class Gathering {
-  private readonly steps: Step[] = [];
-  private hasBegun = false;
+export class CommandBatch {
+  private readonly entries: BatchedCommand[] = [];
+  private hasStarted = false;
   private bytes = 0;
 
   /**
-   * Begins behind the earlier commands on the slot. `whenTaken`: the client has taken most of its replies; false: it has
-   * gone, and its commands are not carried out.
+   * Creates a batch that executes once `earlier` resolves. `waitForDrain` resolves to true when the
+   * client has read most of its replies, and to false if the client has disconnected, in which case
+   * the commands are dropped.
    */
   constructor(
     earlier: Promise<unknown>,
     context: CommandContext,
-    whenTaken: () => Promise<boolean>,
+    waitForDrain: () => Promise<boolean>,
   ) {
     void earlier.then(async () => {
-      const isThere = await whenTaken();
-      this.hasBegun = true;
-      if (isThere && (await carryOutTogether(this.steps, context))) return;
-      for (const { command, words, resolve } of this.steps)
+      const isConnected = await waitForDrain();
+      this.hasStarted = true;
+      if (isConnected && (await executeBatch(this.entries, context))) return;
+      for (const { command, argv, resolve } of this.entries)
         resolve(
-          (await whenTaken())
-            ? await dispatchCommandAsync(command, words, context)
-            : connectionClosed,
+          (await waitForDrain())
+            ? await dispatchCommandAsync(command, argv, context)
+            : connectionClosedReply,
         );
     });
   }
 
-  /** The reply of one more command; undefined: it comes too late, or there is no room for it. */
-  add(command: SlotCommand, words: Argv): Promise<Reply> | undefined {
-    this.bytes += words.reduce((sum, { byteLength }) => sum + byteLength, 0);
-    if (this.hasBegun || this.bytes > bytesMax) return undefined;
+  /**
+   * Adds a command and returns its future reply. Returns undefined if the batch has already started
+   * or is full.
+   */
+  add(command: SlotCommand, argv: Argv): Promise<Reply> | undefined {
+    this.bytes += argv.reduce((sum, { byteLength }) => sum + byteLength, 0);
+    if (this.hasStarted || this.bytes > bytesMax) return undefined;
     return new Promise((resolve) => {
-      this.steps.push({ command, words, resolve });
+      this.entries.push({ command, argv, resolve });
     });
   }
 }
 
-/** False: they have to be carried out one by one. Never rejects. */
-async function carryOutTogether(steps: readonly Step[], context: CommandContext): Promise<boolean> {
-  const { store, caller } = context;
-  // Where one of them changes something, all go to the leader.
-  const leading = steps.find(({ command }) => command.flags.includes('write')) ?? steps[0];
-  if (leading === undefined || steps.length === 1) return false;
-  // Keys of a pin are served apart from the rest of their hash slot.
-  const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
+/**
+ * Executes the commands as one job. Returns false if they must execute one by one instead. Never
+ * rejects.
+ */
+async function executeBatch(
+  entries: readonly BatchedCommand[],
+  context: CommandContext,
+): Promise<boolean> {
+  const { store, client: caller } = context;
+  // If any command writes, that command decides the redirect, so that the whole batch goes to the
+  // leader.
+  const routingEntry = entries.find(({ command }) => command.flags.includes('write')) ?? entries[0];
+  if (routingEntry === undefined || entries.length === 1) return false;
+  // Pinned keys are served separately from the rest of their hash slot, so a batch may span several
+  // slots after all.
+  const keys = entries.flatMap(({ command, argv }) => extractKeys(command, argv));
   if (new Set(keys.map((key) => store.slotOf(key))).size > 1) return false;
-  const elsewhere = await redirect(leading.command, leading.words, context);
-  if (elsewhere !== undefined) {
-    for (const { resolve } of steps) resolve(elsewhere);
+  const redirectReply = await findRedirect(routingEntry.command, routingEntry.argv, context);
+  if (redirectReply !== undefined) {
+    for (const { resolve } of entries) resolve(redirectReply);
     return true;
   }
-  const commands = steps.map(({ words }) => words);
+  const commands = entries.map(({ argv }) => argv);
   try {
     const replies = await executeSlotJob({ commands, version: caller.version }, store);
-    for (const [at, { resolve }] of steps.entries())
-      resolve(replies[at] ?? error('ERR internal error: no reply'));
-  } catch (problem) {
-    const failed = toKvError(problem);
-    if (failed.outcome === 'notApplied' && ownProblems.has(failed.code)) return false;
-    for (const { command, resolve } of steps)
-      resolve(errorReply(failed, command.flags.includes('readonly')));
+    for (const [index, { resolve }] of entries.entries())
+      resolve(replies[index] ?? error('ERR internal error: no reply'));
+  } catch (cause) {
+    const failure = toKvError(cause);
+    if (failure.outcome === 'notApplied' && singleCommandErrorCodes.has(failure.code)) return false;
+    for (const { command, resolve } of entries)
+      resolve(kvErrorToReply(failure, command.flags.includes('readonly')));
   }
   return true;
 }

@@ -1,15 +1,21 @@
-/** Who a Redis client is: the user of its token, or of its certificate. */
+/**
+ * The authentication state of a Redis connection. A client is identified by its AUTH token or by
+ * its TLS certificate.
+ */
 import type { UserPermissions, AccessControl } from '../../auth/access.js';
 import { Caller, CertificateExpired } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
 import type { Socket } from 'node:net';
 
-/** Clients that know only a password send this name. */
-const anyUser = 'default';
+/** Clients that are configured with only a password send this user name. */
+const defaultUserName = 'default';
 
 export class Login {
-  /** A command was refused because the certificate has expired. Only a new connection can show a renewed one. */
-  hasExpired = false;
+  /**
+   * True if a command was rejected because the client's certificate expired. Only a new connection
+   * can present a renewed certificate.
+   */
+  hasCertificateExpired = false;
   private readonly control: AccessControl | undefined;
   private readonly socket: Socket;
   private caller: Caller | undefined;
@@ -20,56 +26,64 @@ export class Login {
     this.socket = socket;
   }
 
-  /** False: every command is allowed, and there are no passwords. */
-  get isNeeded(): boolean {
+  /**
+   * Returns whether access control is on. While it is off, every command is allowed and no password
+   * is needed.
+   */
+  get isRequired(): boolean {
     return this.control?.isEnabled === true;
   }
 
-  /** Undefined: may do everything. Throws KvError for an unknown client, also when its token was revoked. */
+  /**
+   * Returns the user's permissions, or undefined if the client may do everything. Throws KvError if
+   * the client is not authenticated or its token was revoked.
+   */
   access(): UserPermissions | undefined {
     const { control } = this;
     if (control?.isEnabled !== true) return undefined;
-    this.hasExpired = false;
+    this.hasCertificateExpired = false;
     try {
-      return this.callerAt(control).access(this.token);
+      return this.getCaller(control).access(this.token);
     } catch (error) {
-      this.hasExpired = error instanceof CertificateExpired;
+      this.hasCertificateExpired = error instanceof CertificateExpired;
       throw error;
     }
   }
 
-  /** The client has valid credentials, or needs none. */
-  get isKnown(): boolean {
+  /** Returns whether the client has valid credentials, or needs none. */
+  get isAuthenticated(): boolean {
     const { control } = this;
-    return control?.isEnabled !== true || this.callerAt(control).isAuthenticated(this.token);
+    return control?.isEnabled !== true || this.getCaller(control).isAuthenticated(this.token);
   }
 
-  private callerAt(control: AccessControl): Caller {
+  private getCaller(control: AccessControl): Caller {
     return (this.caller ??= new Caller(control, () => control.identify(this.socket)));
   }
 
-  /** Tells whether the token is that of this user. If not, the client stays who it was. */
-  enter(user: string, token: string): boolean {
-    const before = this.token;
-    let isRight = false;
+  /**
+   * Authenticates with a token. Returns false, and keeps the previous identity, if the token does
+   * not belong to this user.
+   */
+  authenticate(user: string, token: string): boolean {
+    const previousToken = this.token;
+    let isValid = false;
     this.token = token;
     try {
       const access = this.access();
-      isRight = user === anyUser || access?.user === user;
+      isValid = user === defaultUserName || access?.user === user;
     } catch (error) {
       if (toKvError(error).code !== 'KV_UNAUTHENTICATED') throw error;
     } finally {
-      if (!isRight) this.token = before;
+      if (!isValid) this.token = previousToken;
     }
-    return isRight;
+    return isValid;
   }
 
-  leave(): void {
+  logOut(): void {
     this.token = undefined;
   }
 
-  /** Name of the user. */
-  get name(): string {
-    return this.access()?.user ?? anyUser;
+  get userName(): string {
+    return this.access()?.user ?? defaultUserName;
   }
 }

@@ -1,4 +1,7 @@
-/** The port for Redis clients. */
+/**
+ * The TCP listener for Redis clients, which accepts connections and enforces the limits that they
+ * share.
+ */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
@@ -9,32 +12,41 @@ import { withSharedReads } from '../../wire/shared-reads.js';
 
 export interface RespListenerOptions {
   readonly address: Address;
-  readonly context: Omit<CommandContext, 'caller'>;
+  readonly context: Omit<CommandContext, 'client'>;
   readonly limits: ConnectionLimits;
-  /** Connections that have logged in. */
+  /** The most authenticated connections that the port accepts. */
   readonly connectionsMax?: number;
   readonly budget?: ConnectionBudget;
-  /** Replies that all clients together have not read, about: each has an equal share. */
+  /**
+   * The approximate limit on the unread replies of all clients together. Each client gets an equal
+   * share.
+   */
   readonly allUnreadBytesMax?: number;
-  /** Left out: the port takes no TLS. */
+  /** The TLS configuration. Without it, the port accepts only plaintext connections. */
   readonly tls?: TlsPorts | undefined;
 }
 
-/** Keepalive probes begin before load balancers drop an idle subscriber, which many do after some minutes. */
-const sockets = {
+/**
+ * TCP keepalive probes start after a minute, because many load balancers drop an idle subscriber
+ * after a few minutes.
+ */
+const socketOptions = {
   noDelay: true,
   keepAlive: true,
   keepAliveInitialDelay: 60_000,
   allowHalfOpen: true,
 } as const;
-const refusal = `-ERR ${tlsRequiredMessage}\r\n`;
+const tlsRequiredReply = `-ERR ${tlsRequiredMessage}\r\n`;
 
-/** A client gets its last replies this long, ms. */
+/** During shutdown, clients have this long to read their last replies. */
 const drainMs = 1000;
 
 export class RespListener {
-  /** Listens. */
-  private readonly front: Server;
+  /**
+   * The server that is bound to the port: the TLS server if TLS is configured, or else the plain
+   * TCP server.
+   */
+  private readonly frontServer: Server;
   private readonly open = new Map<Socket, RespConnection>();
 
   private constructor({
@@ -47,66 +59,77 @@ export class RespListener {
   }: RespListenerOptions) {
     let id = 0;
     const admitted = new Set<Socket>();
-    const shared: ConnectionLimits = {
+    const sharedLimits: ConnectionLimits = {
       ...limits,
       get unreadBytesMax() {
         return Math.min(limits.unreadBytesMax, allUnreadBytesMax / admitted.size);
       },
     };
     const info = (): ReturnType<CommandContext['info']> => {
-      const facts = context.info();
+      const sections = context.info();
       return {
-        ...facts,
-        Stats: { total_connections_received: id, ...facts['Stats'] },
+        ...sections,
+        Stats: { total_connections_received: id, ...sections['Stats'] },
         Clients: {
           connected_clients: this.open.size,
-          blocked_clients: [...this.open.values()].filter(({ isWaiting }) => isWaiting).length,
+          blocked_clients: [...this.open.values()].filter(({ isBlocked: isWaiting }) => isWaiting)
+            .length,
         },
       };
     };
     const unblock: CommandContext['unblock'] = (client, reply) =>
-      [...this.open.values()].find((each) => each.id === client)?.unblock(reply) ?? false;
-    const options = { context: { ...context, info, unblock }, limits: shared };
-    const server = createServer(sockets, (accepted) => {
+      [...this.open.values()].find((connection) => connection.id === client)?.unblock(reply) ??
+      false;
+    const options = { context: { ...context, info, unblock }, limits: sharedLimits };
+    const server = createServer(socketOptions, (accepted) => {
       const socket = withSharedReads(accepted);
-      // A connection that breaks ends its own commands; 'close' follows.
+      // A socket error affects only this connection, and the 'close' event that follows cleans up.
       socket.on('error', () => undefined);
-      // Its TLS handshake has ended after the port was closed.
-      if (!this.front.listening) {
+      // A TLS handshake can complete after the port was closed.
+      if (!this.frontServer.listening) {
         socket.destroy();
         return;
       }
-      const takePlace = (): boolean => {
-        const hasRoom = admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
-        if (hasRoom) admitted.add(socket);
-        return hasRoom;
+      const tryAdmit = (): boolean => {
+        const hasCapacity =
+          admitted.size < connectionsMax && budget?.admit(socket, 'client') !== false;
+        if (hasCapacity) admitted.add(socket);
+        return hasCapacity;
       };
-      this.open.set(socket, new RespConnection(socket, ++id, { ...options, takePlace }));
+      this.open.set(socket, new RespConnection(socket, ++id, { ...options, tryAdmit }));
       socket.on('close', () => {
         this.open.delete(socket);
         admitted.delete(socket);
       });
     });
-    this.front = tls?.createListener(server, { sockets, callers: 'anyone', refusal }) ?? server;
-    budget?.watch(this.front);
+    this.frontServer =
+      tls?.createListener(server, {
+        sockets: socketOptions,
+        callers: 'anyone',
+        refusal: tlsRequiredReply,
+      }) ?? server;
+    budget?.watch(this.frontServer);
   }
 
-  /** Rejects when the port is taken, with the address and the remedy in the message. */
+  /**
+   * Starts listening. If the port is in use, rejects with an error that names the address and the
+   * remedy.
+   */
   static async open(options: RespListenerOptions): Promise<RespListener> {
     const listener = new RespListener(options);
     const { host, port } = options.address;
     await new Promise<void>((resolve, reject) => {
-      listener.front.once('error', (cause: NodeJS.ErrnoException) => {
-        const isTaken = cause.code === 'EADDRINUSE';
+      listener.frontServer.once('error', (cause: NodeJS.ErrnoException) => {
+        const isInUse = cause.code === 'EADDRINUSE';
         const text =
           `Redis address ${formatAddress(options.address)} is in use by another process: ` +
           'stop it, or choose another port with --redis-address or --redis-plain-address';
-        reject(isTaken ? new Error(text, { cause }) : cause);
+        reject(isInUse ? new Error(text, { cause }) : cause);
       });
-      listener.front.listen({ host, port }, resolve);
+      listener.frontServer.listen({ host, port }, resolve);
     });
-    // A connection that cannot be accepted concerns its client alone.
-    listener.front.on('error', () => undefined);
+    // A failure to accept one connection affects only that client, and must not crash the node.
+    listener.frontServer.on('error', () => undefined);
     return listener;
   }
 
@@ -114,28 +137,33 @@ export class RespListener {
     return this.open.size;
   }
 
-  /** Ends what clients get without asking again, when they have lost the right to it. */
-  checkRights(): void {
-    for (const connection of this.open.values()) connection.checkRights();
+  /**
+   * Disconnects the subscribers and blocked clients that have lost the permission for the data they
+   * are waiting for.
+   */
+  recheckPermissions(): void {
+    for (const connection of this.open.values()) connection.recheckPermissions();
   }
 
   get port(): number {
     // A TCP server that listens has an AddressInfo, never a path.
-    return (this.front.address() as AddressInfo).port;
+    return (this.frontServer.address() as AddressInfo).port;
   }
 
-  /** Takes no new connections, answers what was asked, and closes the others. */
+  /**
+   * Stops accepting connections, answers the commands in flight, and then closes all connections.
+   */
   async close(): Promise<void> {
     const closed = new Promise<void>((resolve) => {
-      this.front.close(() => {
+      this.frontServer.close(() => {
         resolve();
       });
     });
     await Promise.all([...this.open.values()].map((connection) => connection.stop()));
-    const cut = setTimeout(() => {
+    const drainTimer = setTimeout(() => {
       for (const socket of this.open.keys()) socket.destroy();
     }, drainMs);
     await closed;
-    clearTimeout(cut);
+    clearTimeout(drainTimer);
   }
 }

@@ -1,8 +1,11 @@
-/** The rights that a command needs. */
+/**
+ * Checks a user's permissions (RBAC) against the permission that a Redis command's definition
+ * requires.
+ */
 import type { UserPermissions } from '../../auth/access.js';
 import { toKvError } from '../../wire/status.js';
-import { keysOf, type Argv, type Command, type CommandPermission } from '../command.js';
-import { errorReply } from '../protocol/errors.js';
+import { extractKeys, type Argv, type Command, type CommandPermission } from '../command.js';
+import { kvErrorToReply } from '../protocol/errors.js';
 import type { Login } from '../connection/login.js';
 
 /** Options that make the reply of a write depend on stored data, so that the user also needs read permission. */
@@ -31,14 +34,14 @@ function isRevealingOption(arg: Buffer): boolean {
   return arg.length < 5 && revealingOptions.has(arg.toString('latin1').toUpperCase());
 }
 
-/** Throws KvError if the user has no right to the command. */
-export function checkCommand(
+/** Throws KvError if the user lacks a permission that the command needs. */
+export function checkPermission(
   access: UserPermissions,
   command: Command,
-  words: readonly Buffer[],
+  argv: readonly Buffer[],
 ): void {
-  const right = resolvePermission(command, words);
-  switch (right) {
+  const permission = resolvePermission(command, argv);
+  switch (permission) {
     case 'open':
     case 'user':
       return;
@@ -47,26 +50,30 @@ export function checkCommand(
       return;
     case 'readAll':
     case 'writeAll':
-      access.requireKey(right === 'readAll' ? 'read' : 'write', emptyPrefix);
+      access.requireKey(permission === 'readAll' ? 'read' : 'write', emptyPrefix);
       return;
     case 'readPrefix':
-      for (const prefix of command.findPrefixes?.(words.slice(1)) ?? [emptyPrefix])
+      for (const prefix of command.findPrefixes?.(argv.slice(1)) ?? [emptyPrefix])
         access.requireKey('read', prefix);
       return;
     case 'publish':
-      access.requireKey('write', words[1] ?? emptyPrefix);
+      access.requireKey('write', argv[1] ?? emptyPrefix);
       return;
     default:
   }
-  const uses = keyUses[right];
-  for (const [at, key] of keysOf(command, words).entries())
-    for (const use of at === 0 ? uses.first : uses.others) access.requireKey(use, key);
+  const accessByPosition = keyAccess[permission];
+  for (const [index, key] of extractKeys(command, argv).entries())
+    for (const needed of index === 0 ? accessByPosition.first : accessByPosition.others)
+      access.requireKey(needed, key);
 }
 
 const emptyPrefix = new Uint8Array();
 
-/** What a command does with the first of its keys, and with the others. */
-const keyUses = {
+/**
+ * For each kind of command permission, the access needed to the command's first key and to its
+ * other keys.
+ */
+const keyAccess = {
   read: { first: ['read'], others: ['read'] },
   write: { first: ['write'], others: ['write'] },
   readWrite: { first: ['write', 'read'], others: ['write', 'read'] },
@@ -75,19 +82,22 @@ const keyUses = {
   move: { first: ['write', 'read'], others: ['write'] },
 } as const;
 
-/** The error for a client without the right to the command; undefined: it has the right. */
-export function refusalOf(
+/**
+ * Returns the NOAUTH or NOPERM message if the client may not execute the command, or undefined if
+ * it may.
+ */
+export function findPermissionDenial(
   command: Command,
-  words: readonly Buffer[],
+  argv: readonly Buffer[],
   { login }: { readonly login: Login },
 ): string | undefined {
-  if (!login.isNeeded || command.permission === 'open') return undefined;
+  if (!login.isRequired || command.permission === 'open') return undefined;
   try {
     const access = login.access();
-    if (access !== undefined) checkCommand(access, command, words);
+    if (access !== undefined) checkPermission(access, command, argv);
     return undefined;
-  } catch (problem) {
-    const reply = errorReply(toKvError(problem), true);
+  } catch (cause) {
+    const reply = kvErrorToReply(toKvError(cause), true);
     return reply.kind === 'error' ? reply.text : undefined;
   }
 }

@@ -1,86 +1,100 @@
 /**
- * Requests for single keys that come in one turn of the event loop, from whichever connections: those for one shard are
- * asked together. Each gets an answer or an error of its own.
+ * Batches the single-key requests that arrive from all connections in one event-loop tick, with one
+ * batch per shard. Each request still gets its own result or error. For example, 50 clients that
+ * each send a GET to one shard cause one read request.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import { isRoutingError } from '../../router/dispatch.js';
 import { toKvError } from '../../wire/status.js';
 
-export interface TurnRequestsOptions<Q, A> {
-  /** Equal for requests that can go together. */
-  readonly ownerOf: (request: Q) => unknown;
-  readonly bytesOf: (request: Q) => number;
-  /** One answer for each request, in their order. Rejects with an error that all of them get. */
-  readonly ask: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
+export interface RequestBatcherOptions<Q, A> {
+  /** Returns the request's batch key. Requests with the same batch key can share a batch. */
+  readonly getBatchKey: (request: Q) => unknown;
+  readonly measureBytes: (request: Q) => number;
+  /**
+   * Sends a batch, and resolves to one result per request, in order. A rejection fails every
+   * request of the batch.
+   */
+  readonly sendBatch: (requests: readonly Q[]) => Promise<readonly (A | KvError)[]>;
   readonly atEndOfTick: (run: () => void) => void;
 }
 
-interface Waiting<Q, A> {
+interface PendingRequest<Q, A> {
   readonly request: Q;
-  readonly done: (answer: A | KvError) => void;
+  readonly done: (result: A | KvError) => void;
 }
 
-/** Asked together; a request that is larger goes alone. */
+/** The size limits of one batch. A request that exceeds the byte limit is sent alone. */
 const [countMax, bytesMax] = [256, 64 * KiB];
 
-export class TurnRequests<Q, A> {
-  private readonly options: TurnRequestsOptions<Q, A>;
-  private waiting: Waiting<Q, A>[] = [];
+export class RequestBatcher<Q, A> {
+  private readonly options: RequestBatcherOptions<Q, A>;
+  private pending: PendingRequest<Q, A>[] = [];
 
-  constructor(options: TurnRequestsOptions<Q, A>) {
+  constructor(options: RequestBatcherOptions<Q, A>) {
     this.options = options;
   }
 
-  /** Calls `done` once, never synchronously. */
-  add(request: Q, done: Waiting<Q, A>['done']): void {
-    if (this.waiting.push({ request, done }) > 1) return;
+  /**
+   * Adds a request to the current tick's batch. Calls `done` exactly once and never synchronously.
+   */
+  add(request: Q, done: PendingRequest<Q, A>['done']): void {
+    if (this.pending.push({ request, done }) > 1) return;
     this.options.atEndOfTick(() => {
-      const { waiting } = this;
-      this.waiting = [];
-      for (const together of this.split(waiting)) void this.ask(together);
+      const { pending } = this;
+      this.pending = [];
+      for (const batch of this.splitIntoBatches(pending)) void this.sendBatch(batch);
     });
   }
 
-  private split(all: readonly Waiting<Q, A>[]): Iterable<readonly Waiting<Q, A>[]> {
-    const { ownerOf, bytesOf } = this.options;
-    const groups: Waiting<Q, A>[][] = [];
-    const open = new Map<unknown, { readonly group: Waiting<Q, A>[]; bytes: number }>();
-    for (const each of all) {
-      const owner = ownerOf(each.request);
-      const bytes = bytesOf(each.request);
-      const last = open.get(owner);
+  private splitIntoBatches(
+    all: readonly PendingRequest<Q, A>[],
+  ): Iterable<readonly PendingRequest<Q, A>[]> {
+    const { getBatchKey, measureBytes } = this.options;
+    const groups: PendingRequest<Q, A>[][] = [];
+    const openBatches = new Map<
+      unknown,
+      { readonly group: PendingRequest<Q, A>[]; bytes: number }
+    >();
+    for (const entry of all) {
+      const owner = getBatchKey(entry.request);
+      const bytes = measureBytes(entry.request);
+      const last = openBatches.get(owner);
       if (last !== undefined && last.group.length < countMax && last.bytes + bytes <= bytesMax) {
-        last.group.push(each);
+        last.group.push(entry);
         last.bytes += bytes;
       } else {
-        const group = [each];
+        const group = [entry];
         groups.push(group);
-        open.set(owner, { group, bytes });
+        openBatches.set(owner, { group, bytes });
       }
     }
     return groups;
   }
 
-  private async ask(together: readonly Waiting<Q, A>[]): Promise<void> {
-    let answers: readonly (A | KvError)[];
+  private async sendBatch(batch: readonly PendingRequest<Q, A>[]): Promise<void> {
+    let results: readonly (A | KvError)[];
     try {
-      answers = await this.options.ask(together.map(({ request }) => request));
+      results = await this.options.sendBatch(batch.map(({ request }) => request));
     } catch (error) {
       const failed = toKvError(error);
-      answers = together.map(() => failed);
+      results = batch.map(() => failed);
     }
-    answers.forEach((answer, n) => {
-      const each = together[n];
-      if (each === undefined) return;
-      if (answer instanceof KvError && together.length > 1 && goesAlone(answer))
-        void this.ask([each]);
-      else each.done(answer);
+    results.forEach((result, n) => {
+      const entry = batch[n];
+      if (entry === undefined) return;
+      if (result instanceof KvError && batch.length > 1 && shouldRetryAlone(result))
+        void this.sendBatch([entry]);
+      else entry.done(result);
     });
   }
 }
 
-/** Its slot has moved, or the values are too large for one reply: alone a request finds its way. */
-function goesAlone(error: KvError): boolean {
+/**
+ * Returns whether a batched request may succeed if it is sent alone, because its slot has moved or
+ * the batch's reply was too large.
+ */
+function shouldRetryAlone(error: KvError): boolean {
   return error.outcome === 'notApplied' && (isRoutingError(error) || error.code === 'KV_TOO_LARGE');
 }

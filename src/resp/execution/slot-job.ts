@@ -1,4 +1,10 @@
-/** Commands on the values of one slot as one piece of work, for the leader of the slot. */
+/**
+ * Turns Redis commands on one slot into a job for the optimistic executor on that slot's leader.
+ *
+ * A job is atomic, and holds a single command, a batch of pipelined commands, or a transaction. The
+ * job calls the commands' handlers if this node is the leader. Otherwise the job is encoded and
+ * forwarded to the leader.
+ */
 import { randomBytes } from 'node:crypto';
 import type { CommandRequest } from '../../../proto/messages.js';
 import { MiB } from '../../bytes.js';
@@ -10,7 +16,7 @@ import { WrongTypeError, type Keyspace } from '../../shard/values/keyspace.js';
 import { rpc } from '../../wire/rpc.js';
 import {
   CommandError,
-  keysOf,
+  extractKeys,
   type Argv,
   type CommandContext,
   type SlotCommand,
@@ -21,36 +27,42 @@ import {
   encodeReply,
   error,
   isNil,
-  replyBytes,
+  estimateReplyBytes,
   type Reply,
   type RespVersion,
 } from '../protocol/reply.js';
-import type { WorkParts } from './store.js';
+import type { RedisJobRequest } from './store.js';
 
-interface Step {
+interface JobCommand {
   readonly command: SlotCommand;
-  readonly words: Argv;
+  readonly argv: Argv;
 }
 
-export interface SlotWork {
+export interface SlotJob {
   readonly commands: readonly Argv[];
-  /** Encoded replies that the first commands must have. One with another reply is the end, and has none. */
+  /**
+   * The encoded replies that the first commands must produce, which is how EXEC checks its WATCH
+   * commands. The job stops at the first mismatch, and returns no reply for that command.
+   */
   readonly expected?: readonly Uint8Array[];
-  /** For each of `expected`, the position that its WATCH got, or ''. Keys without a value must have had none since. */
+  /**
+   * For each entry of `expected`, the slot position that its WATCH recorded, or ''. A missing key
+   * must not have existed since that position.
+   */
   readonly watchedAt?: readonly string[];
-  /** For WATCH: if a key has no value, a further reply has the position of the slot. */
+  /** Set by WATCH. If a key is missing, the job appends the slot's position as an extra reply. */
   readonly wantPosition?: boolean;
   readonly version: RespVersion;
-  /** For one command that waits for a value. */
-  readonly wait?: Wait | undefined;
+  /** The wait parameters, if the job consists of one blocking command. */
+  readonly wait?: WaitOptions | undefined;
 }
 
-export interface Wait {
-  /** How long the leader may keep it. */
+export interface WaitOptions {
+  /** The longest time for which the leader may keep the command blocked. */
   readonly ms: number;
-  /** How long the client has waited before. */
+  /** The time for which the client has already been blocked in earlier attempts. */
   readonly waitedMs: number;
-  /** Ends the wait early. */
+  /** Aborting this signal ends the wait early. */
   readonly signal?: AbortSignal | undefined;
 }
 
@@ -59,51 +71,61 @@ const noId = new Uint8Array();
 
 /** Executes the commands atomically on the leader of their slot, and returns their replies. Throws or rejects with KvError. */
 export function executeSlotJob(
-  slotWork: SlotWork,
+  slotJob: SlotJob,
   store: CommandContext['store'],
 ): Promise<readonly Reply[]> {
-  return store.perform(workRequest(slotWork, store.limits));
+  return store.executeJob(buildJobRequest(slotJob, store.limits));
 }
 
-/** Throws KvError for a command that this node does not know. */
-export function workRequest(slotWork: SlotWork, limits: ApiLimits): WorkParts {
-  const steps = slotWork.commands.map(stepOf);
-  const commands = steps.map(({ command, words }) => command.rewriteForLeader?.(words) ?? words);
-  const keys = steps.flatMap(({ command, words }) => keysOf(command, words));
+/**
+ * Builds the request that executes a job locally or forwards it. Throws KvError for an unknown
+ * command or too many keys.
+ */
+export function buildJobRequest(slotJob: SlotJob, limits: ApiLimits): RedisJobRequest {
+  const steps = slotJob.commands.map(resolveCommand);
+  const commands = steps.map(({ command, argv }) => command.rewriteForLeader?.(argv) ?? argv);
+  const keys = steps.flatMap(({ command, argv }) => extractKeys(command, argv));
   checkSize('number of keys', keys.length, limits.batchLengthMax);
   return {
     job: {
       keys,
       execute: async (keyspace) => {
-        const replies = await actAll(steps, keyspace, slotWork, limits.largeReplyBytesMax);
+        const replies = await executeAll(steps, keyspace, slotJob, limits.largeReplyBytesMax);
         checkSize(
           'size of a value in bytes',
           keyspace.findLongestStringBytes(),
           limits.valueBytesMax,
         );
-        return slotWork.wantPosition === true
-          ? [...replies, ...positionOf(keys, keyspace)]
+        return slotJob.wantPosition === true
+          ? [...replies, ...buildPositionReply(keys, keyspace)]
           : replies;
       },
-      isExclusive: slotWork.watchedAt?.some((position) => position !== '') === true,
-      blocking: slotWork.wait && patienceOf(steps, slotWork.wait),
+      isExclusive: slotJob.watchedAt?.some((position) => position !== '') === true,
+      blocking: slotJob.wait && buildBlockingOptions(steps, slotJob.wait),
     },
     isRead: steps.every(({ command }) => command.flags.includes('readonly')),
     growsData: steps.some(({ command }) => command.needsDiskSpace),
-    buildForwarded: (terms) => onward({ ...slotWork, commands }, terms),
+    buildForwarded: (terms) => buildForwardedRequest({ ...slotJob, commands }, terms),
   };
 }
 
-function positionOf(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
+function buildPositionReply(keys: readonly Buffer[], keyspace: Keyspace): readonly Reply[] {
   const { position } = keyspace;
-  const hasAbsent = keys.some((key) => keyspace.getRevision(key) === 0);
-  return hasAbsent && position !== undefined ? [bulk(position)] : [];
+  const hasMissingKey = keys.some((key) => keyspace.getRevision(key) === 0);
+  return hasMissingKey && position !== undefined ? [bulk(position)] : [];
 }
 
-/** Tells whether a key of a WATCH came and went since that position. */
-function cameAndWent({ command, words }: Step, keyspace: Keyspace, position = ''): boolean {
+/**
+ * Returns whether a watched key that is missing now has existed at some time since the given
+ * position.
+ */
+function wasCreatedAndDeleted(
+  { command, argv }: JobCommand,
+  keyspace: Keyspace,
+  position = '',
+): boolean {
   if (position === '') return false;
-  return keysOf(command, words).some(
+  return extractKeys(command, argv).some(
     (key) => keyspace.getRevision(key) === 0 && keyspace.hadValueSince(position, key),
   );
 }
@@ -112,68 +134,79 @@ function checkSize(what: string, size: number, limit: number): void {
   if (size > limit) throw overLimitError(what, size, limit);
 }
 
-function stepOf(words: Argv): Step {
-  const command = findCommand(words[0]);
-  if (command?.kind === 'slot') return { command, words };
-  const name = words[0]?.toString('latin1').toLowerCase() ?? '';
+function resolveCommand(argv: Argv): JobCommand {
+  const command = findCommand(argv[0]);
+  if (command?.kind === 'slot') return { command, argv };
+  const name = argv[0]?.toString('latin1').toLowerCase() ?? '';
   throw new KvError(`this node does not know the command ${name}: it may be of an older version`, {
     code: 'KV_UNIMPLEMENTED',
     outcome: 'notApplied',
   });
 }
 
-function patienceOf([step]: readonly Step[], wait: Wait): WorkParts['job']['blocking'] {
+function buildBlockingOptions(
+  [step]: readonly JobCommand[],
+  wait: WaitOptions,
+): RedisJobRequest['job']['blocking'] {
   const { blocking } = step?.command ?? {};
   if (step === undefined || blocking === undefined) return undefined;
-  const keys = keysOf(step.command, step.words).slice(0, blocking.keysMax);
+  const keys = extractKeys(step.command, step.argv).slice(0, blocking.keysMax);
   const isEmpty = ([reply]: readonly Reply[]): boolean => reply !== undefined && isNil(reply);
   return { ...wait, timeoutMs: wait.ms, keys, type: blocking.type, isEmpty };
 }
 
-async function actAll(
-  steps: readonly Step[],
+async function executeAll(
+  steps: readonly JobCommand[],
   keyspace: Keyspace,
-  { expected = [], watchedAt = [], version }: SlotWork,
+  { expected = [], watchedAt = [], version }: SlotJob,
   bytesMax: number,
 ): Promise<readonly Reply[]> {
   const replies: Reply[] = [];
   let bytes = 0;
-  for (const [at, step] of steps.entries()) {
-    const reply = await act(step, keyspace);
-    const wanted = expected[at];
-    if (wanted !== undefined && !encodeReply(reply, version).equals(wanted)) break;
-    if (cameAndWent(step, keyspace, watchedAt[at])) break;
+  for (const [index, step] of steps.entries()) {
+    const reply = await executeHandler(step, keyspace);
+    const expectedReply = expected[index];
+    if (expectedReply !== undefined && !encodeReply(reply, version).equals(expectedReply)) break;
+    if (wasCreatedAndDeleted(step, keyspace, watchedAt[index])) break;
     replies.push(reply);
-    // One value may stand in the replies ten thousand times.
-    bytes += replyBytes(reply);
+    // The total size is limited, because a transaction could repeat one large value ten thousand
+    // times in its replies.
+    bytes += estimateReplyBytes(reply);
     checkSize('size of the replies in bytes', bytes, bytesMax);
-    const sentMax = sentBytesMax(keysOf(step.command, step.words).length);
-    checkSize('size of the reply in bytes', replyBytes(reply, sentElementBytes), sentMax);
+    const wireBytesMax = getReplyBytesMax(extractKeys(step.command, step.argv).length);
+    checkSize(
+      'size of the reply in bytes',
+      estimateReplyBytes(reply, wireElementBytes),
+      wireBytesMax,
+    );
   }
   return replies;
 }
 
-/** Line ends and the length of an element. */
-const sentElementBytes = 8;
+/** The approximate RESP framing of one element: its length prefix and line endings. */
+const wireElementBytes = 8;
 
-/** A command brings its keys' values about once: a client must not have one value sent ten thousand times. */
-function sentBytesMax(keys: number): number {
+/**
+ * Returns the size limit of one command's reply. The limit allows each key's value about once, but
+ * not one value repeated ten thousand times.
+ */
+function getReplyBytesMax(keys: number): number {
   return (6 + 2 * keys) * MiB;
 }
 
-async function act({ command, words }: Step, keyspace: Keyspace): Promise<Reply> {
+async function executeHandler({ command, argv }: JobCommand, keyspace: Keyspace): Promise<Reply> {
   try {
-    return await command.execute(words.slice(1), keyspace);
-  } catch (problem) {
-    // Such a command has changed nothing, and the others stand.
-    if (problem instanceof CommandError || problem instanceof WrongTypeError)
-      return error(problem.message);
-    throw problem;
+    return await command.execute(argv.slice(1), keyspace);
+  } catch (cause) {
+    // A command that throws one of these errors has changed nothing, so the job's other commands
+    // still take effect.
+    if (cause instanceof CommandError || cause instanceof WrongTypeError) return error(cause.message);
+    throw cause;
   }
 }
 
-function onward(
-  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotWork,
+function buildForwardedRequest(
+  { commands, expected = [], watchedAt = [], wantPosition = false, version, wait }: SlotJob,
   { mapVersion, onMapVersion }: ForwardingContext,
 ): ForwardedRequest<readonly Reply[]> {
   const signal = wait?.signal;
@@ -187,7 +220,7 @@ function onward(
     encodeRequest: () =>
       rpc.command.request.encode({
         header: { mapVersion },
-        commands: commands.map((words) => ({ words: [...words] })),
+        commands: commands.map((argv) => ({ words: [...argv] })),
         protocol: version,
         expected: [...expected],
         watchedAt: [...watchedAt],
@@ -202,8 +235,11 @@ function onward(
   };
 }
 
-/** What another node has passed on. `signal` ends its wait. */
-export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotWork {
+/**
+ * Decodes a job that another node has forwarded. Aborting `signal` ends the wait of a blocking
+ * command.
+ */
+export function decodeSlotJob(request: CommandRequest, signal?: AbortSignal): SlotJob {
   const { commands = [], protocol, expected = [], waitMs = 0, waitedMs = 0 } = request;
   const { watchedAt = [], wantPosition = false } = request;
   return {
@@ -211,7 +247,7 @@ export function slotWorkOf(request: CommandRequest, signal?: AbortSignal): SlotW
     watchedAt,
     wantPosition,
     wait: waitMs === 0 ? undefined : { ms: waitMs, waitedMs, signal },
-    commands: commands.map(({ words = [] }) => words.map((word) => Buffer.from(word))),
+    commands: commands.map(({ words: argv = [] }) => argv.map((arg) => Buffer.from(arg))),
     version: protocol === 3 ? 3 : 2,
   };
 }

@@ -1,6 +1,6 @@
 /**
- * Reads and writes of Redis commands. They take the same way as those of gRPC clients: to this node's replica, or
- * to the node that leads the key's shard.
+ * Connects Redis commands to the router. Their reads and writes take the same path as those of gRPC
+ * clients: to this node's replica, or to the leader of the key's shard.
  */
 import { MiB } from '../../bytes.js';
 import type { ApiLimits } from '../../config/limits.js';
@@ -16,56 +16,59 @@ import type { ScanPage, ReplyBudget } from '../../shard/shard.js';
 import { Keyspace } from '../../shard/values/keyspace.js';
 import { noKey, type Slot } from '../../slots/slot.js';
 import type { Reply } from '../protocol/reply.js';
-import { TurnRequests } from './request-batcher.js';
+import { RequestBatcher } from './request-batcher.js';
 
 export interface StoreOptions {
   readonly dispatch: Dispatch;
   readonly limits: ApiLimits;
   readonly clock: Clock;
   readonly deadlines: Deadlines;
-  /** Calls `run` when the input at hand has been read. */
+  /** Calls `run` after all input of the current event-loop tick has been read. */
   readonly atEndOfTick: (run: () => void) => void;
 }
 
 export interface KeyPageRequest {
   readonly prefix: Uint8Array;
   readonly slot: Slot | undefined;
-  /** The place behind an earlier page; undefined: the beginning. */
+  /** The cursor that the previous page returned, or undefined to start at the beginning. */
   readonly cursor: Uint8Array | undefined;
   readonly lengthMax: number;
 }
 
-export type WorkParts = Pick<
+export type RedisJobRequest = Pick<
   JobRequest<readonly Reply[]>,
   'job' | 'isRead' | 'growsData' | 'buildForwarded'
 >;
 
-/** How long this node looks for the leader of a slot: longer than an election, and shorter than client libraries wait. */
-export const patienceMs = 1500;
-/** Bytes of keys in a page. */
+/**
+ * The time for which this node waits for a slot's leader. It is longer than an election, and
+ * shorter than the timeouts of client libraries.
+ */
+export const leaderWaitMs = 1500;
+/** The most bytes of keys in one scan page. */
 const pageBytesMax = MiB;
 
-type Carried<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
+type Applied<T extends WriteOutcome> = Exclude<T, { readonly kind: 'failed' }>;
 
 export class Store {
   private readonly options: StoreOptions;
-  private readonly reads: TurnRequests<Uint8Array, KeyValue | undefined>;
-  private readonly writes: TurnRequests<WriteOperation, Carried<WriteOutcome>>;
+  private readonly reads: RequestBatcher<Uint8Array, KeyValue | undefined>;
+  private readonly writes: RequestBatcher<WriteOperation, Applied<WriteOutcome>>;
 
   constructor(options: StoreOptions) {
     this.options = options;
     const { dispatch, atEndOfTick } = options;
-    const ownerOf = (key: Uint8Array): unknown => dispatch.getOwnerIdentity(dispatch.findSlot(key));
-    this.reads = new TurnRequests({
-      ownerOf,
+    const findOwner = (key: Uint8Array): unknown => dispatch.getOwnerIdentity(dispatch.findSlot(key));
+    this.reads = new RequestBatcher({
+      getBatchKey: findOwner,
       atEndOfTick,
-      bytesOf: () => 0,
-      ask: (keys) => this.readAll(keys),
+      measureBytes: () => 0,
+      sendBatch: (keys) => this.readBatch(keys),
     });
-    this.writes = new TurnRequests({
-      ownerOf: ({ key }) => ownerOf(key),
-      bytesOf: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
-      ask: (operations) => this.writeAll(operations),
+    this.writes = new RequestBatcher({
+      getBatchKey: ({ key }) => findOwner(key),
+      measureBytes: (operation) => (operation.kind === 'put' ? operation.value.length : 0),
+      sendBatch: (operations) => this.writeBatch(operations),
       atEndOfTick,
     });
   }
@@ -82,53 +85,72 @@ export class Store {
     return this.options.dispatch.findSlot(key);
   }
 
-  /** Reads the value of a key. Throws KvError for a bad key; else calls `done` once, never synchronously. */
-  read(key: Uint8Array, done: (answer: KeyValue | KvError | undefined) => void): void {
+  /**
+   * Reads the value of a key. Throws KvError for an invalid key, and otherwise calls `done` exactly
+   * once and never synchronously.
+   */
+  read(key: Uint8Array, done: (result: KeyValue | KvError | undefined) => void): void {
     checkKey(key, this.options.limits);
     this.reads.add(key, done);
   }
 
-  /** Carries out one write. Throws and calls back as `read` does. */
-  write(operation: WriteOperation, done: (answer: Carried<WriteOutcome> | KvError) => void): void {
+  /**
+   * Applies one write. Throws KvError for an invalid key, and otherwise calls `done` exactly once
+   * and never synchronously.
+   */
+  write(operation: WriteOperation, done: (result: Applied<WriteOutcome> | KvError) => void): void {
     checkKey(operation.key, this.options.limits);
     this.writes.add(operation, done);
   }
 
-  private readAll(
+  private readBatch(
     keys: readonly Uint8Array[],
   ): Promise<readonly (KeyValue | KvError | undefined)[]> {
     const { dispatch } = this.options;
-    return this.wait((call, done, fail) => {
+    return this.callWithDeadline((call, done, fail) => {
       const level = { kind: 'linearizable' } as const;
-      dispatch.read(Object.assign(this.terms(call, keys), { keys, level }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
-        else done(keys.map((_, n) => result.keyErrors.get(n) ?? result.values[n]));
-      });
+      dispatch.read(
+        Object.assign(this.buildKeyRouting(call, keys), { keys, level }),
+        (error, result) => {
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(keys.map((_, n) => result.keyErrors.get(n) ?? result.values[n]));
+        },
+      );
     });
   }
 
-  private writeAll(
+  private writeBatch(
     operations: readonly WriteOperation[],
-  ): Promise<readonly (Carried<WriteOutcome> | KvError)[]> {
+  ): Promise<readonly (Applied<WriteOutcome> | KvError)[]> {
     const { dispatch } = this.options;
-    return this.wait((call, done, fail) => {
+    return this.callWithDeadline((call, done, fail) => {
       const keys = operations.map(({ key }) => key);
       const writes = operations.map((operation) => ({ operation, session: undefined }));
-      dispatch.write(Object.assign(this.terms(call, keys), { writes }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
-        else done(operations.map((_, n) => answerOf(result.results[n])));
-      });
+      dispatch.write(
+        Object.assign(this.buildKeyRouting(call, keys), { writes }),
+        (error, result) => {
+          if (result === undefined) fail(error ?? missingResultError());
+          else done(operations.map((_, n) => unwrapOutcome(result.results[n])));
+        },
+      );
     });
   }
 
-  private terms(call: CallContext, keys: readonly Uint8Array[]): RoutedRequest {
+  private buildKeyRouting(call: CallContext, keys: readonly Uint8Array[]): RoutedRequest {
     const { dispatch } = this.options;
     const destination = dispatch.findDestination(keys[0] ?? noKey);
-    // A spread with more fields behind it gives each object a shape of its own, which slows all that reads it.
-    return Object.assign(terms(call, dispatch), { destination, spansSlots: keys.length > 1 });
+    // A spread followed by more properties would give each object its own V8 hidden class, which
+    // slows down all code that reads it.
+    return Object.assign(buildRoutingOptions(call, dispatch), {
+      destination,
+      spansSlots: keys.length > 1,
+    });
   }
 
-  /** One page of keys, without their values. `slot`: of this slot alone. Rejects with KvError. */
+  /**
+   * Reads one page of keys without their values. If `slot` is given, only that slot is scanned.
+   * Rejects with KvError.
+   */
   scan({ prefix, slot, cursor, lengthMax }: KeyPageRequest): Promise<ScanPage> {
     const { dispatch } = this.options;
     const page = {
@@ -142,44 +164,46 @@ export class Store {
       collections: true,
       level: { kind: 'linearizable' } as const,
     };
-    return this.wait((call, done, fail) => {
-      dispatch.scan({ ...terms(call, dispatch), page }, (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
+    return this.callWithDeadline((call, done, fail) => {
+      dispatch.scan({ ...buildRoutingOptions(call, dispatch), page }, (error, result) => {
+        if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
     });
   }
 
   /**
-   * Carries out commands on keys of one slot, all or none, and returns their replies. Those without keys, such as some
-   * scripts, are carried out here. Rejects with KvError when none was carried out, or when that is unknown.
+   * Executes a job atomically on the leader of its keys' slot, and returns the replies. A job
+   * without keys, such as some scripts, executes on this node. Rejects with KvError if the job was
+   * not applied or its outcome is unknown.
    */
-  perform(asked: WorkParts): Promise<readonly Reply[]> {
+  executeJob(request: RedisJobRequest): Promise<readonly Reply[]> {
     const { dispatch, limits, clock } = this.options;
-    const { keys, execute: act, blocking: patience } = asked.job;
+    const { keys, execute: act, blocking: patience } = request.job;
     const [first] = keys;
     if (first === undefined)
       return act(new Keyspace({ nowMs: clock.wallMs(), found: [], random: Math.random }));
     for (const key of keys) checkKey(key, limits);
     const destination = dispatch.findDestination(first);
-    return this.wait<readonly Reply[]>((call, done, fail) => {
-      // Who waits for a value has time for a longer election, too.
-      const asks = terms(call, dispatch, patience?.timeoutMs);
-      dispatch.execute(Object.assign(asks, asked, { destination }), (error, result) => {
-        if (result === undefined) fail(error ?? noAnswer());
+    return this.callWithDeadline<readonly Reply[]>((call, done, fail) => {
+      // A blocking command waits for a leader as long as it would wait for an element, so it
+      // survives a slow election.
+      const routingOptions = buildRoutingOptions(call, dispatch, patience?.timeoutMs);
+      dispatch.execute(Object.assign(routingOptions, request, { destination }), (error, result) => {
+        if (result === undefined) fail(error ?? missingResultError());
         else done(result);
       });
     }, patience?.timeoutMs);
   }
 
-  private wait<T>(
+  private callWithDeadline<T>(
     begin: (call: CallContext, done: (result: T) => void, fail: (error: KvError) => void) => void,
-    patienceMs = 0,
+    extraTimeMs = 0,
   ): Promise<T> {
     const { clock, limits, deadlines } = this.options;
     return new Promise((resolve, reject) => {
-      const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + patienceMs;
-      const call = new Wait(deadlineMs, reject);
+      const deadlineMs = clock.monotonicMs() + limits.timeoutMsDefault + extraTimeMs;
+      const call = new PendingCall(deadlineMs, reject);
       deadlines.add(call);
       const end = (): void => {
         call.ended = true;
@@ -200,18 +224,21 @@ export class Store {
   }
 }
 
-function answerOf(outcome: WriteOutcome | undefined): Carried<WriteOutcome> | KvError {
-  if (outcome === undefined) return noAnswer();
+function unwrapOutcome(outcome: WriteOutcome | undefined): Applied<WriteOutcome> | KvError {
+  if (outcome === undefined) return missingResultError();
   return outcome.kind === 'failed' ? outcome.error : outcome;
 }
 
-/** A Redis client keeps no token; this node finds the leader for it, and takes large replies of others. */
-function terms(call: CallContext, dispatch: Dispatch, waitMs = patienceMs): RequestContext {
+/**
+ * Returns the routing options of a Redis request. Redis clients have no session token and do not
+ * follow gRPC redirects, so this node finds the leader for them.
+ */
+function buildRoutingOptions(call: CallContext, dispatch: Dispatch, waitMs = leaderWaitMs): RequestContext {
   const mapVersion = dispatch.mapVersion();
   return { call, redirect: false, mapVersion, wantPositions: false, retryTimeoutMs: waitMs };
 }
 
-class Wait implements CallContext, DeadlineWaiter {
+class PendingCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   mayHaveApplied = false;
   ended = false;
@@ -231,6 +258,6 @@ class Wait implements CallContext, DeadlineWaiter {
   }
 }
 
-function noAnswer(): KvError {
+function missingResultError(): KvError {
   return new KvError('internal error: no result', { code: 'KV_INTERNAL', outcome: 'unknown' });
 }

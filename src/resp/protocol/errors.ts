@@ -1,14 +1,17 @@
-/** Errors of the service as Redis clients know them: by the first word. */
+/** Maps Quorate's errors to Redis error replies, which clients classify by their first word. */
 import type { KvError } from '../../errors.js';
 import { WrongTypeError } from '../../shard/values/keyspace.js';
 import { error, type Reply } from './reply.js';
 
-/** The client has gone, and does not see it. */
-export const connectionClosed = error('ERR the connection is closed');
+/** The placeholder reply for a command that was dropped because its client had disconnected. */
+export const connectionClosedReply = error('ERR the connection is closed');
 
-/** `TRYAGAIN` and `CLUSTERDOWN` mean that nothing was applied: clients may repeat the command. */
-export function errorReply(problem: KvError, isRead: boolean): Reply {
-  const { code, message, outcome } = problem;
+/**
+ * Converts a KvError to an error reply. TRYAGAIN and CLUSTERDOWN mean that nothing was applied, so
+ * clients may retry the command.
+ */
+export function kvErrorToReply(failure: KvError, isRead: boolean): Reply {
+  const { code, message, outcome } = failure;
   switch (code) {
     case 'KV_NOT_INTEGER':
       return error('ERR value is not an integer or out of range');

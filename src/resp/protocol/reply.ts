@@ -1,30 +1,32 @@
-/** Replies to Redis clients, in RESP2 and RESP3. */
+/** The replies to Redis clients, and their encoding in RESP2 and RESP3. */
 
 export type Reply =
   | { readonly kind: 'status'; readonly text: string }
-  /** `text` begins with a code in capitals, which clients compare. */
+  /**
+   * An error's `text` starts with an upper-case code, such as WRONGTYPE, on which clients match.
+   */
   | { readonly kind: 'error'; readonly text: string }
   | { readonly kind: 'integer'; readonly value: number | bigint }
-  /** In RESP2 1 or 0. */
+  /** RESP2 encodes a boolean as the integer 1 or 0. */
   | { readonly kind: 'boolean'; readonly value: boolean }
-  /** In RESP2 text. `text`: other digits than those of `doubleText`. */
+  /** RESP2 encodes a double as a bulk string. `text` overrides the default formatting. */
   | { readonly kind: 'double'; readonly value: number; readonly text?: string }
   | { readonly kind: 'bulk'; readonly value: Uint8Array }
   | { readonly kind: 'nil' }
-  /** No array; in RESP3 the same as no value. */
+  /** The null array of RESP2. RESP3 encodes it like nil. */
   | { readonly kind: 'nilArray' }
   | { readonly kind: 'array'; readonly items: readonly Reply[] }
-  /** In RESP2 an array. */
+  /** RESP2 encodes a set as an array. */
   | { readonly kind: 'set'; readonly items: readonly Reply[] }
-  /** An array of arrays of two; in RESP2 one array of all. */
+  /** RESP3 encodes pairs as an array of two-element arrays, and RESP2 as one flat array. */
   | { readonly kind: 'pairs'; readonly entries: readonly (readonly [Reply, Reply])[] }
-  /** What a client has not asked for with its last command; in RESP2 an array. */
+  /** An out-of-band message, such as a pub/sub message. RESP2 encodes it as an array. */
   | { readonly kind: 'push'; readonly items: readonly Reply[] }
-  /** One behind the other, for one command. */
+  /** Several consecutive replies to one command, as for a SUBSCRIBE to several channels. */
   | { readonly kind: 'several'; readonly replies: readonly Reply[] }
-  /** As another node has encoded it for this client. */
+  /** A reply that another node has already encoded in this client's protocol version. */
   | { readonly kind: 'encoded'; readonly bytes: Uint8Array }
-  /** In RESP2 an array of keys and values in turn. */
+  /** RESP2 encodes a map as a flat array of alternating keys and values. */
   | { readonly kind: 'map'; readonly entries: readonly (readonly [Reply, Reply])[] };
 
 export const ok: Reply = { kind: 'status', text: 'OK' };
@@ -32,8 +34,11 @@ export const nil: Reply = { kind: 'nil' };
 export const error = (text: string): Reply => ({ kind: 'error', text });
 export const nilArray: Reply = { kind: 'nilArray' };
 export const double = (value: number): Reply => ({ kind: 'double', value });
-/** For a client that has gone. */
-export const silence: Reply = { kind: 'encoded', bytes: new Uint8Array() };
+/**
+ * An empty reply, which sends no bytes. Blocking commands return it when their client has
+ * disconnected.
+ */
+export const noReply: Reply = { kind: 'encoded', bytes: new Uint8Array() };
 export const integer = (value: number | bigint): Reply => ({ kind: 'integer', value });
 export const bulk = (value: Uint8Array | string): Reply => ({
   kind: 'bulk',
@@ -43,15 +48,18 @@ export const bulkOrNil = (value: Uint8Array | undefined): Reply =>
   value === undefined ? nil : bulk(value);
 export const array = (items: readonly Reply[]): Reply => ({ kind: 'array', items });
 
-/** Tells that there is no value, also in a reply that another node has encoded. */
+/**
+ * Returns whether a reply is nil or a null array, even if another node has already encoded the
+ * reply.
+ */
 export function isNil(reply: Reply): boolean {
   if (reply.kind !== 'encoded') return reply.kind === 'nil' || reply.kind === 'nilArray';
   const text = reply.bytes.length > 5 ? '' : Buffer.from(reply.bytes).toString('latin1');
   return text === '*-1\r\n' || text === '$-1\r\n' || text === '_\r\n';
 }
 
-/** A number as Redis prints it: up to 17 digits, none of them a needless 0. */
-export function doubleText(value: number, digitsMax = 17): string {
+/** Formats a double as Redis does: with up to 17 significant digits, and without trailing zeros. */
+export function formatDouble(value: number, digitsMax = 17): string {
   if (!Number.isFinite(value)) return value > 0 ? 'inf' : value < 0 ? '-inf' : 'nan';
   if (Number.isSafeInteger(value) && Math.abs(value) < 10 ** digitsMax) return String(value + 0);
   const isSmall = Math.abs(value) < 1e-4;
@@ -63,15 +71,18 @@ export function doubleText(value: number, digitsMax = 17): string {
   return `${short}e${exponent.slice(0, 1)}${exponent.slice(1).padStart(2, '0')}`;
 }
 
-/** A line break would end the reply early, and shift all later ones. */
-function oneLine(text: string): string {
+/**
+ * Replaces line breaks, which would end a status or error reply early and desynchronise all later
+ * replies.
+ */
+function toSingleLine(text: string): string {
   return text.replace(/[\r\n]+/g, ' ');
 }
 
 export type RespVersion = 2 | 3;
 
-/** The first word of an error, for example 'WRONGTYPE'; empty: the reply is none. */
-export function errorCodeOf(reply: Reply): string {
+/** Returns the code of an error reply, such as 'WRONGTYPE', or '' if the reply is not an error. */
+export function getErrorCode(reply: Reply): string {
   if (reply.kind !== 'error' && reply.kind !== 'encoded') return '';
   const text =
     reply.kind === 'error'
@@ -80,24 +91,27 @@ export function errorCodeOf(reply: Reply): string {
   return /^-([A-Z]{1,20})\b/.exec(text)?.[1] ?? '';
 }
 
-/** What an element takes in memory beside its bytes, about. */
-const elementBytes = 64;
+/** The estimated memory overhead of one reply element, in addition to its content. */
+const elementOverheadBytes = 64;
 
-/** Bytes that a reply takes, about: in memory, or with fewer for each element on its way. */
-export function replyBytes(reply: Reply, each = elementBytes): number {
-  const sumOf = (items: readonly Reply[]): number =>
-    items.reduce((sum, item) => sum + replyBytes(item, each), 0);
+/**
+ * Estimates the size of a reply. The default overhead per element gives its size in memory, and a
+ * smaller one its size on the wire.
+ */
+export function estimateReplyBytes(reply: Reply, overheadBytes = elementOverheadBytes): number {
+  const sumSizes = (items: readonly Reply[]): number =>
+    items.reduce((sum, item) => sum + estimateReplyBytes(item, overheadBytes), 0);
   switch (reply.kind) {
     case 'bulk':
-      return each + reply.value.length;
+      return overheadBytes + reply.value.length;
     case 'array':
     case 'set':
-      return sumOf(reply.items);
+      return sumSizes(reply.items);
     case 'map':
     case 'pairs':
-      return reply.entries.reduce((sum, entry) => sum + sumOf(entry), 0);
+      return reply.entries.reduce((sum, entry) => sum + sumSizes(entry), 0);
     default:
-      return each;
+      return overheadBytes;
   }
 }
 
@@ -107,35 +121,35 @@ const okBytes = Buffer.from('+OK\r\n');
 const nilBytes = { 2: Buffer.from('$-1\r\n'), 3: Buffer.from('_\r\n') };
 
 export function encodeReply(reply: Reply, version: RespVersion): Buffer {
-  // By far the most frequent ones.
+  // OK, nil and bulk strings are by far the most frequent replies, so they have fast paths.
   if (reply === ok) return okBytes;
   if (reply === nil) return nilBytes[version];
   if (reply.kind === 'bulk') return encodeBulk(reply.value);
-  const pieces: Uint8Array[] = [];
-  write(pieces, reply, version);
-  return Buffer.concat(pieces);
+  const chunks: Uint8Array[] = [];
+  appendReply(chunks, reply, version);
+  return Buffer.concat(chunks);
 }
 
 function encodeBulk(value: Uint8Array): Buffer {
-  const head = `$${value.length}\r\n`;
-  const end = head.length + value.length;
+  const header = `$${value.length}\r\n`;
+  const end = header.length + value.length;
   const bytes = Buffer.allocUnsafe(end + lineEnd.length);
-  for (let at = 0; at < head.length; at++) bytes[at] = head.charCodeAt(at);
-  bytes.set(value, head.length);
+  for (let index = 0; index < header.length; index++) bytes[index] = header.charCodeAt(index);
+  bytes.set(value, header.length);
   bytes.set(lineEnd, end);
   return bytes;
 }
 
-function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
+function appendReply(chunks: Uint8Array[], reply: Reply, version: RespVersion): void {
   const line = (text: string): void => {
-    pieces.push(Buffer.from(`${text}\r\n`));
+    chunks.push(Buffer.from(`${text}\r\n`));
   };
   switch (reply.kind) {
     case 'status':
-      line(`+${oneLine(reply.text)}`);
+      line(`+${toSingleLine(reply.text)}`);
       break;
     case 'error':
-      line(`-${oneLine(reply.text)}`);
+      line(`-${toSingleLine(reply.text)}`);
       break;
     case 'integer':
       line(`:${reply.value}`);
@@ -145,11 +159,11 @@ function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
       else line(reply.value ? ':1' : ':0');
       break;
     case 'double':
-      if (version === 3) line(`,${reply.text ?? doubleText(reply.value)}`);
-      else write(pieces, bulk(reply.text ?? doubleText(reply.value)), version);
+      if (version === 3) line(`,${reply.text ?? formatDouble(reply.value)}`);
+      else appendReply(chunks, bulk(reply.text ?? formatDouble(reply.value)), version);
       break;
     case 'encoded':
-      pieces.push(reply.bytes);
+      chunks.push(reply.bytes);
       break;
     case 'nil':
       line(version === 3 ? '_' : '$-1');
@@ -159,33 +173,34 @@ function write(pieces: Uint8Array[], reply: Reply, version: RespVersion): void {
       break;
     case 'bulk':
       line(`$${reply.value.length}`);
-      pieces.push(reply.value, lineEnd);
+      chunks.push(reply.value, lineEnd);
       break;
     case 'array':
       line(`*${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'set':
       line(`${version === 3 ? '~' : '*'}${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'push':
       line(`${version === 3 ? '>' : '*'}${reply.items.length}`);
-      for (const item of reply.items) write(pieces, item, version);
+      for (const item of reply.items) appendReply(chunks, item, version);
       break;
     case 'several':
-      for (const each of reply.replies) write(pieces, each, version);
+      for (const each of reply.replies) appendReply(chunks, each, version);
       break;
     case 'pairs':
       line(`*${version === 3 ? reply.entries.length : 2 * reply.entries.length}`);
       for (const entry of reply.entries) {
         if (version === 3) line('*2');
-        for (const item of entry) write(pieces, item, version);
+        for (const item of entry) appendReply(chunks, item, version);
       }
       break;
     case 'map':
       line(version === 3 ? `%${reply.entries.length}` : `*${2 * reply.entries.length}`);
-      for (const entry of reply.entries) for (const item of entry) write(pieces, item, version);
+      for (const entry of reply.entries)
+        for (const item of entry) appendReply(chunks, item, version);
       break;
   }
 }

@@ -1,6 +1,7 @@
 /**
- * The encoder and decoder of `cjson`, with the results and error messages of Lua CJSON 2.1, which Redis has. Strings are
- * bytes, so what is not UTF-8 passes unchanged. Unlike JSON.parse, the decoder accepts control characters and C's numbers.
+ * The `cjson` encoder and decoder, with the same results and error messages as Lua CJSON 2.1 in
+ * Redis. Strings are treated as bytes, so invalid UTF-8 passes through unchanged. Unlike
+ * JSON.parse, the decoder accepts control characters and C's number syntax.
  */
 import {
   formatNumber,
@@ -8,47 +9,57 @@ import {
   LuaError,
   memoryBytesMax,
   scanNumber,
-  typeName,
+  getLuaTypeName,
   type LuaTable,
   type LuaValue,
 } from './lua-values.js';
 
-/** A script changes these with functions such as `cjson.encode_max_depth`. */
+/**
+ * The default `cjson` settings, which a script can change with functions such as
+ * `cjson.encode_max_depth`.
+ */
 export const defaultJsonSettings = {
-  /** An excessively sparse array becomes an object instead of an error. */
+  /** If true, an excessively sparse array is encoded as an object instead of raising an error. */
   convertsSparse: false,
-  /** An array is excessively sparse if it is longer than `sparseSafe`, and than `sparseRatio` times its elements. */
+  /**
+   * An array is excessively sparse if its length exceeds both `sparseSafe` and `sparseRatio` times
+   * its number of elements.
+   */
   sparseRatio: 2,
   sparseSafe: 10,
   encodeDepthMax: 1000,
   decodeDepthMax: 1000,
   digits: 14,
-  /** This has no effect, since there is no buffer to keep. */
+  /** This setting has no effect, because the encoder keeps no buffer. */
   keepsBuffer: true,
   encodesInvalidNumbers: false as boolean | 'null',
   decodesInvalidNumbers: true,
 };
 export type JsonSettings = typeof defaultJsonSettings;
 
-/** No setting allows deeper nesting, because each level takes stack. */
+/**
+ * A hard limit on JSON nesting, whatever the settings say, because each level uses the JavaScript
+ * stack.
+ */
 export const jsonDepthMax = 2000;
 
 export function encodeJson(root: LuaValue, settings: JsonSettings): string {
   const depthMax = Math.min(settings.encodeDepthMax, jsonDepthMax);
-  let placesLeft = memoryBytesMax / 'null,'.length;
+  let elementsLeft = memoryBytesMax / 'null,'.length;
   const encode = (value: LuaValue, depth: number): string => {
     if (value === null || value === undefined) return 'null';
     if (typeof value === 'string') return quote(value);
     if (typeof value === 'boolean') return String(value);
     if (typeof value === 'number') return encodeNumber(value, settings);
-    if (typeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
+    if (getLuaTypeName(value) !== 'table') throw cannotSerialise(value, 'type not supported');
     if (!isTable(value) || depth > depthMax)
       throw new LuaError(`Cannot serialise, excessive nesting (${depthMax + 1})`);
     const length = arrayLength(value, settings);
-    placesLeft -= length;
-    if (placesLeft < 0) throw new LuaError('not enough memory');
+    elementsLeft -= length;
+    if (elementsLeft < 0) throw new LuaError('not enough memory');
     const parts: string[] = [];
-    for (let at = 1; at <= length; at++) parts.push(encode(value.get(at), depth + 1));
+    for (let offset = 1; offset <= length; offset++)
+      parts.push(encode(value.get(offset), depth + 1));
     if (length > 0) return `[${parts.join()}]`;
     for (const [key, element] of value) {
       if (typeof key !== 'string' && typeof key !== 'number')
@@ -62,7 +73,7 @@ export function encodeJson(root: LuaValue, settings: JsonSettings): string {
 }
 
 function cannotSerialise(value: LuaValue, reason: string): LuaError {
-  return new LuaError(`Cannot serialise ${typeName(value)}: ${reason}`);
+  return new LuaError(`Cannot serialise ${getLuaTypeName(value)}: ${reason}`);
 }
 
 function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSettings): string {
@@ -71,13 +82,14 @@ function encodeNumber(value: number, { encodesInvalidNumbers, digits }: JsonSett
   throw cannotSerialise(value, 'must not be NaN or Inf');
 }
 
-/** Returns 0 for a table that becomes an object. */
+/** Returns a table's length as a JSON array, or 0 if the table must be encoded as an object. */
 function arrayLength(table: LuaTable, settings: JsonSettings): number {
   const { sparseRatio, sparseSafe, convertsSparse } = settings;
   let length = 0;
   for (const key of table.keys()) {
     if (typeof key !== 'number' || !Number.isInteger(key) || key < 1) return 0;
-    // Lua CJSON keeps the length in an `int`. It overflows for such a key, and on x86 the table becomes an object.
+    // Lua CJSON stores the length in an `int`, which a key of 2^31 or more overflows. On x86 the
+    // table is then encoded as an object.
     if (key >= 2 ** 31) return 0;
     length = Math.max(length, key);
   }
@@ -98,7 +110,10 @@ export function decodeJson(text: string, settings: JsonSettings): LuaValue {
   return new JsonDecoder(text, settings).decode();
 }
 
-/** Tokens have the names that error messages show. Any other name says what is wrong with the token. */
+/**
+ * Tokens are represented by the names that cjson's error messages show. An invalid token is
+ * represented by a description of the error.
+ */
 const punctuation: Readonly<Record<string, string>> = {
   '{': 'T_OBJ_BEGIN',
   '}': 'T_OBJ_END',
@@ -125,30 +140,32 @@ const escapes: Readonly<Record<string, string>> = {
   t: '\t',
 };
 const plainCharacters = /[^"\\\0]*/y;
-/** A surrogate is valid only in a pair. */
+/** Matches a JSON Unicode escape. A surrogate is valid only as part of a pair. */
 const unicodeEscape =
   /\\u(?:[dD][89abAB][\da-fA-F]{2}\\u[dD][c-fC-F][\da-fA-F]{2}|(?![dD][89a-fA-F])[\da-fA-F]{4})/y;
-/** Most numbers have this form, which is faster to read. */
+/** Most JSON numbers are plain positive integers, which have a fast path. */
 const plainInteger = /[1-9]\d*(?![\d.eE])/y;
-/** These are the beginnings of what C takes for a number and JSON does not. */
+/**
+ * Matches the start of a number that C accepts and JSON does not, such as `+1`, `0x1f` or `inf`.
+ */
 const invalidNumber = /\+|-?(?:0[\dx]|inf|nan)/iy;
-/** Lua's memory could not hold more values, at 16 bytes each. */
+/** Limits the number of decoded values to what Lua's memory could hold, at 16 bytes each. */
 const valuesMax = memoryBytesMax / 16;
 
-function matchAt(pattern: RegExp, text: string, at: number): string | undefined {
-  pattern.lastIndex = at;
-  return pattern.test(text) ? text.slice(at, pattern.lastIndex) : undefined;
+function matchAt(pattern: RegExp, text: string, offset: number): string | undefined {
+  pattern.lastIndex = offset;
+  return pattern.test(text) ? text.slice(offset, pattern.lastIndex) : undefined;
 }
 
 /** A recursive descent parser that looks at one token at a time. */
 class JsonDecoder {
   private readonly text: string;
   private readonly settings: JsonSettings;
-  private at = 0;
-  private tokenAt = 0;
+  private offset = 0;
+  private tokenOffset = 0;
   /** The value of the last token, if it is a scalar. */
   private scalar: LuaValue;
-  private values = 0;
+  private valueCount = 0;
 
   constructor(text: string, settings: JsonSettings) {
     this.text = text;
@@ -162,13 +179,13 @@ class JsonDecoder {
   }
 
   private parseValue(token: string, depth: number): LuaValue {
-    if (++this.values > valuesMax) throw new LuaError('not enough memory');
+    if (++this.valueCount > valuesMax) throw new LuaError('not enough memory');
     if (scalars.has(token)) return this.scalar;
     const isArray = token === 'T_ARR_BEGIN';
     if (!isArray) this.expect(token, 'T_OBJ_BEGIN', 'value');
     if (depth > Math.min(this.settings.decodeDepthMax, jsonDepthMax))
       throw new LuaError(
-        `Found too many nested data structures (${depth}) at character ${this.at}`,
+        `Found too many nested data structures (${depth}) at character ${this.offset}`,
       );
     const table = new Map<LuaValue, LuaValue>();
     const end = isArray ? 'T_ARR_END' : 'T_OBJ_END';
@@ -192,69 +209,69 @@ class JsonDecoder {
   private expect(token: string, wanted: string, description: string): void {
     if (token === wanted) return;
     throw new LuaError(
-      `Expected ${description} but found ${token} at character ${this.tokenAt + 1}`,
+      `Expected ${description} but found ${token} at character ${this.tokenOffset + 1}`,
     );
   }
 
   private nextToken(): string {
     const { text } = this;
-    while (' \t\n\r'.includes(text[this.at] ?? '\0')) this.at++;
-    this.tokenAt = this.at;
-    const first = text[this.at] ?? '\0';
+    while (' \t\n\r'.includes(text[this.offset] ?? '\0')) this.offset++;
+    this.tokenOffset = this.offset;
+    const first = text[this.offset] ?? '\0';
     const mark = punctuation[first];
     if (mark !== undefined) {
-      this.at++;
+      this.offset++;
       return mark;
     }
     if (first === '"') return this.scanString();
-    const integer = matchAt(plainInteger, text, this.at);
+    const integer = matchAt(plainInteger, text, this.offset);
     if (integer !== undefined) {
-      [this.scalar, this.at] = [Number(integer), this.at + integer.length];
+      [this.scalar, this.offset] = [Number(integer), this.offset + integer.length];
       return 'T_NUMBER';
     }
-    const isInvalid = matchAt(invalidNumber, text, this.at) !== undefined;
+    const isInvalid = matchAt(invalidNumber, text, this.offset) !== undefined;
     const isNumeric = first === '-' || (first >= '0' && first <= '9');
     if (isNumeric || (isInvalid && this.settings.decodesInvalidNumbers)) {
-      const found = scanNumber(text, this.at);
+      const found = scanNumber(text, this.offset);
       if (found === undefined || (isInvalid && !this.settings.decodesInvalidNumbers))
         return 'invalid number';
-      [this.scalar, this.at] = [found.value, found.end];
+      [this.scalar, this.offset] = [found.value, found.end];
       return 'T_NUMBER';
     }
-    const literal = literals.find(([word]) => text.startsWith(word, this.at));
+    const literal = literals.find(([word]) => text.startsWith(word, this.offset));
     if (literal === undefined) return 'invalid token';
     const [word, token, value] = literal;
-    [this.scalar, this.at] = [value, this.at + word.length];
+    [this.scalar, this.offset] = [value, this.offset + word.length];
     return token;
   }
 
   private scanString(): string {
     const { text } = this;
     const fail = (problem: string): string => {
-      this.tokenAt = this.at;
+      this.tokenOffset = this.offset;
       return problem;
     };
     let value = '';
-    for (this.at++; ;) {
-      const plain = matchAt(plainCharacters, text, this.at) ?? '';
+    for (this.offset++; ;) {
+      const plain = matchAt(plainCharacters, text, this.offset) ?? '';
       value += plain;
-      this.at += plain.length;
-      if (text[this.at] === '"') break;
-      if (text[this.at] !== '\\') return fail('unexpected end of string');
-      const letter = text[this.at + 1] ?? '';
+      this.offset += plain.length;
+      if (text[this.offset] === '"') break;
+      if (text[this.offset] !== '\\') return fail('unexpected end of string');
+      const letter = text[this.offset + 1] ?? '';
       if (letter === 'u') {
-        const escape = matchAt(unicodeEscape, text, this.at);
+        const escape = matchAt(unicodeEscape, text, this.offset);
         if (escape === undefined) return fail('invalid unicode escape code');
         value += Buffer.from(String(JSON.parse(`"${escape}"`))).toString('latin1');
-        this.at += escape.length;
+        this.offset += escape.length;
       } else {
         const character = escapes[letter];
         if (character === undefined) return fail('invalid escape code');
         value += character;
-        this.at += 2;
+        this.offset += 2;
       }
     }
-    this.at++;
+    this.offset++;
     this.scalar = value;
     return 'T_STRING';
   }

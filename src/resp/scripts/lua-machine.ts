@@ -15,7 +15,10 @@ import {
   type LuaValue,
 } from './lua-values.js';
 
-/** The exports of the build that are used here. Pointers are numbers. */
+/**
+ * The exports of the Lua WebAssembly build that this file uses. Pointers are represented as
+ * numbers.
+ */
 interface LuaModule {
   readonly HEAPU8: Uint8Array;
   readonly HEAPU32: Uint32Array;
@@ -36,7 +39,10 @@ interface LuaModule {
   _luaopen_debug(state: number): void;
 }
 
-/** A `lua_CFunction`: it finds its arguments on the stack of `state`, pushes its results, and returns their number. */
+/**
+ * A `lua_CFunction`, which finds its arguments on the stack of `state`, pushes its results, and
+ * returns their number.
+ */
 export type CFunction = (state: number) => number;
 
 interface Memory {
@@ -44,14 +50,14 @@ interface Memory {
   grow: (pages: number) => number;
 }
 
-/** A pointer to a C function is an index into this table. */
+/** The WebAssembly function table. A C function pointer is an index into this table. */
 interface FunctionTable {
   get(index: number): (...values: number[]) => number;
   set(index: number, value: CFunction): void;
   grow(count: number): number;
 }
 
-/** TypeScript declares this global only for browsers. */
+/** TypeScript declares the WebAssembly global only for browsers. */
 declare const WebAssembly: {
   readonly Memory: new () => Memory;
   readonly Table: new () => FunctionTable;
@@ -61,40 +67,14 @@ declare const WebAssembly: {
 
 /** A function table takes no JavaScript function. This module turns one into a WebAssembly function by exporting it. */
 const adapter = new WebAssembly.Module(
-  Uint8Array.from([
-    0,
-    0x61,
-    0x73,
-    0x6d,
-    1,
-    0,
-    0,
-    0, // The header.
-    1,
-    6,
-    1,
-    0x60,
-    1,
-    0x7f,
-    1,
-    0x7f, // (type (func (param i32) (result i32)))
-    2,
-    7,
-    1,
-    1,
-    0x65,
-    1,
-    0x66,
-    0,
-    0, // (import "e" "f" (func (type 0)))
-    7,
-    5,
-    1,
-    1,
-    0x66,
-    0,
-    0, // (export "f" (func 0))
-  ]),
+  Uint8Array.from(
+    [
+      [0, 0x61, 0x73, 0x6d, 1, 0, 0, 0], // The magic number and version of a WebAssembly module.
+      [1, 6, 1, 0x60, 1, 0x7f, 1, 0x7f], // (type (func (param i32) (result i32)))
+      [2, 7, 1, 1, 0x65, 1, 0x66, 0, 0], // (import "e" "f" (func (type 0)))
+      [7, 5, 1, 1, 0x66, 0, 0], // (export "f" (func 0))
+    ].flat(),
+  ),
 );
 
 /** Sizes of Lua's structures and offsets of their fields, in bytes. */
@@ -111,14 +91,22 @@ const layout = {
 const types = { nil: 0, boolean: 1, number: 3, string: 4, table: 5, function: 6, userdata: 7 };
 const allResults = -1;
 const pageBytes = 65_536;
-/** An element of a table counts as this many bytes when a value leaves Lua. */
+/**
+ * Each value that is copied out of Lua counts this many bytes of overhead towards the size limit.
+ */
 const elementBytes = 32;
 
-/** A table can contain one string or table many times, so a copy of it can be far larger than Lua's memory. */
-interface Copying {
+/**
+ * Tracks the limits while a value is copied out of Lua. A table can refer to one string or table
+ * many times, so its copy can be far larger than Lua's memory.
+ */
+interface CopyState {
   bytesLeft: number;
   readonly depthMax: number;
-  /** The tables that contain the value which is being copied. */
+  /**
+   * The addresses of the tables that enclose the value being copied, which are used to detect
+   * cycles.
+   */
   readonly parents: number[];
 }
 
@@ -128,78 +116,91 @@ const createModule = createRequire(import.meta.url)(
 
 export class LuaMachine {
   private readonly module = createModule();
-  private readonly main = this.module._luaL_newstate();
+  private readonly mainState = this.module._luaL_newstate();
   private readonly functions = this.findExport(WebAssembly.Table);
-  /** Lua's `lua_Alloc`. The build exports `malloc`, but no `free`. */
+  /**
+   * Lua's allocator (`lua_Alloc`). The allocator is used directly, because the build exports
+   * `malloc` but no `free`.
+   */
   private readonly reallocate = this.functions.get(
-    this.word(this.word(this.main + layout.state.global) + layout.global.allocator),
+    this.word(this.word(this.mainState + layout.state.global) + layout.global.allocator),
   );
   private heap = Buffer.alloc(0);
-  private readonly raise: number;
+  private readonly errorFunction: number;
   private readonly newTable: number;
   private readonly jsonNull: number;
 
   constructor() {
-    const { module, main } = this;
+    const { module, mainState } = this;
     limitGrowth(this.findExport(WebAssembly.Memory));
-    // Scripts get neither files nor processes nor the clock.
-    module._luaopen_base(main);
-    module._luaopen_table(main);
-    module._luaopen_string(main);
-    module._luaopen_math(main);
-    module._luaopen_debug(main);
-    module._lua_settop(main, 0);
-    this.raise = this.keep('return error');
-    this.newTable = this.keep('return function() return {} end');
-    this.jsonNull = this.keep('cjson = { null = newproxy() } return cjson.null');
+    // The `io` and `os` libraries are not opened, so scripts cannot access files, processes or the
+    // clock.
+    module._luaopen_base(mainState);
+    module._luaopen_table(mainState);
+    module._luaopen_string(mainState);
+    module._luaopen_math(mainState);
+    module._luaopen_debug(mainState);
+    module._lua_settop(mainState, 0);
+    this.errorFunction = this.evaluateAndRetain('return error');
+    this.newTable = this.evaluateAndRetain('return function() return {} end');
+    this.jsonNull = this.evaluateAndRetain('cjson = { null = newproxy() } return cjson.null');
   }
 
   /** Runs trusted code, and returns the address of its result, which stays on the stack so that it is never collected. */
-  keep(code: string): number {
-    const { module, main } = this;
-    this.load(main, code);
-    if (module._lua_pcall(main, 0, 1, 0) !== 0) throw new Error(this.string(main, -1));
-    return this.word(this.slot(main, -1));
+  evaluateAndRetain(code: string): number {
+    const { module, mainState } = this;
+    this.load(mainState, code);
+    if (module._lua_pcall(mainState, 0, 1, 0) !== 0) throw new Error(this.string(mainState, -1));
+    return this.word(this.slot(mainState, -1));
   }
 
-  /** Calls a kept function without arguments, and returns its results. Throws LuaError if it fails. */
+  /**
+   * Calls a function that `evaluateAndRetain` returned, without arguments, and returns its results.
+   * Throws LuaError if the call fails.
+   */
   call(address: number, depthMax: number): readonly LuaValue[] {
-    const { module, main } = this;
-    const kept = this.count(main);
+    const { module, mainState } = this;
+    const retainedCount = this.getStackSize(mainState);
     try {
-      this.pushWord(main, types.function, address);
-      if (module._lua_pcall(main, 0, allResults, 0) !== 0)
-        throw new LuaError(this.string(main, -1));
-      return this.read(main, depthMax, kept + 1);
+      this.pushWord(mainState, types.function, address);
+      if (module._lua_pcall(mainState, 0, allResults, 0) !== 0)
+        throw new LuaError(this.string(mainState, -1));
+      return this.readStack(mainState, depthMax, retainedCount + 1);
     } finally {
-      module._lua_settop(main, kept);
+      module._lua_settop(mainState, retainedCount);
     }
   }
 
-  /** Adds a global function such as `bit.band`. A LuaError that it throws becomes an error in Lua. */
+  /**
+   * Defines a global Lua function such as `bit.band`. A LuaError thrown by `body` is raised as an
+   * error in Lua.
+   */
   define(path: string, body: CFunction): void {
     const [library = '', name] = path.split('.');
     const table = name === undefined ? '' : `${library} = ${library} or {}`;
     // Each call of gmatch creates a C closure, whose function can then be replaced.
-    this.keep(`${table} ${path} = string.gmatch('', '')`);
-    this.module._lua_settop(this.main, -2);
+    this.evaluateAndRetain(`${table} ${path} = string.gmatch('', '')`);
+    this.module._lua_settop(this.mainState, -2);
     this.wrap(path, body);
   }
 
-  /** Replaces the code of a global C function such as `string.sub`. Lua sees no further call, so its errors stay the same. */
+  /**
+   * Replaces the implementation of a global C function such as `string.sub`. No call frame is
+   * added, so Lua's error messages stay the same.
+   */
   wrap(path: string, body: (state: number, original: CFunction) => number): void {
     const { module, functions } = this;
-    const field = this.keep(`return ${path}`) + layout.closure.function;
-    module._lua_settop(this.main, -2);
+    const field = this.evaluateAndRetain(`return ${path}`) + layout.closure.function;
+    module._lua_settop(this.mainState, -2);
     const original = functions.get(this.word(field));
     const f: CFunction = (state) => {
       try {
         return body(state, original);
-      } catch (problem) {
-        if (!(problem instanceof LuaError)) throw problem;
-        this.pushWord(state, types.function, this.raise);
-        // Level 2 adds the line of the script that has called the function.
-        this.push(state, [problem.message, 2]);
+      } catch (cause) {
+        if (!(cause instanceof LuaError)) throw cause;
+        this.pushWord(state, types.function, this.errorFunction);
+        // Error level 2 adds the line of the script that called the function.
+        this.push(state, [cause.message, 2]);
         module._lua_call(state, 2, 0);
         return 0;
       }
@@ -210,23 +211,23 @@ export class LuaMachine {
   }
 
   /** Returns the number of values on the stack. */
-  count(state: number): number {
+  getStackSize(state: number): number {
     const { top, base } = layout.state;
     return (this.word(state + top) - this.word(state + base)) / layout.value.size;
   }
 
   /** Copies the values on the stack, without calling metamethods. Throws LuaError if they are too large. */
-  read(state: number, depthMax: number, first = 1): readonly LuaValue[] {
-    const copying: Copying = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
+  readStack(state: number, depthMax: number, first = 1): readonly LuaValue[] {
+    const copyState: CopyState = { bytesLeft: memoryBytesMax, depthMax, parents: [] };
     const values: LuaValue[] = [];
-    for (let index = first, last = this.count(state); index <= last; index++)
-      values.push(this.copy(this.slot(state, index), copying));
+    for (let index = first, last = this.getStackSize(state); index <= last; index++)
+      values.push(this.copy(this.slot(state, index), copyState));
     return values;
   }
 
-  /** Returns the number at a stack index, also if a string spells it. */
-  number(state: number, index: number): number | undefined {
-    if (index > this.count(state)) return undefined;
+  /** Returns the number at a stack index, converting a numeric string as Lua does. */
+  readNumber(state: number, index: number): number | undefined {
+    if (index > this.getStackSize(state)) return undefined;
     const slot = this.slot(state, index);
     const isNumber = this.word(slot + layout.value.type) === types.number;
     return isNumber ? this.module.HEAPF64[slot >> 3] : toNumber(this.string(state, index));
@@ -234,7 +235,7 @@ export class LuaMachine {
 
   /** Returns the string at a stack index, or '' for any other value. */
   string(state: number, index: number): string {
-    if (index > this.count(state)) return '';
+    if (index > this.getStackSize(state)) return '';
     const slot = this.slot(state, index);
     const isString = this.word(slot + layout.value.type) === types.string;
     return isString ? this.copyString(this.word(slot)) : '';
@@ -248,14 +249,15 @@ export class LuaMachine {
   /** Pushes up to 16 values, since Lua guarantees a C function 20 free slots. Returns their number. */
   push(state: number, values: readonly LuaValue[]): number {
     const { module } = this;
-    // Tables are filled one after the other, so that nesting takes no stack. Each is reachable from a pushed value by then.
-    const empty: [address: number, content: LuaTable][] = [];
-    for (const value of values) this.pushOne(state, value, empty);
-    for (const [address, content] of empty) {
+    // Nested tables are filled iteratively, so that nesting needs no stack space. Each table is
+    // already reachable from a pushed value when it is filled.
+    const unfilledTables: [address: number, content: LuaTable][] = [];
+    for (const value of values) this.pushValue(state, value, unfilledTables);
+    for (const [address, content] of unfilledTables) {
       this.pushWord(state, types.table, address);
       for (const [key, element] of content) {
-        this.pushOne(state, key, empty);
-        this.pushOne(state, element, empty);
+        this.pushValue(state, key, unfilledTables);
+        this.pushValue(state, element, unfilledTables);
         module._lua_settable(state, -3);
       }
       module._lua_settop(state, -2);
@@ -263,7 +265,7 @@ export class LuaMachine {
     return values.length;
   }
 
-  private pushOne(state: number, value: LuaValue, empty: [number, LuaTable][]): void {
+  private pushValue(state: number, value: LuaValue, unfilledTables: [number, LuaTable][]): void {
     if (typeof value === 'string') this.pushString(state, value);
     else if (typeof value === 'number')
       this.module.HEAPF64[this.pushWord(state, types.number, 0) >> 3] = value;
@@ -272,11 +274,11 @@ export class LuaMachine {
     else if (isTable(value)) {
       this.pushWord(state, types.function, this.newTable);
       this.module._lua_call(state, 0, 1);
-      empty.push([this.word(this.slot(state, -1)), value]);
+      unfilledTables.push([this.word(this.slot(state, -1)), value]);
     } else this.pushWord(state, types.nil, 0);
   }
 
-  /** Returns the address of the new slot. */
+  /** Pushes a raw value with the given type tag, and returns the address of its stack slot. */
   private pushWord(state: number, type: number, word: number): number {
     const { HEAPU32 } = this.module;
     const slot = this.word(state + layout.state.top);
@@ -288,7 +290,8 @@ export class LuaMachine {
 
   private pushString(state: number, text: string): void {
     if (text.includes('\0')) {
-      // lua_pushstring ends at a zero byte, but a string literal may contain one.
+      // `lua_pushstring` stops at a zero byte, so such a string is loaded as a Lua string literal
+      // instead.
       this.load(state, `return '${text.replace(/['\\\n\r]/g, escapeCharacter)}'`);
       this.module._lua_call(state, 0, 1);
     } else
@@ -318,11 +321,11 @@ export class LuaMachine {
     }
   }
 
-  private copy(slot: number, copying: Copying): LuaValue {
+  private copy(slot: number, copyState: CopyState): LuaValue {
     const [type, word] = [this.word(slot + layout.value.type), this.word(slot)];
-    copying.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
-    copying.bytesLeft -= elementBytes;
-    if (copying.bytesLeft < 0)
+    copyState.bytesLeft -= type === types.string ? this.word(word + layout.string.length) : 0;
+    copyState.bytesLeft -= elementBytes;
+    if (copyState.bytesLeft < 0)
       throw new LuaError(`a value is over the limit of ${memoryBytesMax} bytes`);
     switch (type) {
       case types.nil:
@@ -334,7 +337,7 @@ export class LuaMachine {
       case types.string:
         return this.copyString(word);
       case types.table:
-        return this.copyTable(word, copying);
+        return this.copyTable(word, copyState);
       case types.userdata:
         return null;
       default:
@@ -351,9 +354,12 @@ export class LuaMachine {
     );
   }
 
-  /** The order is that of Lua's `next`: first the array part, then the nodes of the hash part. */
-  private copyTable(address: number, copying: Copying): LuaValue {
-    const { parents, depthMax } = copying;
+  /**
+   * Copies a table in the order of Lua's `next`: first the array part, then the nodes of the hash
+   * part.
+   */
+  private copyTable(address: number, copyState: CopyState): LuaValue {
+    const { parents, depthMax } = copyState;
     if (parents.length >= depthMax || parents.includes(address)) return { type: 'table' };
     parents.push(address);
     const table = new Map<LuaValue, LuaValue>();
@@ -361,7 +367,7 @@ export class LuaMachine {
     const array = this.word(address + layout.table.array);
     for (let at = 0, end = this.word(address + layout.table.arrayLength); at < end; at++) {
       const slot = array + at * layout.value.size;
-      if (isSet(slot)) table.set(at + 1, this.copy(slot, copying));
+      if (isSet(slot)) table.set(at + 1, this.copy(slot, copyState));
     }
     const nodes = this.word(address + layout.table.nodes);
     for (
@@ -371,7 +377,7 @@ export class LuaMachine {
     ) {
       const node = nodes + at * layout.node.size;
       if (isSet(node))
-        table.set(this.copy(node + layout.node.key, copying), this.copy(node, copying));
+        table.set(this.copy(node + layout.node.key, copyState), this.copy(node, copyState));
     }
     parents.pop();
     return table;
@@ -388,13 +394,16 @@ export class LuaMachine {
     return this.module.HEAPU32[address >> 2] ?? 0;
   }
 
-  /** A view of the memory becomes empty when the memory grows. */
+  /**
+   * Returns a view of Lua's memory. The view is recreated when needed, because growing the memory
+   * detaches it.
+   */
   private bytes(): Buffer {
     if (this.heap.length === 0) this.heap = Buffer.from(this.module.HEAPU8.buffer as ArrayBuffer);
     return this.heap;
   }
 
-  /** The build has shortened the names of its exports. */
+  /** Finds an export of the build by its class, because the build has minified the export names. */
   private findExport<T>(kind: new () => T): T {
     const found = Object.values(this.module.asm).find((part): part is T => part instanceof kind);
     if (found === undefined) throw new Error(`the build of Lua exports no ${kind.name}`);
@@ -406,7 +415,7 @@ function escapeCharacter(character: string): string {
   return character === '\r' ? '\\r' : `\\${character}`;
 }
 
-/** Beyond the limit a script fails with "not enough memory". */
+/** Caps the growth of Lua's memory. Beyond the limit, a script fails with "not enough memory". */
 function limitGrowth(memory: Memory): void {
   const grow = memory.grow.bind(memory);
   memory.grow = (pages) => {

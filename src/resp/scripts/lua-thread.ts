@@ -1,6 +1,6 @@
 /**
- * The thread of scripts. It answers the requests of lua.ts one after the other, each by running a script until it ends
- * or asks the node for something.
+ * The worker thread that runs Lua. The thread serves the requests of lua.ts one at a time, each by
+ * running a script until the script finishes or calls back into the node.
  */
 import { parentPort } from 'node:worker_threads';
 import { messageOf } from '../../errors.js';
@@ -9,17 +9,17 @@ import { jsonDepthMax } from './lua-json.js';
 import { library, LibraryState } from './lua-library.js';
 import { LuaMachine } from './lua-machine.js';
 import { prelude } from './lua-prelude.js';
-import { isTable, luaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
+import { isTable, toLuaArray, LuaArguments, LuaError, type LuaValue } from './lua-values.js';
 
 export interface LuaScript {
   readonly source: string;
   readonly keys: readonly string[];
-  readonly words: readonly string[];
-  /** A number from 0 to below 1, which seeds math.random. */
+  readonly args: readonly string[];
+  /** A random number in the range [0, 1), which seeds math.random. */
   readonly seed: number;
 }
 
-/** `run` tells apart the scripts that have started and not ended. */
+/** A request to the Lua thread. `run` identifies one execution among the scripts in flight. */
 export type LuaRequest = { readonly run: number } & (
   | { readonly kind: 'compile'; readonly source: string }
   | { readonly kind: 'start'; readonly script: LuaScript }
@@ -29,18 +29,21 @@ export type LuaRequest = { readonly run: number } & (
 
 export type LuaResult =
   | { readonly kind: 'value'; readonly value: LuaValue }
-  /** `line` is 0 if it is unknown. */
+  /** The script raised an error. `line` is 0 if the line number is unknown. */
   | { readonly kind: 'error'; readonly text: string; readonly line: number };
 
-/** The script waits for the reply of a function such as `redis.call`. */
-export interface LuaQuestion {
+/**
+ * A script's call into the node, such as `redis.call`. The script is suspended until it receives
+ * the reply.
+ */
+export interface LuaHostCall {
   readonly kind: 'question';
   readonly name: string;
   readonly values: readonly LuaValue[];
 }
 
 export type LuaAnswer =
-  LuaResult | LuaQuestion | { readonly kind: 'stopped'; readonly reason: string };
+  LuaResult | LuaHostCall | { readonly kind: 'stopped'; readonly reason: string };
 
 /** The interpreter itself has failed, for example by a stack overflow. Its thread must not be used again. */
 export interface LuaCrash {
@@ -48,14 +51,17 @@ export interface LuaCrash {
   readonly reason: string;
 }
 
-/** The node converts and sends a result by recursion. */
+/**
+ * Limits the nesting of a script's result, because the node converts and encodes the result
+ * recursively.
+ */
 const resultDepthMax = 200;
 
 class Interpreter {
   private readonly machine = new LuaMachine();
   private readonly states = new Map<number, LibraryState>();
   private request: LuaRequest = { kind: 'forget', run: 0 };
-  private readonly serve: number;
+  private readonly requestHandler: number;
 
   constructor() {
     const { machine } = this;
@@ -63,16 +69,17 @@ class Interpreter {
     for (const [path, compute] of Object.entries(library)) {
       const name = path.slice(path.indexOf('.') + 1);
       machine.define(path, (stack) => {
-        const given = new LuaArguments(name, machine.read(stack, jsonDepthMax));
-        return machine.push(stack, compute(given, this.currentState()));
+        const args = new LuaArguments(name, machine.readStack(stack, jsonDepthMax));
+        return machine.push(stack, compute(args, this.currentState()));
       });
     }
-    // Lua fetches the request itself: only then is a lack of memory an error that it can catch.
+    // Lua fetches the request through these functions, because Lua can catch an out-of-memory error
+    // only inside a protected call.
     machine.define('nextRequest', (stack) =>
       machine.push(stack, [this.request.kind, this.request.run]),
     );
     machine.define('receive', (stack) => machine.push(stack, listValues(this.request)));
-    this.serve = machine.keep(prelude);
+    this.requestHandler = machine.evaluateAndRetain(prelude);
   }
 
   answer(request: LuaRequest): LuaAnswer {
@@ -81,13 +88,13 @@ class Interpreter {
     if (request.kind === 'start')
       this.states.set(run, new LibraryState(Math.floor(request.script.seed * 2 ** 31)));
     try {
-      const answer = parseAnswer(this.machine.call(this.serve, resultDepthMax));
+      const answer = parseAnswer(this.machine.call(this.requestHandler, resultDepthMax));
       if (answer.kind !== 'question') this.states.delete(run);
       return answer;
-    } catch (problem) {
-      if (!(problem instanceof LuaError) || request.kind === 'forget') throw problem;
+    } catch (cause) {
+      if (!(cause instanceof LuaError) || request.kind === 'forget') throw cause;
       this.answer({ kind: 'forget', run });
-      return { kind: 'stopped', reason: problem.message };
+      return { kind: 'stopped', reason: cause.message };
     }
   }
 
@@ -98,13 +105,17 @@ class Interpreter {
   }
 }
 
-/** Returns what `receive` returns in the prelude. */
+/** Returns the values of a request that the prelude's `receive` function passes to Lua. */
 function listValues(request: LuaRequest): readonly LuaValue[] {
   switch (request.kind) {
     case 'compile':
       return [request.source];
     case 'start':
-      return [request.script.source, luaArray(request.script.keys), luaArray(request.script.words)];
+      return [
+        request.script.source,
+        toLuaArray(request.script.keys),
+        toLuaArray(request.script.args),
+      ];
     case 'resume':
       return [request.reply];
     case 'forget':
@@ -129,7 +140,7 @@ const interpreter = new Interpreter();
 parentPort?.on('message', (request: LuaRequest) => {
   try {
     parentPort?.postMessage(interpreter.answer(request));
-  } catch (problem) {
-    parentPort?.postMessage({ kind: 'crashed', reason: messageOf(problem) } satisfies LuaCrash);
+  } catch (cause) {
+    parentPort?.postMessage({ kind: 'crashed', reason: messageOf(cause) } satisfies LuaCrash);
   }
 });

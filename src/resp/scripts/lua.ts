@@ -1,10 +1,11 @@
 /**
- * Runs scripts in a thread of their own. Their steps are limited, but a single search for a pattern may never end. In the
- * thread of the node it would cost the node its leaderships, and then the next leader, where clients try again.
+ * Runs Lua scripts in a worker thread. The number of Lua instructions is limited, but a single
+ * pattern match may never finish. On the main thread, such a script would cost the node its
+ * leaderships, and then do the same to the next leader when the client retries.
  *
- * Such a script can only be stopped by ending the thread, which also loses the other scripts that have started in it. Each
- * of those is replayed in a new thread: it runs from its start, and gets the recorded replies of the calls that it had
- * made, so that no command runs twice (D65).
+ * A runaway script can be stopped only by terminating the thread, which also aborts the other
+ * scripts in flight. Each of those is replayed in a new thread: it restarts from the beginning and
+ * receives the recorded replies to its earlier calls, so that no command executes twice (D65).
  */
 import { isDeepStrictEqual } from 'node:util';
 import { Worker } from 'node:worker_threads';
@@ -14,31 +15,42 @@ import { systemClock, type Cancel } from '../../observe/clock.js';
 import type {
   LuaAnswer,
   LuaCrash,
-  LuaQuestion,
+  LuaHostCall,
   LuaRequest,
   LuaResult,
   LuaScript,
 } from './lua-thread.js';
 import { isTable, type LuaValue } from './lua-values.js';
 
-/** A script holds up all other planned work on its slot. The time that it waits behind other scripts does not count. */
+/**
+ * The time limit of a script, which delays all other jobs on its slot. Time spent queued behind
+ * other scripts does not count.
+ */
 const scriptMsMax = 5000;
-/** A script whose calls and replies are larger is not replayed. */
+/** A script is not replayed if its recorded calls and replies exceed this size. */
 const recordedBytesMax = 8 * MiB;
 const replaysMax = 3;
 
-/** The request was lost with its thread, through the fault of another one. */
+/**
+ * The outcome of a request that was lost because another script caused the thread to be terminated.
+ */
 const lost = { kind: 'lost' } as const;
 
-/** `tookMs` begins when the thread has answered the requests before this one. */
+/**
+ * The outcome of a request to the Lua thread. `tookMs` excludes the time spent waiting for earlier
+ * requests.
+ */
 type Outcome = (LuaAnswer & { readonly tookMs: number }) | typeof lost;
 
-/** Nothing of the script counts, as it could not come to its end. */
-function stopped(why: string): KvError {
-  return invalid(`the script was stopped, and has changed nothing: ${why}`);
+/**
+ * Creates the error for a script that was stopped before it finished. None of the script's writes
+ * are applied.
+ */
+function scriptStoppedError(reason: string): KvError {
+  return invalid(`the script was stopped, and has changed nothing: ${reason}`);
 }
 
-function interrupted(): KvError {
+function scriptInterruptedError(): KvError {
   return new KvError('the script was interrupted to stop another one, and has changed nothing', {
     code: 'KV_OVERLOADED',
     outcome: 'notApplied',
@@ -46,51 +58,58 @@ function interrupted(): KvError {
 }
 
 class LuaThread {
-  hasEnded = false;
+  isTerminated = false;
   private readonly worker = new Worker(new URL('./lua-thread.js', import.meta.url));
-  /** The thread answers requests in their order, so it is working on the first of these. */
+  /**
+   * The callbacks of the requests in flight. The thread answers in order, so it is working on the
+   * first request.
+   */
   private readonly pending: ((outcome: Outcome) => void)[] = [];
-  private beganMs = 0;
+  private startedMs = 0;
   private cancel: Cancel | undefined;
 
   constructor() {
     this.worker.on('message', (answer: LuaAnswer | LuaCrash) => {
-      if (answer.kind === 'crashed') this.end(answer.reason);
+      if (answer.kind === 'crashed') this.terminate(answer.reason);
       else {
         this.settleFirst(answer);
-        this.watch();
+        this.restartTimeout();
       }
     });
     this.worker.on('error', (error) => {
-      this.end(error.message);
+      this.terminate(error.message);
     });
-    // This request does nothing. It takes the time that the thread needs to start, which no script is to be charged for.
+    // This no-op request absorbs the thread's startup time, so that the time does not count against
+    // the first script.
     void this.send({ kind: 'forget', run: 0 });
   }
 
   send(request: LuaRequest): Promise<Outcome> {
-    if (this.hasEnded) return Promise.resolve(lost);
+    if (this.isTerminated) return Promise.resolve(lost);
     return new Promise((resolve) => {
       this.pending.push(resolve);
-      if (this.pending.length === 1) this.watch();
+      if (this.pending.length === 1) this.restartTimeout();
       this.worker.postMessage(request);
     });
   }
 
   private settleFirst(answer: LuaAnswer): void {
-    this.pending.shift()?.({ ...answer, tookMs: systemClock.monotonicMs() - this.beganMs });
+    this.pending.shift()?.({ ...answer, tookMs: systemClock.monotonicMs() - this.startedMs });
   }
 
-  private end(reason: string): void {
-    this.hasEnded = true;
+  private terminate(reason: string): void {
+    this.isTerminated = true;
     this.settleFirst({ kind: 'stopped', reason });
     for (const resolve of this.pending.splice(0)) resolve(lost);
-    this.watch();
+    this.restartTimeout();
     void this.worker.terminate();
   }
 
-  /** Waits for the next answer, if there is one to come. Otherwise the thread keeps no process alive. */
-  private watch(): void {
+  /**
+   * Restarts the timeout for the next answer. If no request is pending, the worker is unreferenced
+   * so that it does not keep the process alive.
+   */
+  private restartTimeout(): void {
     this.cancel?.();
     this.cancel = undefined;
     const [next] = this.pending;
@@ -99,11 +118,12 @@ class LuaThread {
       return;
     }
     this.worker.ref();
-    this.beganMs = systemClock.monotonicMs();
+    this.startedMs = systemClock.monotonicMs();
     this.cancel = systemClock.after(scriptMsMax, () => {
-      // The answer may be there already, if it was the node's thread that was held up.
+      // The check waits until the end of the tick, because the answer may already be queued if the
+      // main thread was the one that stalled.
       systemClock.atEndOfTick(() => {
-        if (this.pending[0] === next) this.end(`no answer within ${scriptMsMax} ms`);
+        if (this.pending[0] === next) this.terminate(`no answer within ${scriptMsMax} ms`);
       });
     });
   }
@@ -112,17 +132,20 @@ class LuaThread {
 let currentThread: LuaThread | undefined;
 let runs = 0;
 
-/** Calls `attempt` again with a new thread whenever it was lost. */
+/**
+ * Calls `attempt` with the current Lua thread, and retries with a new thread if the old one was
+ * terminated meanwhile.
+ */
 async function withThread(
   attempt: (thread: LuaThread, run: number) => Promise<Outcome>,
 ): Promise<LuaResult> {
   for (let replays = 0; replays <= replaysMax; replays++) {
-    if (currentThread === undefined || currentThread.hasEnded) currentThread = new LuaThread();
+    if (currentThread === undefined || currentThread.isTerminated) currentThread = new LuaThread();
     const outcome = await attempt(currentThread, ++runs);
-    if (outcome.kind === 'stopped') throw stopped(outcome.reason);
+    if (outcome.kind === 'stopped') throw scriptStoppedError(outcome.reason);
     if (outcome.kind === 'value' || outcome.kind === 'error') return outcome;
   }
-  throw interrupted();
+  throw scriptInterruptedError();
 }
 
 /** Returns the syntax error of the code, if it has one. Rejects with KvError. */
@@ -131,7 +154,7 @@ export async function compileLua(source: string): Promise<string | undefined> {
   return result.kind === 'value' && typeof result.value === 'string' ? result.value : undefined;
 }
 
-/** Answers what a script asks. A rejection stops the script. */
+/** Handles a script's call into the node, such as `redis.call`. A rejection stops the script. */
 export type LuaHost = (name: string, values: readonly LuaValue[]) => Promise<LuaValue>;
 
 /** Runs code that `compileLua` has accepted. Rejects with KvError if the script has to be stopped. */
@@ -142,17 +165,17 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
     let outcome = await thread.send({ kind: 'start', run, script });
     let spentMs = 0;
     while (outcome.kind === 'question') {
-      const askedMs = systemClock.monotonicMs();
+      const calledMs = systemClock.monotonicMs();
       let reply: LuaValue;
       try {
         spentMs += outcome.tookMs;
-        if (spentMs > scriptMsMax) throw stopped(`it took over ${scriptMsMax} ms`);
+        if (spentMs > scriptMsMax) throw scriptStoppedError(`it took over ${scriptMsMax} ms`);
         reply = await calls.answer(outcome);
-      } catch (problem) {
+      } catch (cause) {
         await thread.send({ kind: 'forget', run });
-        throw problem;
+        throw cause;
       }
-      spentMs += systemClock.monotonicMs() - askedMs;
+      spentMs += systemClock.monotonicMs() - calledMs;
       outcome = await thread.send({ kind: 'resume', run, reply });
     }
     if (outcome.kind === 'value' || outcome.kind === 'error') calls.checkAllReplayed();
@@ -161,12 +184,13 @@ export function runLua(script: LuaScript, host: LuaHost): Promise<LuaResult> {
 }
 
 /**
- * The calls of a script with their replies. A replay must make the same calls, and nearly always does, since it has the
- * same seed. It can differ if it depends on the addresses of tables or on the memory in use, and is then given up.
+ * Records a script's calls and their replies, so that the script can be replayed. A replay must
+ * make the same calls, and nearly always does because it has the same random seed. A script that
+ * depends on table addresses or memory usage may diverge, and its replay is then abandoned.
  */
 class RecordedCalls {
   private readonly host: LuaHost;
-  private readonly calls: { readonly asked: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
+  private readonly calls: { readonly call: readonly LuaValue[]; readonly reply: LuaValue }[] = [];
   private bytes = 0;
   private next = 0;
 
@@ -175,25 +199,25 @@ class RecordedCalls {
   }
 
   rewind(): void {
-    if (this.bytes > recordedBytesMax) throw interrupted();
+    if (this.bytes > recordedBytesMax) throw scriptInterruptedError();
     this.next = 0;
   }
 
-  async answer({ name, values }: LuaQuestion): Promise<LuaValue> {
-    const asked = [name, ...values];
+  async answer({ name, values }: LuaHostCall): Promise<LuaValue> {
+    const call = [name, ...values];
     const recorded = this.calls[this.next++];
     if (recorded !== undefined) {
-      if (!isDeepStrictEqual(asked, recorded.asked)) throw interrupted();
+      if (!isDeepStrictEqual(call, recorded.call)) throw scriptInterruptedError();
       return recorded.reply;
     }
     const reply = await this.host(name, values);
-    if (this.bytes <= recordedBytesMax) this.bytes += countBytes(asked) + countBytes([reply]);
-    if (this.bytes <= recordedBytesMax) this.calls.push({ asked, reply });
+    if (this.bytes <= recordedBytesMax) this.bytes += countBytes(call) + countBytes([reply]);
+    if (this.bytes <= recordedBytesMax) this.calls.push({ call, reply });
     return reply;
   }
 
   checkAllReplayed(): void {
-    if (this.next < this.calls.length) throw interrupted();
+    if (this.next < this.calls.length) throw scriptInterruptedError();
   }
 }
 

@@ -3,7 +3,7 @@ import { Random } from '../../../raft/random.js';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { KvError } from '../../../src/errors.js';
 import type { Reply } from '../../../src/resp/protocol/reply.js';
-import { workRequest } from '../../../src/resp/execution/slot-job.js';
+import { buildJobRequest } from '../../../src/resp/execution/slot-job.js';
 import { isTransientError } from '../../../src/router/dispatch.js';
 import type { Job } from '../../../src/shard/shard.js';
 import { emptyStepArgs, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
@@ -27,7 +27,7 @@ type Replies = readonly Reply[];
 function workOf(words: readonly string[]): Job<Replies> {
   const commands = [words.map((word) => Buffer.from(word))];
   const wait = { ms: 1e9, waitedMs: 0 };
-  return workRequest({ commands, version: 2, wait }, defaultLimits).job;
+  return buildJobRequest({ commands, version: 2, wait }, defaultLimits).job;
 }
 
 const textOf = (reply: Reply | undefined): string | undefined =>

@@ -1,45 +1,55 @@
 /**
- * HyperLogLog: estimates how many different elements it has seen, with a standard error of 0.81 %. The bytes are those of
- * Redis, in its two forms, so a string can be taken along from there.
+ * A HyperLogLog sketch, which estimates the number of distinct elements with a standard error of
+ * 0.81 %.
+ *
+ * An element's hash selects a register, which keeps the longest run of zero bits seen so far. The
+ * dense and sparse encodings match those of Redis, so values can be copied from Redis.
  */
 const registerCount = 16_384;
 const indexBits = 14n;
-/** The hash has so many bits for the length of a run of zeros. */
+/** The number of hash bits in which a run of zeros is counted. */
 const runBits = 50;
 const headerBytes = 16;
 const denseBytes = headerBytes + (registerCount * 6) / 8;
-/** A longer sparse form takes more time than it saves space. */
+/** Beyond this size, the sparse encoding costs more time than its saving of space is worth. */
 const sparseBytesMax = 3_000;
-/** The largest number that the sparse form can hold. */
+/** The largest register value that the sparse encoding can hold. */
 const sparseValueMax = 32;
 const magic = 'HYLL';
 
 export class HyperLogLog {
-  /** Each has the longest run of zeros among its elements, plus one; 0: it has none. */
+  /**
+   * Each register holds the longest run of zeros among its elements' hashes, plus one. An unused
+   * register holds 0.
+   */
   private readonly registers: Uint8Array;
 
   constructor(registers: Uint8Array = new Uint8Array(registerCount)) {
     this.registers = registers;
   }
 
-  /** Undefined: these bytes are no HyperLogLog. Throws RangeError for a damaged one. */
+  /**
+   * Decodes a sketch. Returns undefined if the bytes are not a HyperLogLog, and throws RangeError
+   * if they are a corrupt one.
+   */
   static decode(bytes: Buffer): HyperLogLog | undefined {
-    const form = bytes[4];
+    const encoding = bytes[4];
     if (bytes.byteLength < headerBytes || bytes.toString('latin1', 0, 4) !== magic)
       return undefined;
-    if (form === 0 && bytes.byteLength === denseBytes)
-      return new HyperLogLog(fromDense(bytes.subarray(headerBytes)));
-    return form === 1 ? new HyperLogLog(fromSparse(bytes.subarray(headerBytes))) : undefined;
+    if (encoding === 0 && bytes.byteLength === denseBytes)
+      return new HyperLogLog(decodeDense(bytes.subarray(headerBytes)));
+    return encoding === 1 ? new HyperLogLog(decodeSparse(bytes.subarray(headerBytes))) : undefined;
   }
 
   encode(): Buffer {
-    const sparse = toSparse(this.registers);
+    const sparse = encodeSparse(this.registers);
     const header = Buffer.alloc(headerBytes);
     header.write(magic);
     header[4] = sparse === undefined ? 0 : 1;
-    // The last 8 bytes can hold an estimate. This bit says that they do not.
+    // The last 8 bytes of the header cache the cardinality. Setting their top bit marks the cache
+    // as invalid.
     header[headerBytes - 1] = 128;
-    return Buffer.concat([header, sparse ?? toDense(this.registers)]);
+    return Buffer.concat([header, sparse ?? encodeDense(this.registers)]);
   }
 
   /** Returns whether the estimate may have changed. */
@@ -48,80 +58,91 @@ export class HyperLogLog {
     const index = Number(hash % BigInt(registerCount));
     let run = 1;
     for (let rest = hash >> indexBits; run <= runBits && rest % 2n === 0n; rest /= 2n) run++;
-    return this.raise(index, run);
+    return this.raiseRegister(index, run);
   }
 
   merge(other: HyperLogLog): void {
-    for (const [index, run] of other.registers.entries()) this.raise(index, run);
+    for (const [index, run] of other.registers.entries()) this.raiseRegister(index, run);
   }
 
-  /** Estimates by the numbers of registers with equal runs (Ertl 2017, "New cardinality estimation algorithms"). */
+  /**
+   * Estimates the cardinality from the histogram of register values (Ertl 2017, "New cardinality
+   * estimation algorithms").
+   */
   count(): number {
     const histogram = new Array<number>(runBits + 2).fill(0);
     for (const run of this.registers) histogram[run] = (histogram[run] ?? 0) + 1;
-    const share = (run: number): number => (histogram[run] ?? 0) / registerCount;
-    let sum = registerCount * tau(1 - share(runBits + 1));
+    const fraction = (run: number): number => (histogram[run] ?? 0) / registerCount;
+    let sum = registerCount * tau(1 - fraction(runBits + 1));
     for (let run = runBits; run >= 1; run--) sum = (sum + (histogram[run] ?? 0)) / 2;
-    sum += registerCount * sigma(share(0));
-    // Registers that a client has filled by hand may stand for any number of elements.
+    sum += registerCount * sigma(fraction(0));
+    // The estimate is capped, because a client can forge registers that represent any number of
+    // elements.
     return Math.min(Math.round(registerCount ** 2 / (2 * Math.LN2 * sum)), Number.MAX_SAFE_INTEGER);
   }
 
-  private raise(index: number, run: number): boolean {
+  private raiseRegister(index: number, run: number): boolean {
     if ((this.registers[index] ?? 0) >= run) return false;
     this.registers[index] = run;
     return true;
   }
 }
 
-/** Corrects for registers whose run has reached the end of the hash. */
-function tau(share: number): number {
-  if (share === 0 || share === 1) return 0;
-  let [x, weight, sum, before] = [share, 1, 1 - share, 0];
+/**
+ * Computes Ertl's correction for saturated registers, whose run of zeros reached the end of the
+ * hash.
+ */
+function tau(fraction: number): number {
+  if (fraction === 0 || fraction === 1) return 0;
+  let [x, weight, sum, previousSum] = [fraction, 1, 1 - fraction, 0];
   do {
-    [x, weight, before] = [Math.sqrt(x), weight / 2, sum];
+    [x, weight, previousSum] = [Math.sqrt(x), weight / 2, sum];
     sum -= (1 - x) ** 2 * weight;
-  } while (sum !== before);
+  } while (sum !== previousSum);
   return sum / 3;
 }
 
-/** Corrects for registers without elements. */
-function sigma(share: number): number {
-  if (share === 1) return Infinity;
-  let [x, weight, sum, before] = [share, 1, share, 0];
+/** Computes Ertl's correction for unused registers. */
+function sigma(fraction: number): number {
+  if (fraction === 1) return Infinity;
+  let [x, weight, sum, previousSum] = [fraction, 1, fraction, 0];
   do {
-    [x, before] = [x * x, sum];
+    [x, previousSum] = [x * x, sum];
     sum += x * weight;
     weight *= 2;
-  } while (sum !== before);
+  } while (sum !== previousSum);
   return sum;
 }
 
-/** 6 bits for each register, the low ones first. */
-function fromDense(bytes: Buffer): Uint8Array {
+/** Decodes the dense encoding, which packs 6 bits per register, least significant bits first. */
+function decodeDense(bytes: Buffer): Uint8Array {
   return Uint8Array.from({ length: registerCount }, (_, index) => {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
     return (((bytes[at] ?? 0) | ((bytes[at + 1] ?? 0) << 8)) >> shift) & 63;
   });
 }
 
-function toDense(registers: Uint8Array): Buffer {
+function encodeDense(registers: Uint8Array): Buffer {
   const bytes = Buffer.alloc(denseBytes - headerBytes);
   for (const [index, run] of registers.entries()) {
     const [at, shift] = [Math.floor((index * 6) / 8), (index * 6) % 8];
     const bits = run << shift;
     bytes[at] = (bytes[at] ?? 0) | (bits & 255);
-    // The last register ends with the last byte.
+    // The next byte is written only if bits spill into it, because no byte follows the last
+    // register.
     if (bits > 255) bytes[at + 1] = bits >> 8;
   }
   return bytes;
 }
 
 /**
- * Runs of equal registers: 00nnnnnn are n + 1 zeros, 01nnnnnn nnnnnnnn the same with 14 bits, and 1vvvvvnn are n + 1
- * registers that hold v + 1.
+ * Decodes the sparse encoding, a run-length encoding of the registers:
+ *
+ * - `00nnnnnn` stands for n + 1 zero registers.
+ * - `01nnnnnn nnnnnnnn` is the same with a 14-bit n.
+ * - `1vvvvvnn` stands for n + 1 registers with the value v + 1.
  */
-function fromSparse(bytes: Buffer): Uint8Array {
+function decodeSparse(bytes: Buffer): Uint8Array {
   const registers = new Uint8Array(registerCount);
   let index = 0;
   for (let at = 0; at < bytes.byteLength; at++) {
@@ -137,8 +158,11 @@ function fromSparse(bytes: Buffer): Uint8Array {
   return registers;
 }
 
-/** Undefined: this form cannot hold them, or would be too long. */
-function toSparse(registers: Uint8Array): Buffer | undefined {
+/**
+ * Returns the sparse encoding, or undefined if a register is too large for it or the result would
+ * be too long.
+ */
+function encodeSparse(registers: Uint8Array): Buffer | undefined {
   const bytes: number[] = [];
   for (let index = 0; index < registerCount;) {
     const run = registers[index] ?? 0;
@@ -154,19 +178,22 @@ function toSparse(registers: Uint8Array): Buffer | undefined {
   return Buffer.from(bytes);
 }
 
-/** MurmurHash64A with Redis' seed: elements that were counted there are known here. */
+/**
+ * Computes MurmurHash64A with Redis' seed, so that an element maps to the same register as in
+ * Redis.
+ */
 function murmur64(bytes: Buffer): bigint {
   const factor = 0xc6a4a7935bd1e995n;
-  const times = (value: bigint): bigint => BigInt.asUintN(64, value * factor);
-  const mixed = (value: bigint): bigint => value ^ (value >> 47n);
+  const multiply = (value: bigint): bigint => BigInt.asUintN(64, value * factor);
+  const xorShift = (value: bigint): bigint => value ^ (value >> 47n);
   const tail = bytes.byteLength % 8;
-  let hash = 0xadc83b19n ^ times(BigInt(bytes.byteLength));
-  for (let at = 0; at + 8 <= bytes.byteLength; at += 8)
-    hash = times(hash ^ times(mixed(times(bytes.readBigUInt64LE(at)))));
+  let hash = 0xadc83b19n ^ multiply(BigInt(bytes.byteLength));
+  for (let index = 0; index + 8 <= bytes.byteLength; index += 8)
+    hash = multiply(hash ^ multiply(xorShift(multiply(bytes.readBigUInt64LE(index)))));
   if (tail > 0) {
     const last = Buffer.alloc(8);
     bytes.copy(last, 0, bytes.byteLength - tail);
-    hash = times(hash ^ last.readBigUInt64LE());
+    hash = multiply(hash ^ last.readBigUInt64LE());
   }
-  return mixed(times(mixed(hash)));
+  return xorShift(multiply(xorShift(hash)));
 }

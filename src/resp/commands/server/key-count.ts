@@ -1,6 +1,7 @@
 /**
- * The number of keys for INFO. Counting asks the leader of every shard, but clients send INFO to see whether a node is
- * ready, so it must be answered also while a shard has no leader. The last known count stands in then.
+ * Provides the key count for INFO. Counting needs the leader of every shard, but clients use INFO
+ * as a readiness check, so INFO must also answer while a shard has no leader. In that case the last
+ * known count is used.
  */
 import type { Clock } from '../../../observe/clock.js';
 
@@ -9,19 +10,21 @@ const waitMsMax = 500;
 export class KeyCount {
   private readonly clock: Clock;
   private readonly count: () => Promise<number>;
-  private known: number | undefined;
-  /** Resolves when the running count ends or is overdue. All callers share it. */
-  private counting: Promise<void> | undefined;
+  private lastKnownCount: number | undefined;
+  /**
+   * Resolves when the count in flight finishes or times out. Concurrent callers share this promise.
+   */
+  private countInFlight: Promise<void> | undefined;
 
   constructor(clock: Clock, count: () => Promise<number>) {
     this.clock = clock;
     this.count = count;
   }
 
-  /** Resolves with undefined if no count has succeeded yet. */
+  /** Refreshes and returns the key count. Resolves to undefined if no count has succeeded yet. */
   async read(): Promise<number | undefined> {
-    await (this.counting ??= this.refresh());
-    return this.known;
+    await (this.countInFlight ??= this.refresh());
+    return this.lastKnownCount;
   }
 
   private refresh(): Promise<void> {
@@ -29,11 +32,11 @@ export class KeyCount {
       const cancel = this.clock.after(waitMsMax, resolve);
       const end = (keys: number | undefined): void => {
         cancel();
-        [this.known, this.counting] = [keys, undefined];
+        [this.lastKnownCount, this.countInFlight] = [keys, undefined];
         resolve();
       };
       this.count().then(end, () => {
-        end(this.known);
+        end(this.lastKnownCount);
       });
     });
   }

@@ -1,75 +1,90 @@
-/** The choice of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER where they name a count. */
+/** Random sampling for the count argument of HRANDFIELD, SPOP, SRANDMEMBER and ZRANDMEMBER. */
 import { MiB } from '../../../bytes.js';
 import type { Awaitable } from '../../../shard/values/awaitable.js';
 import { toMapKey } from '../../../shard/values/packed.js';
 import { CommandError } from '../../command.js';
 
-const chosenBytesMax = 16 * MiB;
-/** What an element takes beside its bytes until the reply is sent. */
-const elementBytes = 64;
+const sampleBytesMax = 16 * MiB;
+/** The estimated memory overhead of one sampled element until the reply is sent. */
+const elementOverheadBytes = 64;
 
-/** Below this the whole collection is read at once. */
-const smallLength = 1000;
+/**
+ * A collection of up to this many elements is read whole, instead of being sampled element by
+ * element.
+ */
+const smallCollectionLength = 1000;
 
-/** A collection of which some elements are chosen. */
-export interface Choosable<T> {
+/** A collection from which elements can be sampled. */
+export interface SampleSource<T> {
   readonly size: number;
   readonly byteLength: number;
-  /** An element by chance, which is a number from 0 to below 1. */
-  readonly one: (chance: number) => Awaitable<T | undefined>;
-  readonly all: () => Awaitable<readonly T[]>;
-  /** Tells elements apart. */
-  readonly nameOf: (element: T) => Buffer;
+  /** Picks the element that corresponds to a random number in the range [0, 1). */
+  readonly pickElement: (randomValue: number) => Awaitable<T | undefined>;
+  readonly listAll: () => Awaitable<readonly T[]>;
+  /** Returns the bytes that identify an element, which are used to detect duplicates. */
+  readonly getName: (element: T) => Buffer;
 }
 
-/** So many different elements as Redis counts them: below 0 exactly so many, and one may come several times. */
-export async function randomChoice<T>(
-  from: Choosable<T>,
+/**
+ * Samples elements as Redis does. A positive count returns up to that many distinct elements. A
+ * negative count samples with replacement, and returns exactly -count elements.
+ */
+export async function sampleElements<T>(
+  source: SampleSource<T>,
   count: number,
   random: () => number,
 ): Promise<readonly T[]> {
-  if (count >= 0 || from.size === 0) return randomSome(from, count, random);
-  // The same few elements could fill any memory.
-  if (-count * (from.byteLength / from.size + elementBytes) > chosenBytesMax)
+  if (count >= 0 || source.size === 0) return sampleDistinct(source, count, random);
+  // Sampling with replacement could repeat a few elements until memory runs out.
+  if (-count * (source.byteLength / source.size + elementOverheadBytes) > sampleBytesMax)
     throw new CommandError(
-      `ERR value is out of range: so many elements take more than ${chosenBytesMax} bytes, ask for fewer`,
+      `ERR value is out of range: so many elements take more than ${sampleBytesMax} bytes, ask for fewer`,
     );
-  const chances = Array.from({ length: -count }, random);
-  if (isWorthReading(from, -count)) {
-    const all = await from.all();
-    return chances.flatMap((chance) => present(all[Math.floor(chance * all.length)]));
+  const randomValues = Array.from({ length: -count }, random);
+  if (shouldReadAll(source, -count)) {
+    const all = await source.listAll();
+    return randomValues.flatMap((randomValue) =>
+      toArray(all[Math.floor(randomValue * all.length)]),
+    );
   }
   const chosen: T[] = [];
-  for (const chance of chances) chosen.push(...present(await from.one(chance)));
+  for (const randomValue of randomValues)
+    chosen.push(...toArray(await source.pickElement(randomValue)));
   return chosen;
 }
 
-/** Up to `count` different ones. */
-export async function randomSome<T>(
-  from: Choosable<T>,
+/** Samples up to `count` distinct elements. */
+export async function sampleDistinct<T>(
+  source: SampleSource<T>,
   count: number,
   random: () => number,
 ): Promise<readonly T[]> {
-  if (isWorthReading(from, count)) return sifted(await from.all(), count, random);
+  if (shouldReadAll(source, count)) return selectionSample(await source.listAll(), count, random);
   const chosen = new Map<string, T>();
-  // A few elements have a much smaller chance than others: they must not be waited for.
+  // The number of tries is bounded, because some elements are much less likely to be picked than
+  // others.
   for (let tries = 0; chosen.size < count && tries < 20 * count; tries++)
-    for (const element of present(await from.one(random())))
-      chosen.set(toMapKey(from.nameOf(element)), element);
-  return chosen.size === count ? [...chosen.values()] : sifted(await from.all(), count, random);
+    for (const element of toArray(await source.pickElement(random())))
+      chosen.set(toMapKey(source.getName(element)), element);
+  return chosen.size === count
+    ? [...chosen.values()]
+    : selectionSample(await source.listAll(), count, random);
 }
 
-const present = <T>(element: T | undefined): readonly T[] =>
+const toArray = <T>(element: T | undefined): readonly T[] =>
   element === undefined ? [] : [element];
 
-const isWorthReading = ({ size }: { readonly size: number }, count: number): boolean =>
-  size <= smallLength || count > size / 4;
+const shouldReadAll = ({ size }: { readonly size: number }, count: number): boolean =>
+  size <= smallCollectionLength || count > size / 4;
 
-/** Each has the chance that is left: those still wanted among those still to come. */
-function sifted<T>(all: readonly T[], count: number, random: () => number): readonly T[] {
+/**
+ * Selection sampling: picks each element with the probability (elements still wanted) / (elements
+ * remaining).
+ */
+function selectionSample<T>(all: readonly T[], count: number, random: () => number): readonly T[] {
   let wanted = count;
-  return all.filter((_, at) => {
-    const isChosen = random() * (all.length - at) < wanted;
+  return all.filter((_, index) => {
+    const isChosen = random() * (all.length - index) < wanted;
     if (isChosen) wanted--;
     return isChosen;
   });
