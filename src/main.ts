@@ -1,5 +1,6 @@
 /**
- * The server's entry: options, node, signals; nothing else.
+ * The server's entry point: parses the options, starts a node or a supervisor, and handles signals
+ * and fatal errors.
  */
 import { realpathSync } from 'node:fs';
 import { Command, CommanderError } from 'commander';
@@ -22,7 +23,7 @@ import { systemClock } from './observe/clock.js';
 import type { QuorateNode } from './node/node.js';
 import { tuneRuntime } from './node/runtime.js';
 
-/** Exit codes of a server: 1 for a failure while it runs, 2 for wrong options or a wrong place. */
+/** The server exits with 1 after a failure at run time, and with 2 for invalid options. */
 const exitCode = { failed: 1, usage: 2 } as const;
 
 const toKebabCase = (name: string): string =>
@@ -54,7 +55,10 @@ function parseArguments(args: readonly string[]): { config: Config; print: boole
   return { config, print: printConfig === true };
 }
 
-/** Runs a node until it is told to stop, or fails; then the process ends. Resolves when no node was to run. */
+/**
+ * Runs the server until it is stopped or fails, and then exits the process. Returns only if no node
+ * was started, for example after `--help`.
+ */
 export async function runServer(args: readonly string[]): Promise<void> {
   let parsed, plan;
   try {
@@ -63,7 +67,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   } catch (error) {
     if (error instanceof ConfigInvalid) process.stderr.write(`${error.message}\n`);
     else if (!(error instanceof CommanderError)) throw error;
-    // Commander has printed what is wrong already, or the help that was asked for.
+    // Commander has already printed the usage error or the requested help.
     else if (error.exitCode === 0) return;
     process.exitCode = exitCode.usage;
     return;
@@ -73,9 +77,10 @@ export async function runServer(args: readonly string[]): Promise<void> {
     return;
   }
   const { config } = parsed;
-  // A node's files hold all keys and values, and RocksDB creates most of them. Instances inherit the mask.
+  // Make all files private to the user: they contain keys and values, and RocksDB creates most of
+  // them. Instances inherit the umask.
   process.umask(0o077);
-  // A supervisor is no node.
+  // A supervisor is not a node, so it logs with node id 0.
   let nodeId = plan === undefined ? config.nodeId : 0;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
   exitOnUncaughtErrors(log);
@@ -98,7 +103,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
   });
 }
 
-/** Runs a node that a supervisor has started. */
+/** Runs a node as a child process of a supervisor. */
 async function runInstance(config: Config): Promise<void> {
   let { nodeId } = config;
   const log = openLog({ level: config.logLevel, node: () => nodeId });
@@ -125,7 +130,7 @@ async function serve(
   tuneRuntime();
   let node: QuorateNode;
   try {
-    // Loaded only here: a supervisor needs neither RocksDB nor the services.
+    // Imported lazily, because a supervisor needs neither RocksDB nor the services.
     const { QuorateNode } = await import('./node/node.js');
     node = await QuorateNode.open({
       config,
@@ -142,13 +147,14 @@ async function serve(
   log('info', {}, 'stopping: handing leadership over');
   await node.close();
   log('info', {}, 'stopped');
-  // All that was to be answered has been: what still holds the process is a call to another node, or a timer.
+  // All requests have been answered. Exit explicitly, because a timer or an RPC to another node may
+  // keep the event loop alive.
   process.exit();
 }
 
 /**
- * After a failed disk, a broken invariant or damage met, nothing may be acknowledged any more: the
- * process ends here and now, without any attempt to close things in order.
+ * Logs the error and exits immediately, without a graceful shutdown. After a disk failure, a broken
+ * invariant or data corruption, the node must not acknowledge anything more.
  */
 function exitOnFatalError(log: Log, error: unknown): void {
   const cause =
@@ -158,7 +164,7 @@ function exitOnFatalError(log: Log, error: unknown): void {
     {
       error: error instanceof Error ? error.name : 'Error',
       cause,
-      // Where in the program it was found out is nothing to an operator's mistake.
+      // Omit the stack trace for operator errors, where it would not help.
       stack: error instanceof Error && !isOperatorError(error) ? error.stack : undefined,
     },
     messageOf(error),
@@ -166,7 +172,7 @@ function exitOnFatalError(log: Log, error: unknown): void {
   process.exit(exitCode.failed);
 }
 
-/** It says itself what to do about it. */
+/** Returns true for error types whose message already tells the operator what to fix. */
 function isOperatorError(error: Error): boolean {
   return [IdentityMismatch, CertificateError, KvError].some((kind) => error instanceof kind);
 }
@@ -176,7 +182,7 @@ function exitOnUncaughtErrors(log: Log): void {
   process.on('unhandledRejection', (error) => exitOnFatalError(log, error));
 }
 
-// Run as a program (not imported by the command line).
+// Start the server only if this file is the main script, and not when the CLI imports it.
 if (process.argv[1] !== undefined && import.meta.filename === realpathSync(process.argv[1])) {
   const given = readSupervisorOptions();
   await (given === undefined ? runServer(process.argv.slice(2)) : runInstance(given));

@@ -1,6 +1,7 @@
 /**
- * The newest topology that this node has heard of, and what follows from it for routing. It may be
- * old: a wrong guess costs an attempt, because ownership is decided in the shard (R75).
+ * This node's routing table: the newest topology that it has received, plus the slot owners that it
+ * has learned since. The view may be stale. A wrong route only costs a retry, because the shard
+ * itself checks slot ownership (R75).
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import {
@@ -17,36 +18,36 @@ import { isPin, Pins, segmentAt } from '../slots/pins.js';
 import { rangeOf, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
 
-/** Who has a slot, and the epoch of that ownership. */
+/** The shard that owns a slot, and the epoch of that ownership. */
 export interface SlotOwner {
   readonly shard: number;
   readonly epoch: number;
 }
 
-/** Epoch of a slot that has never moved. */
+/** The epoch of a slot that has never migrated. */
 const initialEpoch = 1;
 
 export class ClusterView {
   topology: Topology = emptyTopology;
-  /** Called after each newer topology. */
+  /** Called after the view has adopted a newer topology. */
   onUpdate: () => void = () => undefined;
   private map: SlotMap | undefined;
   private pins = new Pins([]);
   private pinOwners: ReadonlyMap<Slot, SlotOwner> = new Map();
   /**
-   * Owners that were named with a higher epoch than the map's: the new owner of a slot can be ahead of
-   * every map (rule D31). At most one for each slot, and none that the map has caught up with.
+   * Slot owners with a higher epoch than the slot map has, since a handover takes effect before any
+   * map shows it (D31). An entry is dropped once the map catches up.
    */
   private readonly newerOwners = new Map<Slot, SlotOwner>();
   private readonly remotes = new Map<GroupId, RemoteReplicas>();
   private readonly localNode: NodeId | undefined;
 
-  /** `own`: this node, which is never asked as another one. */
+  /** `localNode` is this node's id, which is excluded when choosing a remote replica. */
   constructor(localNode?: NodeId) {
     this.localNode = localNode;
   }
 
-  /** Takes a newer topology; an older one is ignored. */
+  /** Adopts the topology if its version is newer than the current one. */
   update(topology: Topology): void {
     if (topology.version <= this.topology.version) return;
     const before = this.topology;
@@ -57,7 +58,7 @@ export class ClusterView {
       this.pinOwners = new Map(topology.pins.map(({ slot, ...owner }) => [slot, owner]));
     }
     for (const [slot, owner] of this.newerOwners) {
-      // A pin that was removed from the map has no owner.
+      // Forget the owner of a pin that the topology has removed.
       const isGone = isPin(slot) && slot < topology.next.pin && !this.pinOwners.has(slot);
       if (isGone || owner.epoch <= (this.findOwnerInMap(slot)?.epoch ?? 0))
         this.newerOwners.delete(slot);
@@ -71,7 +72,9 @@ export class ClusterView {
     return this.topology.version;
   }
 
-  /** Finds the owner with the highest known epoch; undefined as long as none is known. */
+  /**
+   * Returns the slot's owner with the highest known epoch, or undefined if no owner is known yet.
+   */
   findOwner(slot: Slot): SlotOwner | undefined {
     return this.newerOwners.get(slot) ?? this.findOwnerInMap(slot);
   }
@@ -81,37 +84,43 @@ export class ClusterView {
     return this.map && rangeOf(this.map, slot);
   }
 
-  /** The pin that a key belongs to by the map, or else its hash slot. */
+  /** Returns the slot of a key: its pin if the topology has one, otherwise its hash slot. */
   findKeySlot(key: Uint8Array): Slot {
     return this.pins.slotOf(key);
   }
 
-  /** Where the keys of a hash slot are from this one on; empty: from the first. */
+  /**
+   * Returns the slot (a pin or the hash slot itself) that a scan of `hashSlot` must read at key
+   * `from`. An empty key means the start.
+   */
   findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
     return segmentAt(hashSlot, this.pins.of(hashSlot), from).slot;
   }
 
   /**
-   * A node, or a shard of this one, named the owner of a slot; the one with the higher epoch holds,
-   * whatever the maps. Before there is a map, only what has moved since its birth is worth keeping.
+   * Records a slot owner reported by another node or a local shard, if its epoch is higher than the
+   * known one. Without a slot map, only owners of slots that have migrated are recorded.
    */
   learnOwner(slot: Slot, owner: SlotOwner): void {
     const epoch = this.findOwner(slot)?.epoch ?? (isPin(slot) ? 0 : initialEpoch);
     if (owner.epoch > epoch) this.newerOwners.set(slot, owner);
   }
 
-  /** The shard that has the slot; undefined while there is no cluster, or the shard is not in the map. */
+  /**
+   * Returns the record of the shard that owns the slot, or undefined if the owner is unknown or not
+   * yet in the topology.
+   */
   findOwningShard(slot: Slot): ShardRecord | undefined {
     const owner = this.findOwner(slot);
     return owner === undefined ? undefined : findShard(this.topology, owner.shard);
   }
 
-  /** Finds the address of a node's client port; undefined for an unknown node. */
+  /** Returns a node's client address, or undefined if the node is unknown. */
   findClientAddress(node: number): string | undefined {
     return findNode(this.topology, node)?.clientAddress;
   }
 
-  /** Whom to ask about a shard that has no replica here, or none that answers. */
+  /** Returns the nodes to forward to when this node has no serving replica of the shard. */
   remote(shard: ShardRecord): RemoteReplicas {
     let remote = this.remotes.get(shard.id);
     if (remote === undefined) {
@@ -122,7 +131,7 @@ export class ClusterView {
   }
 }
 
-/** The nodes that have replicas of a shard, the most promising one first. */
+/** The other nodes that host a shard, ordered so that the most likely leader comes first. */
 export class RemoteReplicas {
   private nodes: readonly NodeId[] = [];
   private readonly localNode: NodeId | undefined;
@@ -136,7 +145,10 @@ export class RemoteReplicas {
     return this.nodes[0];
   }
 
-  /** Keeps the order in which the nodes are known to be worth asking. */
+  /**
+   * Updates the node list from the shard's record, and keeps the learned order of the nodes that
+   * remain.
+   */
   update(shard: ShardRecord): void {
     const now = shard.replicas.map(({ node }) => node).filter((node) => node !== this.localNode);
     const known = this.nodes.filter((node) => now.includes(node));

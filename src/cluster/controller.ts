@@ -1,6 +1,8 @@
 /**
- * The acting leader of the metadata group: once a second it looks at nodes and shards, and runs what
- * `decide` makes of that. On every other node it does nothing, and remembers nothing.
+ * The cluster controller, a reconciliation loop that is active only on the leader of the metadata
+ * group. Once a second it observes node connections and shard memberships, and proposes the
+ * commands that `decide` returns. For example, it marks an unreachable node as down and later
+ * replaces its replicas. The controller discards its observations when the node loses leadership.
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../errors.js';
@@ -18,27 +20,39 @@ import {
 import type { MetadataService } from './metadata.js';
 import { MigrationStallDetector } from './migration/watch.js';
 
-/** Between two rounds. Rounds do not overlap: one that takes longer skips the next. */
+/**
+ * The interval between controller rounds. Rounds never overlap: a tick is skipped while the
+ * previous round still runs.
+ */
 const roundIntervalMs = 1000;
 
-/** A shard without a leader must not make the round look like a stall. */
+/**
+ * How long a round waits for membership reports. It is well below the round interval, so that a
+ * leaderless shard is not mistaken for a controller stall.
+ */
 const reportTimeoutMs = roundIntervalMs / 2;
 
-/** The rest waits for the next round, and for newer reports. */
+/**
+ * The maximum number of commands per round. Further commands wait for the next round, which has
+ * fresher reports.
+ */
 const commandsPerRoundMax = 64;
 
-/** Different complaints that are remembered, so that each is logged once. */
+/** The maximum number of distinct warnings remembered in order to log each only once. */
 const loggedWarningsMax = 1000;
 
 export interface ControllerOptions {
-  /** This one: it hears itself. */
+  /** The id of this node, which always counts as connected. */
   readonly node: NodeId;
   readonly metadata: Pick<MetadataService, 'isLeader' | 'memberNodes' | 'run'>;
   readonly view: Pick<ClusterView, 'topology'>;
   readonly clock: Clock;
   readonly log: Log;
   readonly isConnected: (node: NodeId) => boolean;
-  /** Asks a group's leader for its members; undefined without an answer. */
+  /**
+   * Asks a group's leader for the group's membership. Resolves to undefined if the leader does not
+   * answer.
+   */
   readonly requestReport: (group: GroupId) => Promise<MembershipReport | undefined>;
 }
 
@@ -47,7 +61,10 @@ export class Controller {
   private readonly connections = new Map<NodeId, ConnectionState>();
   private readonly loggedWarnings = new Set<string>();
   private readonly migrations = new MigrationStallDetector();
-  /** Monotonic; undefined while somebody else leads. */
+  /**
+   * The monotonic time since which this node has led without a stall. It is undefined while another
+   * node leads.
+   */
   private leadingSinceMs: number | undefined;
   private lastTickMs = 0;
   private isRoundRunning = false;
@@ -65,7 +82,10 @@ export class Controller {
     });
   }
 
-  /** A command that is under way comes to its own end; nothing follows it. */
+  /**
+   * Stops the controller. A command that is already in flight completes, but no further command is
+   * proposed.
+   */
   close(): void {
     this.stopTimer?.();
     this.stopTimer = undefined;
@@ -99,7 +119,10 @@ export class Controller {
       });
   }
 
-  /** Time that this node missed, because it stalled or was cut off, counts as no node's down-time (D06). */
+  /**
+   * Restarts failure detection after this node has stalled, so that the missed time does not count
+   * as downtime of other nodes (D06).
+   */
   private handleStall(ms: number): void {
     const { log } = this.options;
     log(
@@ -130,12 +153,14 @@ export class Controller {
     const startedMs = clock.monotonicMs();
     const facts = this.collectFacts();
     if (facts === undefined) return;
-    // Commands of one round carry one time: so it is seen which of them has been tried.
+    // All commands of a round share one timestamp, so their JSON identifies the commands that were
+    // already tried.
     const wallMs = Math.floor(clock.wallMs());
     const reports = await this.collectReports(listGroupsNeedingReports(facts));
     const tried = new Set<string>();
     while (tried.size < commandsPerRoundMax) {
-      // Meanwhile leadership, connections and the topology may have changed: it is decided again.
+      // Decide again after each command, because leadership, connections or the topology may have
+      // changed while it ran.
       const now = this.collectFacts();
       if (now === undefined) break;
       const command = decide({ ...now, reports, wallMs }).find(
@@ -149,7 +174,10 @@ export class Controller {
     if (tookMs > roundIntervalMs && this.leadingSinceMs !== undefined) this.handleStall(tookMs);
   }
 
-  /** Undefined when this node does not act, or not any more. */
+  /**
+   * Returns the current input for decisions, or undefined if this node is not the active metadata
+   * leader.
+   */
   private collectFacts(): ClusterFacts | undefined {
     const { metadata, view, clock } = this.options;
     const { leadingSinceMs, connections } = this;
@@ -160,7 +188,10 @@ export class Controller {
     return { topology: view.topology, connections, nowMs, metadataNodes, leadingSinceMs };
   }
 
-  /** Collects the reports of the groups whose leaders answer in time. */
+  /**
+   * Requests the membership of each group from its leader, and returns the reports that arrive
+   * before the timeout.
+   */
   private collectReports(
     groups: readonly GroupId[],
   ): Promise<ReadonlyMap<GroupId, MembershipReport>> {
@@ -191,7 +222,7 @@ export class Controller {
     });
   }
 
-  /** False: the round is over. */
+  /** Proposes a command and logs the outcome. Returns false if the round must stop. */
   private async runCommand(command: MetaCommand): Promise<boolean> {
     const { metadata, log } = this.options;
     try {
@@ -200,15 +231,16 @@ export class Controller {
       return true;
     } catch (error) {
       this.warnOnce({ command }, `not done: ${describeCommand(command)}: ${messageOf(error)}`);
-      // Refused: the topology has moved on, and the other commands have nothing to do with that.
+      // A rejection only means that the topology has changed meanwhile, so continue with the other
+      // commands.
       if (error instanceof KvError && error.code === 'KV_INVALID') return true;
-      // It is not sure any more that this node leads.
+      // Any other error may mean that this node has lost leadership.
       this.resetObservations();
       return false;
     }
   }
 
-  /** Once: what is wrong now is likely to be wrong in a second, too. */
+  /** Logs a warning only once, because the same problem usually recurs in every round. */
   private warnOnce(fields: Readonly<Record<string, unknown>>, message: string): void {
     if (this.loggedWarnings.has(message)) return;
     if (this.loggedWarnings.size >= loggedWarningsMax) this.loggedWarnings.clear();

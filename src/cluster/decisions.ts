@@ -1,12 +1,16 @@
 /**
- * Decides what the leader of the metadata group does about nodes and shards: a pure function from known
- * facts to commands. The leader calls it about once a second. Nothing is remembered between two calls, so a
- * new leader continues where the last one stopped.
+ * The controller's policy for failure detection, repair, draining and balancing. `decide` is a pure
+ * function from the observed state to metadata commands, and the metadata leader calls it about
+ * once a second. It keeps no state between calls, so a new leader continues where the old one
+ * stopped.
  *
- * Each command is first tried on a copy of the topology, and omitted if it would be refused or change
- * nothing. So the same facts give no more commands once these are applied.
+ * Each command is first tried on a copy of the topology, and left out if it would be rejected or
+ * change nothing. Once the commands are applied, the same observations therefore yield no further
+ * commands. For example, a node that has been disconnected for `downAfterMs` yields one
+ * `setNodeState`.
  *
- * A decision that needs the members of a shard waits until the shard's leader has reported them.
+ * A decision that depends on a shard's Raft membership waits until the shard's leader has reported
+ * it.
  */
 import type { GroupId, NodeId, ReplicaId } from '../../raft/index.js';
 import { instanceLabel } from '../config/instance-label.js';
@@ -39,42 +43,48 @@ import {
   type ReplicaMove,
 } from './spreading.js';
 
-/** Tells whether this node has a connection to another one. It counts itself as connected. */
+/** Whether the metadata leader is connected to a node. The leader counts itself as connected. */
 export type ConnectionState =
   | { readonly connected: true }
-  /** `sinceMs`: monotonic time since when there is no connection. */
+  /** `sinceMs` is the monotonic time at which the node was first seen disconnected. */
   | { readonly connected: false; readonly sinceMs: number };
 
-/** Members in the latest committed membership, reported by the shard's leader. */
+/** A group's latest committed Raft membership, as reported by its leader. */
 export interface MembershipReport {
-  /** All that count in a quorum: in a joint configuration also those about to leave. */
+  /** The voting replicas. In a joint configuration this includes the outgoing voters. */
   readonly voters: readonly ReplicaId[];
   readonly learners: readonly ReplicaId[];
 }
 
 export interface ClusterFacts {
   readonly topology: Topology;
-  /** Connections by node. Nothing is decided about a node that is missing here. */
+  /** The connection state of each node. Nodes without an entry keep their state. */
   readonly connections: ReadonlyMap<NodeId, ConnectionState>;
-  /** Monotonic time. */
+  /** The current monotonic time. */
   readonly nowMs: number;
   /**
-   * Nodes with a member of the metadata group, also those about to leave, according to this leader's own
-   * log.
+   * The nodes in the metadata group's membership according to the leader's own log, including
+   * members that are about to leave.
    */
   readonly metadataNodes: readonly NodeId[];
-  /** Monotonic time since when this node leads without a stall. Earlier silence does not count (D06). */
+  /**
+   * The monotonic time since which this node has led without a stall. Disconnections before that
+   * time are not counted (D06).
+   */
   readonly leadingSinceMs: number;
 }
 
 export interface DecisionInput extends ClusterFacts {
-  /** Reports of the shards whose leaders answered. */
+  /** The membership reports of the groups whose leaders answered. */
   readonly reports: ReadonlyMap<GroupId, MembershipReport>;
-  /** Time for the commands, in milliseconds since 1970. */
+  /** The timestamp to put into the commands, in Unix milliseconds. */
   readonly wallMs: number;
 }
 
-/** Returns the commands in the order in which they must run. */
+/**
+ * Returns the metadata commands that the cluster needs now, in the order in which they must be
+ * applied.
+ */
 export function decide(input: DecisionInput): readonly MetaCommand[] {
   if (input.topology.version === 0) return [];
   const plan = new CommandPlan(input);
@@ -94,7 +104,9 @@ export function decide(input: DecisionInput): readonly MetaCommand[] {
   return plan.commands;
 }
 
-/** Finds the groups whose reports are needed for a decision: usually none. */
+/**
+ * Lists the groups whose membership `decide` needs to know. In a stable cluster the list is empty.
+ */
 export function listGroupsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
   const isMetadata = desiredMetadataNodes(facts) !== undefined;
   const choices = listInstanceMoves(facts.topology).map(({ shard }) => shard);
@@ -124,7 +136,8 @@ function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
         shard.replicas.some(({ node }) => leaving.has(node))
       )
         return true;
-      // Replicas that were added count as repairs until they are voters.
+      // Added replicas count against the repair limit until they are voters, so their shards must
+      // report too.
       return (
         hasUnderReplicatedShard &&
         (isUnderReplicated(shard) || !shard.replicas.every((each) => isFounder(shard, each)))
@@ -133,11 +146,11 @@ function listShardsNeedingReports(facts: ClusterFacts): readonly GroupId[] {
     .map(({ id }) => id);
 }
 
-/** The commands so far, and the topology as they will leave it. */
+/** Accumulates the commands of one decision, and tracks the topology that they will produce. */
 class CommandPlan {
   readonly input: DecisionInput;
   readonly commands: MetaCommand[] = [];
-  /** Topology after the commands so far. */
+  /** The topology as it will be after the commands planned so far. */
   topology: Topology;
 
   constructor(input: DecisionInput) {
@@ -161,7 +174,7 @@ class CommandPlan {
     return this.input.connections.get(id)?.connected === true;
   }
 
-  /** Topology for placing replicas: a node that is not connected counts as suspect. */
+  /** The topology to use for replica placement, in which disconnected nodes count as suspect. */
   get placementTopology(): Topology {
     const { nodes } = this.topology;
     return {
@@ -172,14 +185,15 @@ class CommandPlan {
     };
   }
 
-  /** Number of repairs that may start besides the running ones. */
+  /** The number of further repairs that may start under the `repairsMax` setting. */
   get repairCapacity(): number {
     const { reports } = this.input;
     const building = this.topology.shards.filter((shard) => {
       const report = reports.get(shard.id);
       if (report === undefined || findRunningReplacement(this.topology, shard.id) !== undefined)
         return false;
-      // A node that is away builds no replica. Counting that one would delay its own replacement.
+      // A non-voting replica on a disconnected node is not being built. Counting it as a repair
+      // would delay its own replacement.
       return shard.replicas.some(
         ({ replica, node }) => !report.voters.includes(replica) && this.isConnected(node),
       );
@@ -202,8 +216,8 @@ function decideNodeStates(plan: CommandPlan): void {
 }
 
 /**
- * Finds a node's new state; undefined: unchanged. A node that is down stays so until it is up, even under a
- * new leader.
+ * Returns the liveness state that a node should have, or undefined to keep the current one. A node
+ * that is down stays down until it reconnects, even under a new leader.
  */
 function nextNodeState(
   facts: ClusterFacts,
@@ -220,7 +234,8 @@ function nextNodeState(
 }
 
 /**
- * Counts the milliseconds without a connection since this node leads; 0 for a connected or unknown node.
+ * Returns how long a node has been disconnected during this leader's tenure, or 0 for a connected
+ * or unknown node.
  */
 function disconnectedForMs(
   { connections, nowMs, leadingSinceMs }: ClusterFacts,
@@ -231,7 +246,10 @@ function disconnectedForMs(
   return Math.max(0, nowMs - Math.max(connection.sinceMs, leadingSinceMs));
 }
 
-/** Tells whether a node has been down for so long that its replicas are replaced. */
+/**
+ * Returns true if a node has been disconnected for `replaceAfterMs`, so that its replicas must be
+ * replaced.
+ */
 function isLost(facts: ClusterFacts, { id, state }: NodeRecord): boolean {
   const { replaceAfterMs = Infinity } = facts.topology.settings;
   return (
@@ -257,7 +275,8 @@ function decideReplacement(plan: CommandPlan, operation: OperationRecord): void 
     return;
   }
   const isVoter = report.voters.includes(to.replica);
-  // Until its successor is a voter, the old replica has not begun to leave.
+  // The replacement can still be cancelled, because the old replica starts to leave only after the
+  // new one is a voter.
   if (!isVoter && hasOldNodeReturned(plan.topology, operation, replacement)) {
     plan.updateOperation(operation.id, 'cancelled', `node ${replacement.from.node} is up again`);
     return;
@@ -270,8 +289,8 @@ function decideReplacement(plan: CommandPlan, operation: OperationRecord): void 
 }
 
 /**
- * Tells whether the old replica's node has come up since the replacement began. If it was up all the time,
- * an operator or the balancing of nodes has moved the replica, and the replacement continues.
+ * Returns true if the old replica's node has come back up since the replacement began. If the node
+ * was up all along, an operator or the balancer requested the move, and it continues.
  */
 function hasOldNodeReturned(
   topology: Topology,
@@ -282,13 +301,14 @@ function hasOldNodeReturned(
   return node?.state === 'up' && node.stateSinceMs >= sinceMs;
 }
 
-/** Names why the replacement cannot succeed; undefined: it still can. */
+/** Returns the reason why a replacement cannot succeed, or undefined if it still can. */
 function findReplacementFailure(
   { input, topology }: CommandPlan,
   { from, to }: Replacement,
   { voters }: MembershipReport,
 ): string | undefined {
-  // A failed replacement puts the old replica back, which is possible only while that still votes.
+  // Failing a replacement rolls back to the old replica, which is possible only while the old
+  // replica is still a voter.
   if (!voters.includes(from.replica)) return undefined;
   const { downAfterMs = Infinity } = topology.settings;
   if (disconnectedForMs(input, to.node) >= downAfterMs) return `node ${to.node} went down`;
@@ -298,7 +318,10 @@ function findReplacementFailure(
     : undefined;
 }
 
-/** Describes the progress of a replacement; undefined: the shard has not started it. */
+/**
+ * Describes the progress of a replacement, or returns undefined if the shard has not started it
+ * yet.
+ */
 function describeReplacementProgress(
   { from, to }: Replacement,
   { voters, learners }: MembershipReport,
@@ -310,7 +333,9 @@ function describeReplacementProgress(
 
 // ---- new replacements and additions
 
-/** Time from the stop of a host's first instance to that of its last one, with a margin. */
+/**
+ * How long a host may take to stop all its instances, measured from the first one, with a margin.
+ */
 const hostStopMs = 10_000;
 
 type ReplacementReason = 'lost' | 'draining';
@@ -318,7 +343,10 @@ type ReplacementReason = 'lost' | 'draining';
 interface ReplacementCandidate {
   readonly shard: ShardRecord;
   readonly from: ReplicaRecord;
-  /** Number of connected replicas. The lower it is, the more urgent is the repair. */
+  /**
+   * The number of the shard's other replicas that are connected. Shards with the fewest are
+   * repaired first.
+   */
   readonly live: number;
 }
 
@@ -338,7 +366,8 @@ function startReplacements(plan: CommandPlan, reason: ReplacementReason): void {
     if (left <= 0) return;
     const to = chooseReplicaNode(plan, shard, from.node);
     if (to === undefined) continue;
-    // Counted again, as a shard whose old replica no longer votes has counted as a repair before.
+    // Recompute the capacity instead of decrementing it: a shard whose old replica no longer votes
+    // was already counted as a repair.
     if (plan.tryCommand({ kind: 'replaceReplica', shard: shard.id, from: from.node, to, nowMs }))
       left = plan.repairCapacity;
   }
@@ -350,7 +379,10 @@ function isLeaving({ input }: CommandPlan, node: NodeRecord, reason: Replacement
   return reason === 'lost' ? lost : node.state === 'draining' && !lost;
 }
 
-/** Tells whether an instance has only just gone. The rest of its host may follow, and must get no replica now. */
+/**
+ * Returns true if an instance disconnected only moments ago. The other instances on its host may be
+ * about to stop too, so no replica should move to them yet.
+ */
 function mayHostBeStopping(facts: ClusterFacts, { id, labels }: NodeRecord): boolean {
   const isDisconnected = facts.connections.get(id)?.connected === false;
   return instanceLabel in labels && isDisconnected && disconnectedForMs(facts, id) < hostStopMs;
@@ -368,17 +400,18 @@ function findReplacementCandidate(
   if (findRunningReplacement(plan.topology, shard.id) !== undefined) return undefined;
   const others = shard.replicas.filter((each) => each !== from);
   if (!others.every(({ replica }) => report.voters.includes(replica))) return undefined;
-  // The shard removes unnamed members by itself once all named ones vote. A lost replica that does not vote
-  // never will: its replacement was cancelled during the last step, and then its node went away again.
+  // Wait while the shard is removing unlisted members, which it does once all listed replicas vote.
+  // Do not wait if the lost replica is not a voter, because it never will be: its replacement was
+  // cancelled in the last step, and then its node failed again.
   if (hasUnlistedMembers(shard, report) && report.voters.includes(from.replica)) return undefined;
   const live = others.filter(({ node }) => plan.isConnected(node)).length;
-  // During a replacement there is one more voter, and the majority may be larger. So a drain waits until
-  // all other replicas are connected, while a repair needs only a majority of them.
+  // A replacement temporarily adds a voter, which can enlarge the quorum. A drain therefore
+  // requires all other replicas to be connected, while an urgent repair requires only a majority.
   const isSafe = reason === 'draining' ? live === others.length : 2 * live > shard.replicas.length;
   return isSafe ? { shard, from, live } : undefined;
 }
 
-/** Adds replicas to shards that have too few because a node was removed by force. */
+/** Adds replicas to shards that are under-replicated because a node was removed by force. */
 function startAdditions(plan: CommandPlan): void {
   for (const shard of plan.topology.shards.filter(isUnderReplicated)) {
     const report = plan.input.reports.get(shard.id);
@@ -398,17 +431,21 @@ function chooseReplicaNode(
   leaving?: NodeId,
 ): NodeId | undefined {
   const { placementTopology } = plan;
-  // Checked first, because placement counts all replicas, which is slow for a thousand shards that cannot
-  // move.
+  // Do this cheap check first. Placement counts all replicas, which is slow when repeated for a
+  // thousand shards that cannot move.
   if (!hasFreeHost(placementTopology, shard, leaving)) return undefined;
   const wanted = findDrainTarget(plan.topology, shard, leaving);
-  // If the wanted node is away briefly, the replica waits for it.
+  // If the drain's destination node is briefly unavailable, wait for it instead of choosing another
+  // node.
   if (wanted !== undefined)
     return findNode(placementTopology, wanted)?.state === 'up' ? wanted : undefined;
   return placeReplacement(placementTopology, shard.id, leaving);
 }
 
-/** Finds the node to which the drain of `leaving` moves this shard's replica; undefined: any node. */
+/**
+ * Returns the node that the drain of `leaving` names as destination, if that node can take this
+ * shard's replica. Undefined means that any node may be chosen.
+ */
 function findDrainTarget(
   topology: Topology,
   shard: ShardRecord,
@@ -424,7 +461,7 @@ function findDrainTarget(
   return isTaken ? undefined : node.id;
 }
 
-/** Tells whether a node is up on a host without another replica of the shard. */
+/** Returns true if some node is up on a host that has no other replica of the shard. */
 function hasFreeHost(topology: Topology, shard: ShardRecord, leaving?: NodeId): boolean {
   const taken = new Set<string>();
   for (const { node: id } of listPossibleMembers(topology, shard)) {
@@ -457,8 +494,8 @@ function buildMetadataFacts(
 }
 
 /**
- * Changes the metadata group one step at a time: all named members vote, except those that leave before
- * they could.
+ * Changes the metadata group's membership one step at a time. The next step waits until every
+ * listed member is a voter, unless the pending members are on nodes that are leaving.
  */
 function decideMetadata(plan: CommandPlan): void {
   const { input, topology } = plan;
@@ -485,7 +522,8 @@ function decideDrain(plan: CommandPlan, { id, node }: OperationRecord): void {
     listPossibleMembers(topology, shard).some((each) => each.node === node),
   );
   const hasMetadata = topology.metadata.some((each) => each.node === node);
-  // The group may also be changing because of other nodes, which does not concern this drain.
+  // Check only this node's replica. Membership changes that involve other nodes do not delay this
+  // drain.
   const isLeaving = !hasMetadata && plan.input.metadataNodes.includes(node);
   if (left.length === 0 && !hasMetadata && !isLeaving) {
     plan.updateOperation(id, 'done', 'the node has no replicas left: it can be removed');
@@ -517,7 +555,10 @@ function describeDrainProgress(
 
 // ---- balancing of replicas and leaders
 
-/** Balances the instances of each host, then all leaders. A host that is stopping gets no new move. */
+/**
+ * Balances replicas across the instances of each host, and then balances all leaders. No move
+ * starts while a host is stopping.
+ */
 function decideInstanceBalancing(plan: CommandPlan): void {
   if (!shouldBalanceInstances(plan.placementTopology)) return;
   const { wallMs: nowMs } = plan.input;
@@ -532,7 +573,10 @@ function decideInstanceBalancing(plan: CommandPlan): void {
   }
 }
 
-/** Balances replicas, then leaders, while there is nothing more urgent to do. */
+/**
+ * Balances replicas and then leaders across the nodes, provided that the cluster is healthy and
+ * stable.
+ */
 function decideBalancing(plan: CommandPlan): void {
   const { wallMs: nowMs } = plan.input;
   while (isReadyForBalancing(plan.topology, nowMs)) {
@@ -547,7 +591,8 @@ function decideBalancing(plan: CommandPlan): void {
 }
 
 /**
- * Tells whether all replicas of the shard vote and are connected, and whether the new node is connected.
+ * Returns true if all replicas of the shard are connected voters, and the destination node is
+ * connected too.
  */
 function isReadyToMove(plan: CommandPlan, { shard: id, to }: ReplicaMove): boolean {
   const shard = findShard(plan.topology, id);
@@ -556,9 +601,12 @@ function isReadyToMove(plan: CommandPlan, { shard: id, to }: ReplicaMove): boole
   return [to, ...shard.replicas.map(({ node }) => node)].every((node) => plan.isConnected(node));
 }
 
-// ---- facts about shards
+// ---- shard predicates
 
-/** Tells whether the shard's members are exactly the named ones, and all of them vote. */
+/**
+ * Returns true if the shard's Raft members are exactly the desired replicas, and all of them are
+ * voters.
+ */
 function hasDesiredVoters(shard: Pick<ShardRecord, 'replicas'>, report: MembershipReport): boolean {
   return (
     !hasUnlistedMembers(shard, report) &&
@@ -567,8 +615,8 @@ function hasDesiredVoters(shard: Pick<ShardRecord, 'replicas'>, report: Membersh
 }
 
 /**
- * Tells whether the shard has a member that the topology does not name: it is leaving, or the report is
- * old.
+ * Returns true if the Raft group has a member that the topology does not list. Either that member
+ * is leaving, or the report is stale.
  */
 function hasUnlistedMembers(
   { replicas }: Pick<ShardRecord, 'replicas'>,

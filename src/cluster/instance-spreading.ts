@@ -1,7 +1,7 @@
 /**
- * Evens out the replicas of a host over its instances (`quorate server --instances`). These moves change no failure
- * domain, so they do not wait for `spreadAfterMs`. They follow the rule of spreading.ts, which therefore never takes
- * one back. Pure.
+ * Balances a host's replicas across its instances (`quorate server --instances`). Such moves stay
+ * within one failure domain, so they do not wait for `spreadAfterMs`. They use the same criterion
+ * as balancing.ts, so cluster-wide balancing never reverses them. The functions are pure.
  */
 import { instanceLabel } from '../config/instance-label.js';
 import { getSetting } from '../meta/settings.js';
@@ -21,18 +21,24 @@ import {
   type ReplicaMove,
 } from './spreading.js';
 
-/** Shards that a host may choose from. Each costs a report, and other hosts may take some of them first. */
+/**
+ * The number of candidate shards per host. Each candidate costs a membership report, but one is too
+ * few, because another host may move that shard first.
+ */
 const candidateShardsMax = 8;
 
 export interface InstanceMove extends ReplicaMove {
-  /** False while `spreadMax` replicas are on their way to this host. */
+  /** False while `spreadMax` replicas are already moving to this host. */
   readonly hasCapacity: boolean;
 }
 
 const isInstance = ({ labels, state }: NodeRecord): boolean =>
   state === 'up' && instanceLabel in labels;
 
-/** Tells whether the cluster has instances, and nothing more urgent to do than to balance them. */
+/**
+ * Returns true if the cluster has instances, balancing is enabled, and no repair, drain or
+ * migration is in progress.
+ */
 export function shouldBalanceInstances(topology: Topology): boolean {
   const { nodes, settings } = topology;
   return (
@@ -40,7 +46,10 @@ export function shouldBalanceInstances(topology: Topology): boolean {
   );
 }
 
-/** Lists the choices for the next move. After one of them the list is out of date. */
+/**
+ * Lists the candidates for the next replica move within each host. The list must be recomputed
+ * after any move has started.
+ */
 export function listInstanceMoves(topology: Topology): readonly InstanceMove[] {
   if (!shouldBalanceInstances(topology)) return [];
   const loads = computeNodeLoads(topology).filter(({ node }) => isInstance(node));

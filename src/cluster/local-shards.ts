@@ -1,9 +1,11 @@
 /**
- * The groups of which this node has a replica, shards and perhaps the metadata group: opened again
- * after a restart, created and removed as the topology says, brought to the members that it names, and
- * (shards) led by whom it names first.
+ * Manages this node's replicas of shards and of the metadata group. It reopens them after a
+ * restart, and creates and removes them as the topology dictates. For the groups that this node
+ * leads, it also changes the Raft membership to match the topology, and transfers shard leadership
+ * to the preferred leader.
  *
- * All of this looks at what is and at what should be, again and again: nothing is lost by a crash.
+ * All of this is a reconciliation loop that compares the actual with the desired state, so it
+ * resumes correctly after a crash.
  */
 import {
   isVoter,
@@ -43,16 +45,19 @@ export interface LocalShardsOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly onFatal: (error: Error) => void;
-  /** The node has a live connection. */
+  /** Returns true if this node has a live connection to `node`. */
   readonly isConnected: (node: NodeId) => boolean;
-  /** The disk of the node, this one or another, is nearly full. */
+  /** Returns true if the disk of `node`, which may be this node, is nearly full. */
   readonly isDiskFull: (node: NodeId) => boolean;
   readonly metadata: MetadataReplica;
-  /** A shard of this node says whose a slot is: it knows before any map does (rule D31). */
+  /**
+   * Called when a local shard learns a slot's owner, which happens before the slot map shows it
+   * (D31).
+   */
   readonly onOwner: (slot: Slot, owner: SlotOwner) => void;
 }
 
-/** A replica of a group, whatever its state machine is. */
+/** The operations common to local replicas of shards and of the metadata group. */
 export type LocalReplica = Pick<
   Group<unknown>,
   | 'id'
@@ -68,19 +73,19 @@ export type LocalReplica = Pick<
   | 'changeMembership'
 >;
 
-/** This node's replica of the metadata group, while it has one. */
+/** Opens and detaches this node's replica of the metadata group. */
 export interface MetadataReplica {
-  /** Creates it, or opens it again. */
+  /** Creates the metadata replica, or reopens it after a restart. */
   open(
     replica: ReplicaId,
     founders: readonly ReplicaRecord[],
     generation: Generation,
   ): Promise<LocalReplica>;
-  /** Called before a replica is removed: from then on no request may reach it. */
+  /** Called before the metadata replica is removed, so that no further request reaches it. */
   detach(): void;
 }
 
-/** Whom a group is to consist of. */
+/** The desired membership of a shard or of the metadata group. */
 type GroupRecord = Pick<ShardRecord, 'id' | 'replicas' | 'founders' | 'generation'>;
 
 export interface LocalShard {
@@ -89,39 +94,50 @@ export interface LocalShard {
   readonly shard: Shard;
 }
 
-/** A leader is asked to hand over to a replica that is to lead this often at most, ms. */
+/** The interval between attempts to transfer leadership to a shard's preferred leader. */
 const leaderTransferIntervalMs = 3000;
 
-/** Between two looks at whether shards and members are those of the topology, ms. */
+/** The interval between checks that local replicas and group memberships match the topology. */
 const reconcileIntervalMs = 1000;
 
 /**
- * The same for a replica that moves within a host. From the promotion of the new one to the removal of the old
- * one that host has two votes, and a shard of three replicas would stop with it.
+ * The shorter reconciliation interval for a replica that moves within a host. Between the promotion
+ * of the new replica and the removal of the old one, that host has two votes, so its failure would
+ * stop a shard with three replicas.
  */
 const fastReconcileIntervalMs = 50;
 
-/** Replicas created at once: they share syncs of the Raft log, and the groups that run have turns between. */
+/**
+ * The maximum number of replicas created concurrently. A batch shares Raft log syncs, and running
+ * groups get event-loop time between batches.
+ */
 const concurrentCreationsMax = 64;
 
 /**
- * So many looks without a leader a replica that is to go waits for its group to let it go, if by its own
- * log it still counts. One that was away when it was removed never hears of it; one that hears a leader is
- * still needed: its successor may never come to vote.
+ * How many consecutive rounds without a leader an orphaned replica waits before it is deleted, if
+ * its own log still lists it as a voter. A replica that was offline during its removal is never
+ * notified, hence the timeout. A replica that still has a leader is kept, because its successor may
+ * never become a voter.
  */
 const removalGraceRounds = 10;
 
 export class LocalShards {
   private readonly options: LocalShardsOptions;
   private readonly shards = new Map<GroupId, LocalShard>();
-  /** Replicas of all groups on this node. */
+  /** All replicas on this node by group id, including the metadata replica. */
   private readonly replicas = new Map<GroupId, LocalReplica>();
-  /** Being opened, or about to be: the first of them may bring a topology that names them all. */
+  /**
+   * The groups whose replicas are being opened. They must not be created a second time if a
+   * topology arrives meanwhile.
+   */
   private readonly opening = new Set<GroupId>();
   private topology: Topology | undefined;
-  /** Creations and removals happen one after the other. */
+  /** A promise chain that serializes the creation and removal of replicas. */
   private reconcileQueue: Promise<void> = Promise.resolve();
-  /** Looks in a row at a replica that the topology does not name, and that hears no leader. */
+  /**
+   * Counts, for each replica that the topology no longer lists, the consecutive rounds in which it
+   * had no leader.
+   */
   private readonly orphanedRounds = new Map<ReplicaId, number>();
   private readonly timerCancels: readonly (() => void)[];
   private stopFastReconcile: (() => void) | undefined;
@@ -145,9 +161,10 @@ export class LocalShards {
   }
 
   /**
-   * The same, unless another node must be asked: while the replica here is rebuilt, before it is a voter, and
-   * when the topology wants another one in its place. Its group removes such a replica without a word, and it
-   * would wait for a leader in vain. Until then it answers only while it leads.
+   * Returns the local replica of a shard if it can serve requests, or undefined if they must be
+   * forwarded. A replica that is being rebuilt cannot serve. A follower also cannot serve before it
+   * is a voter, or once the topology has replaced it: the group removes such a replica without
+   * notice, so requests would wait for a leader forever.
    */
   findServingShard(id: GroupId): LocalShard | undefined {
     const local = this.shards.get(id);
@@ -160,8 +177,9 @@ export class LocalShards {
   }
 
   /**
-   * A majority of the shard's replicas has room on its disk. Fewer could not keep what a write brings: the
-   * others would stop one after the other, and the shard with them, where not even a delete frees space.
+   * Returns true if a majority of the shard's replicas has free disk space. Otherwise further
+   * writes would fill the disks and stop the replicas one by one, until the shard could not even
+   * commit a delete.
    */
   hasDiskCapacity(id: GroupId): boolean {
     const group = this.shards.get(id)?.group;
@@ -179,16 +197,20 @@ export class LocalShards {
     return [...this.shards.values()];
   }
 
-  /** Opens the replicas that this node had before it was stopped; before the host starts. */
+  /**
+   * Reopens the replicas that this node had before it stopped. Must be called before the Raft host
+   * starts.
+   */
   async recover(recovered: readonly RecoveredGroup[]): Promise<void> {
-    // The metadata group's replica brings its topology while it is opened, and that names the others.
+    // Mark all groups first: opening the metadata replica delivers a topology, which would
+    // otherwise create the others a second time.
     for (const { group } of recovered) this.opening.add(group);
     for (const { group, replica } of recovered) await this.open(group, replica, []);
   }
 
   /**
-   * The metadata group's first replicas, before there is a topology: not on a node that had one before,
-   * which it lost since.
+   * Creates this node's initial metadata replica, before any topology exists. Does nothing if the
+   * node has that replica or has removed it.
    */
   async bootstrapMetadata(replica: ReplicaId, founders: readonly ReplicaRecord[]): Promise<void> {
     const { host } = this.options;
@@ -196,7 +218,9 @@ export class LocalShards {
     await this.open(metadataGroup, replica, founders);
   }
 
-  /** Creates what the topology gives to this node. Whatever fails stops the node. */
+  /**
+   * Creates and removes local replicas to match a new topology. Any failure is fatal to the node.
+   */
   applyTopology(topology: Topology): void {
     this.topology = topology;
     this.reconcileReplicas(topology);
@@ -223,13 +247,17 @@ export class LocalShards {
         }
       })
       .catch((error: unknown) => {
-        // What is under way while the node stops finds log and engine closed.
+        // Errors are expected during shutdown, because the Raft log and the engine are already
+        // closed.
         if (this.closed) return;
         this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
       });
   }
 
-  /** Named on this node, and neither here nor removed from here before (rule D01). */
+  /**
+   * Lists the replicas that the topology assigns to this node, and that neither exist here nor were
+   * removed from here earlier (D01).
+   */
   private listReplicasToCreate(
     topology: Topology,
   ): readonly { record: GroupRecord; own: ReplicaRecord }[] {
@@ -238,7 +266,8 @@ export class LocalShards {
       const own = record.replicas.find((each) => each.node === node);
       const isHere = this.replicas.has(record.id) || this.opening.has(record.id);
       if (own === undefined || this.closed || isHere) return [];
-      // A topology from before the removal: after a restart, an old one may be heard again.
+      // Never recreate a removed replica. After a restart, the node may receive a stale topology
+      // that still lists it.
       return own.replica > host.removedFloor(record.id) ? [{ record, own }] : [];
     });
   }
@@ -250,26 +279,30 @@ export class LocalShards {
     record: GroupRecord;
     own: ReplicaRecord;
   }): Promise<void> {
-    // A founder's log begins with all founders as voters. No other log does: a replica that comes later
-    // learns from the leader who the members are.
+    // Only a founding replica bootstraps its log with the initial voters. A replica added later
+    // learns the membership from the leader.
     const { id, founders } = record;
     const generation = Math.max(0, record.generation ?? 0);
-    // Nor a founder's once the group was recovered: then it began anew, with the survivor alone.
+    // After a forced recovery the founders no longer apply, because the group restarted with only
+    // the survivor.
     const isFounder = generation === 0 && founders.some(({ replica }) => replica === own.replica);
     await this.open(id, own.replica, isFounder ? founders : [], generation);
   }
 
-  /** Replicas that no longer belong here, and that no replacement waits for. */
+  /**
+   * Lists the groups whose local replica the topology has dropped, and that are safe to delete now.
+   */
   private listReplicasToRemove(topology: Topology): readonly GroupId[] {
     if (this.closed) return [];
     return [...this.replicas]
       .filter(([id, group]) => {
-        // The shard is gone, with a word about it: there is nothing left to lead.
+        // The shard was explicitly removed, so even its leader is deleted.
         if (topology.removedShards.includes(id)) return true;
         if (!isOrphaned(topology, id, group.replica) || group.isLeader) return false;
         const { membership, outdatedBy } = group.status();
         const rounds = this.orphanedRounds.get(group.replica) ?? 0;
-        // One of a generation that is over counts nowhere, whatever its own log says.
+        // A non-voter can be deleted at once. So can a replica of an outdated generation, whatever
+        // its own log says.
         if (outdatedBy > 0 || !isVoter(membership.membership, group.replica)) return true;
         return rounds >= removalGraceRounds;
       })
@@ -333,7 +366,7 @@ export class LocalShards {
     return group;
   }
 
-  // ---- members, and who leads
+  // ---- membership and leadership
 
   private reconcile(): void {
     const { topology } = this;
@@ -341,7 +374,8 @@ export class LocalShards {
     for (const group of this.replicas.values()) {
       const { id, replica, leaderNode } = group;
       const isUnwanted = isOrphaned(topology, id, replica);
-      // A replica that was removed while it was away and quiet would never hear of it from a leader.
+      // Wake the replica: if it was removed while offline and is quiescent, it would never notice
+      // that it has no leader.
       if (isUnwanted) group.rouse();
       const isAlone = isUnwanted && leaderNode === undefined;
       if (isAlone) this.orphanedRounds.set(replica, (this.orphanedRounds.get(replica) ?? 0) + 1);
@@ -350,9 +384,11 @@ export class LocalShards {
     for (const record of listGroupRecords(topology)) {
       const group = this.replicas.get(record.id);
       const { generation = 0 } = record;
-      // A group of a lower generation must stop, even if its whole majority came back (D07).
+      // A group with an outdated generation must stop, even if its whole majority has come back
+      // (D07).
       group?.learnGeneration(generation);
-      // If the group has a higher one, the record names the members from before the recovery.
+      // If the group's generation is higher than the record's, the record lists the members from
+      // before the recovery and must not be enforced.
       if (group?.isLeader === true && group.generation === generation)
         this.reconcileMembership(group, record, topology);
     }
@@ -395,15 +431,16 @@ export class LocalShards {
       const { addLearners, remove } = step.change;
       const fields = { group: id, add: addLearners.map((member) => member.id), remove };
       group.changeMembership(step.change, (outcome) => {
-        // Whatever became of it, the next look sees what is.
+        // The outcome is only logged, because the next round checks the actual membership again.
         log('info', { ...fields, outcome: outcome.kind }, 'changed the members of a group');
       });
     }
   }
 
   /**
-   * Leaders are spread as replicas are: the first one of each shard leads when it can. A node whose disk is
-   * nearly full may have to stop: it leads nothing that another replica can lead.
+   * Transfers the leadership of each shard to its preferred leader, the first replica in the
+   * topology, once that replica has caught up. If this node's disk is nearly full, the node may
+   * have to stop, so it transfers leadership to any replica that can take it.
    */
   private transferToPreferredLeaders(): void {
     const { node, isConnected, isDiskFull } = this.options;
@@ -426,7 +463,10 @@ export class LocalShards {
   }
 }
 
-/** Whose a slot is by the word of this shard; undefined: it is not, or not any more, for it to say. */
+/**
+ * Derives a slot's owner from the slot's state in `shard`. Returns undefined if this shard does not
+ * know the owner.
+ */
 export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner | undefined {
   const { epoch } = state;
   if (isServing(state)) return { shard, epoch };
@@ -434,14 +474,18 @@ export function ownerFromSlotState(shard: GroupId, state: SlotState): SlotOwner 
   return target === undefined ? undefined : { shard: target, epoch };
 }
 
-/** The topology founds no replica of the metadata group: that group's founders made the topology. */
+/**
+ * Lists the desired membership of the metadata group and of all shards. The metadata group has no
+ * founders here, because its founders exist before any topology.
+ */
 function listGroupRecords({ metadata, generation = 0, shards }: Topology): readonly GroupRecord[] {
   return [{ id: metadataGroup, replicas: metadata, founders: [], generation }, ...shards];
 }
 
 /**
- * The topology has no place for the replica, neither as a member nor as one that is being replaced.
- * Not so when it does not know the id yet: then it is older than the replica.
+ * Returns true if the topology lists the replica neither as a member nor as the old replica of a
+ * running replacement. A replica id that the topology has not allocated yet is not orphaned: the
+ * topology is merely stale.
  */
 function isOrphaned(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
   return (
@@ -450,7 +494,7 @@ function isOrphaned(topology: Topology, id: GroupId, replica: ReplicaId): boolea
   );
 }
 
-/** The replica is to stay. */
+/** Returns true if the topology lists the replica as a member, or is too old to know its id. */
 function isDesiredMember(topology: Topology, id: GroupId, replica: ReplicaId): boolean {
   if (replica >= topology.next.replica) return true;
   const desired = id === metadataGroup ? topology.metadata : findShard(topology, id)?.replicas;

@@ -1,12 +1,12 @@
 /**
- * Brings the Raft membership of a shard to what the topology says: looked at again and again by
- * the leader of the shard, one step at a time, so that a leader that is lost in between is no special case.
+ * Reconciles a group's Raft membership with the topology. The group's leader repeatedly asks for
+ * the next single step, so a leader change in between needs no special handling:
  *
- *   add what is missing, as learners -> (the core promotes them) -> remove what is not named
+ *   add missing replicas as learners -> Raft promotes them -> remove unlisted members
  *
- * No replica leaves before all named ones are voters: a replica that is being replaced counts until its
- * successor does. But a node has one replica of a group at a time: where an old one is in the place of
- * one that is named, it goes first, or the other would never come.
+ * No member is removed before all desired replicas are voters, so a replica that is being replaced
+ * keeps voting until its successor does. There is one exception: a node hosts only one replica per
+ * group, so an old replica is removed first if a desired replica needs its node.
  */
 import {
   isJoint,
@@ -21,16 +21,19 @@ import {
 import type { ReplicaRecord } from '../meta/topology.js';
 
 export interface DesiredMembers {
-  /** Replicas in the shard's record. */
+  /** The desired replicas, from the group's record in the topology. */
   readonly replicas: readonly ReplicaRecord[];
-  /** `next.replica` of the same topology: ids from here on are of a later one. */
+  /**
+   * The `next.replica` counter of the same topology. Ids at or above it were allocated by a newer
+   * topology.
+   */
   readonly nextReplicaId: number;
   readonly isConnected: (node: NodeId) => boolean;
 }
 
 export type MembershipStep =
   | { readonly kind: 'change'; readonly change: MembershipChange }
-  /** The leader itself must leave: another one continues from here. */
+  /** The leader itself must be removed, so it first transfers leadership to replica `to`. */
   | { readonly kind: 'handOver'; readonly to: ReplicaId };
 
 type RemainingMembers = Pick<DesiredMembers, 'replicas' | 'isConnected'>;
@@ -40,7 +43,10 @@ type LeaderStatus = Pick<
   'id' | 'role' | 'commitIndex' | 'membership' | 'transferTo' | 'progress'
 >;
 
-/** Tells whether the voters are exactly those named, so that no step is left. Cheap. */
+/**
+ * Returns true if the voters are exactly the desired replicas. This is a cheap check that avoids
+ * computing the Raft status.
+ */
 export function isMembershipReconciled(
   membership: Membership,
   replicas: readonly ReplicaRecord[],
@@ -52,7 +58,9 @@ export function isMembershipReconciled(
   );
 }
 
-/** Decides the next step; undefined if there is none, or none is possible now. */
+/**
+ * Returns the next membership step for the leader, or undefined if none is needed or possible now.
+ */
 export function nextMembershipStep(
   status: LeaderStatus,
   desired: DesiredMembers,
@@ -85,13 +93,16 @@ export function nextMembershipStep(
   return remove.length === 0 ? undefined : planRemoval(status, remove, desired.replicas, desired);
 }
 
-/** An old replica where another one is to be. */
+/** Returns true if the member occupies a node on which the topology wants a different replica. */
 function blocksDesiredReplica({ id, node }: Member, { replicas }: DesiredMembers): boolean {
   const inPlace = replicas.find((each) => each.node === node);
   return inPlace !== undefined && inPlace.replica !== id;
 }
 
-/** `stay`: the voters afterwards. */
+/**
+ * Plans the removal of members, provided that a majority of `remainingVoters` is connected. A
+ * leader that must remove itself transfers leadership instead.
+ */
 function planRemoval(
   status: LeaderStatus,
   remove: readonly ReplicaId[],
@@ -114,7 +125,10 @@ function canChangeMembership({ role, transferTo, membership, commitIndex }: Lead
   );
 }
 
-/** A member has an id that the topology does not know yet: it would undo what a later one asked for. */
+/**
+ * Returns true if the group has a member that the topology does not know yet. Enforcing such a
+ * stale topology would undo a newer change.
+ */
 function isTopologyOutdated(
   { membership }: LeaderStatus,
   { replicas, nextReplicaId }: DesiredMembers,
@@ -124,7 +138,10 @@ function isTopologyOutdated(
   );
 }
 
-/** Those who stay can decide: otherwise a removal would never commit, and cost the group its quorum. */
+/**
+ * Returns true if a majority of the remaining voters is connected. Otherwise the removal would
+ * never commit, and the group would lose its quorum.
+ */
 function isMajorityConnected(
   { id }: LeaderStatus,
   { replicas, isConnected }: RemainingMembers,
@@ -134,8 +151,9 @@ function isMajorityConnected(
 }
 
 /**
- * To the one that has most, and by equal logs to the first one named. It must have all that is
- * committed: no proposals are taken while the next leader catches up.
+ * Chooses the connected replica with the longest log as the next leader; ties go to the first
+ * listed. The replica must have all committed entries, because proposals are blocked while it
+ * catches up.
  */
 function planLeadershipTransfer(
   { progress, commitIndex }: LeaderStatus,

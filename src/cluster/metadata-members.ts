@@ -1,31 +1,37 @@
 /**
- * On which nodes the metadata group is to be: on 3 as soon as there are nodes of 3 hosts, on 5 with 5,
- * on 3 again when one of 5 is lost and no node takes its place, and not on those that are lost or
- * drained. Pure.
+ * Chooses the nodes that host the metadata group. The group grows to 3 replicas once there are 3
+ * hosts, and to 5 once there are 5. It moves off lost and draining nodes, and shrinks from 5 to 3
+ * if no replacement is available. The functions are pure.
  */
 import type { NodeId } from '../../raft/index.js';
 import { findRunningDrain } from '../meta/operations.js';
 import { getNodeHost, findNode, type NodeRecord, type Topology } from '../meta/topology.js';
 
 /**
- * Beyond five another replica costs more time than it brings safety, and one more than an odd number
- * lets no more of them fail.
+ * The sizes that the metadata group aims for, largest first. More than five replicas cost more
+ * latency than they add safety, and an even size tolerates no more failures than the odd size below
+ * it.
  */
 const groupSizes = [5, 3];
 
 export interface MetadataFacts {
   readonly topology: Topology;
   readonly isConnected: (node: NodeId) => boolean;
-  /** Down for so long, or drained, that its replica is to be elsewhere. */
+  /**
+   * Returns true if the node is draining, or has been down for so long that its replica must move.
+   */
   readonly isLeaving: (node: NodeRecord) => boolean;
-  /** Tells whether the node's replica is a voter. One that leaves before it became a voter goes first. */
+  /**
+   * Returns true if the node's metadata replica is a voter. Among leaving nodes, non-voters are
+   * replaced first.
+   */
   readonly isVoter: (node: NodeId) => boolean;
 }
 
 /**
- * The nodes that setMetadata is to name; undefined when the group is where it should be, or nothing can
- * be done about that now. Those that leave are replaced one after the other, because with each there is
- * one voter more for a while. So all those who stay must be there.
+ * Returns the node list for the next `setMetadata` command, or undefined if no change is needed or
+ * possible. Leaving nodes are replaced one at a time. Each replacement temporarily adds a voter, so
+ * all remaining members must be connected.
  */
 export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | undefined {
   const { topology, isConnected, isLeaving, isVoter } = facts;
@@ -47,7 +53,10 @@ export function nextMetadataNodes(facts: MetadataFacts): readonly NodeId[] | und
   return more.length === 0 ? undefined : [...remaining, ...more].map(({ id }) => id);
 }
 
-/** One node of each host where none of those is: the preferred one first, then those with more weight. */
+/**
+ * Lists one connected node for each host that has no remaining member. The preferred node comes
+ * first, followed by the others by descending weight.
+ */
 function listCandidatesOnNewHosts(
   { topology, isConnected }: MetadataFacts,
   remaining: readonly NodeRecord[],

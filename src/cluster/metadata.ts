@@ -1,6 +1,8 @@
 /**
- * The metadata group as a service: commands in, their outcome or an error that says what to do. The
- * node's replica of the group comes and goes as the topology says; without one, somebody else leads.
+ * Proposes commands to the metadata group through this node's replica, and turns the outcomes into
+ * results or errors. The node may or may not have a metadata replica, depending on the topology.
+ * Unless the node leads the group, commands fail with an error that tells the caller where to
+ * retry.
  */
 import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.js';
 import type { Engine } from '../../storage/index.js';
@@ -31,15 +33,21 @@ type AppliedCommand = Extract<ProposeOutcome<MetaResult>, { kind: 'applied' }>;
 export interface MetadataServiceOptions {
   readonly host: Pick<Host, 'addGroup'>;
   readonly engine: Engine;
-  /** Client address of a node; empty when it is not known. */
+  /** Returns a node's client address, or an empty string if it is unknown. */
   readonly getClientAddress: (node: number) => string;
   readonly getNodeLevel: LeaderState['getNodeLevel'];
   readonly hasTls: LeaderState['hasTls'];
-  /** Told of each new topology that this node's replica has applied, with its rights. */
+  /**
+   * Called with each new topology that the local metadata replica applies, together with the
+   * permissions.
+   */
   readonly onTopology: (topology: Topology, rights: Permissions) => void;
 }
 
-/** Attempts for a command that is checked at one version of the topology, while others change it. */
+/**
+ * The maximum number of attempts for a command that is validated at one map version and loses the
+ * race against other changes.
+ */
 const attemptsMax = 10;
 
 export class MetadataService implements MetadataReplica {
@@ -79,7 +87,10 @@ export class MetadataService implements MetadataReplica {
     this.machine = undefined;
   }
 
-  /** This node's replica hears from the group, and so of every change; otherwise others must tell. */
+  /**
+   * True if this node has a metadata replica that knows its leader, and therefore receives topology
+   * changes directly.
+   */
   get hasKnownLeader(): boolean {
     return this.group?.leaderNode !== undefined;
   }
@@ -88,48 +99,61 @@ export class MetadataService implements MetadataReplica {
     return this.group?.isLeader === true;
   }
 
-  /** The node that leads it, as far as a replica of this node knows. */
+  /**
+   * The node that leads the metadata group, or undefined if this node has no replica or knows no
+   * leader.
+   */
   get leaderNode(): number | undefined {
     return this.group?.leaderNode;
   }
 
-  /** Nodes of the membership in force here, committed or not; none without a replica. */
+  /**
+   * The nodes in the local replica's latest membership, committed or not. The list is empty without
+   * a local replica.
+   */
   get memberNodes(): readonly NodeId[] {
     const members = this.group?.status().membership.membership.members ?? [];
     return members.map(({ node }) => node);
   }
 
   /**
-   * Resolves when the command is applied; `ifVersion`: only at this version of the topology, 0: at any.
-   * Rejects with KvError: KV_NOT_LEADER with the leader's address, KV_INVALID for a refusal (nothing was
-   * changed), KV_UNIMPLEMENTED below the cluster level that it needs, KV_UNKNOWN_OUTCOME when leadership
-   * was lost.
+   * Proposes a command and resolves once it is applied. A nonzero `ifVersion` makes the command
+   * conditional on that map version. Rejects with a KvError:
+   * - KV_NOT_LEADER, with the leader's address.
+   * - KV_INVALID if the command was rejected and changed nothing.
+   * - KV_UNIMPLEMENTED if the cluster level is too low for the command.
+   * - KV_UNKNOWN_OUTCOME if leadership was lost.
    */
   async run(command: MetaCommand, ifVersion = 0): Promise<SuccessResult> {
     for (let attempt = 1; ; attempt++) {
       const { result } = await this.propose(command, ifVersion);
       if (result.kind === 'done') return result;
-      // That version is of another cluster, or from before a restore.
+      // A rejected command may be a retry of one that succeeded, unless its version comes from
+      // another cluster or from before a restore.
       const before =
         result.reason === 'futureVersion'
           ? undefined
           : findPreviousResult(this.topology, command, this.machine?.rights);
       if (before !== undefined) return before;
-      // Checked at a version that has passed since, though the caller asked for none.
+      // Retry if the version condition was added by `prepareProposal` and not by the caller.
       const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
       if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
     }
   }
 
-  /** The index at which every replica takes the hash of its state. Rejects as `run` does. */
+  /**
+   * Makes every metadata replica hash its state, and returns the log index at which they do so.
+   * Rejects with the same errors as `run`.
+   */
   async proposeHash(): Promise<LogIndex> {
     const { index } = await this.propose({ kind: 'hash' }, 0);
     return index;
   }
 
   /**
-   * It was recovered by force, and its own topology does not say so yet (rule D07): what only the lost
-   * had is not leapt over yet, and an id given out now may have been given out before (rule D01).
+   * True if the metadata group was recovered by force and its topology does not record that yet
+   * (D07). Until then the id counters have not skipped ahead, so a newly allocated id could
+   * duplicate one from the lost majority (D01).
    */
   private get isRecoveryUnrecorded(): boolean {
     const topology = this.machine?.topology;

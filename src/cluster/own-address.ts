@@ -1,6 +1,6 @@
 /**
- * A node that was started with other addresses than before tells the cluster, which follows it there.
- * It repeats this until the topology has them.
+ * Updates the topology when this node was restarted with different addresses. The node retries the
+ * `moveNode` command until the topology has its new addresses.
  */
 import { checkClusterLevel } from '../config/level.js';
 import type { CommandOf } from '../meta/commands.js';
@@ -14,10 +14,10 @@ const checkIntervalMs = 1000;
 export interface AddressAnnouncerOptions {
   readonly clock: Clock;
   readonly log: Log;
-  /** As other nodes and clients are to reach this node. */
+  /** This node's directory id, and the addresses at which peers and clients should reach it. */
   readonly own: Pick<CommandOf<'moveNode'>, 'directoryId' | 'peerAddress' | 'clientAddress'>;
   readonly topology: () => Topology;
-  /** Rejects when the metadata group does not take the command. */
+  /** Proposes the command to the metadata group, and rejects if it is not applied. */
   readonly proposeMetaCommand: (command: CommandOf<'moveNode'>) => Promise<void>;
 }
 
@@ -25,7 +25,7 @@ export class AddressAnnouncer {
   readonly close: Cancel;
   private readonly options: AddressAnnouncerOptions;
   private isAnnouncing = false;
-  /** Logged last: it is tried again every second. */
+  /** The last logged error, kept so that the retry every second does not repeat the warning. */
   private lastLoggedError = '';
 
   constructor(options: AddressAnnouncerOptions) {
@@ -58,7 +58,7 @@ export class AddressAnnouncer {
   }
 }
 
-/** The topology has this node, at another address. */
+/** Returns true if the topology lists this node with addresses other than its current ones. */
 export function hasAddressChanged(
   { nodes }: Topology,
   own: AddressAnnouncerOptions['own'],

@@ -1,6 +1,7 @@
 /**
- * What the leader of the metadata group checks before it proposes a command. `apply` must not: for one
- * entry it does the same in programs of every version (R41, D16).
+ * The checks that the metadata leader makes before it proposes a command. They cannot be part of
+ * `apply`, which must give the same result for a log entry on every node and in every release (R41,
+ * D16).
  */
 import { invalid, KvError } from '../errors.js';
 import { checkClusterLevel, baseClusterLevel, supportedClusterLevel } from '../config/level.js';
@@ -11,19 +12,25 @@ import type { Topology } from '../meta/topology.js';
 
 export interface Proposal {
   readonly command: MetaCommand;
-  /** Only to be applied at this version of the topology; 0: at any. */
+  /** The map version at which the command may be applied, or 0 for any version. */
   readonly ifVersion: number;
 }
 
 export interface LeaderState {
   readonly topology: Topology;
-  /** The highest cluster level that a node's program knows; undefined: the node is not connected. */
+  /**
+   * Returns the highest cluster level that a node's binary supports, or undefined if the node is
+   * not connected.
+   */
   readonly getNodeLevel: (node: number) => number | undefined;
-  /** This node takes TLS. The others do too, or it would not be connected to them. */
+  /** True if this node uses TLS. The nodes connected to it must then use TLS too. */
   readonly hasTls: boolean;
 }
 
-/** The command as it is to be proposed. Throws KvError for one that must not be. */
+/**
+ * Validates a command and returns it in the form to propose, possibly with a version condition.
+ * Throws KvError if it must not be proposed.
+ */
 export function prepareProposal(
   { command, ifVersion }: Proposal,
   leaderState: LeaderState,
@@ -35,7 +42,8 @@ export function prepareProposal(
   if (command.kind === 'setLevel') {
     const present = topology.nodes.filter(({ state }) => state !== 'removed');
     checkNodeLevels(present, command.level, leaderState);
-    // A node that joins meanwhile was not asked.
+    // Make the command conditional on this version, because a node that joins in between has not
+    // been checked.
     return { command, ifVersion: ifVersion === 0 ? topology.version : ifVersion };
   }
   const needs = Math.max(baseClusterLevel, requiredCommandVersion(command));
@@ -49,7 +57,10 @@ export function prepareProposal(
   return { command, ifVersion };
 }
 
-/** With rights a node trusts another one by its certificate alone: without one each would refuse what others pass on. */
+/**
+ * Rejects enabling permissions in a multi-node cluster without TLS. Nodes authenticate each other
+ * only by certificate, so they would deny all forwarded requests.
+ */
 function checkTlsForPermissions(
   { enabled }: CommandOf<'enableRights'>,
   { topology, hasTls }: LeaderState,
@@ -61,7 +72,10 @@ function checkTlsForPermissions(
   );
 }
 
-/** Other nodes and clients are told these addresses. */
+/**
+ * Rejects wildcard hosts and port 0, because other nodes and clients must connect to the announced
+ * addresses.
+ */
 function checkAddresses(command: MetaCommand): void {
   const nodes = command.kind === 'init' ? command.nodes : [command];
   for (const node of nodes) {
@@ -76,7 +90,10 @@ function checkAddresses(command: MetaCommand): void {
   }
 }
 
-/** A pin that is on its way would be left where it arrives, or the migration would move nothing. */
+/**
+ * Rejects unpinning while the pin is migrating. Otherwise the pin would be stranded at the
+ * migration's target, or the migration would have nothing to move.
+ */
 function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
   const pin = findPinByKey(topology, command);
   if (pin?.state !== 'pinned') return;
@@ -90,7 +107,7 @@ function checkUnpin(command: CommandOf<'unpinKeys'>, topology: Topology): void {
   );
 }
 
-/** A new cluster begins with the highest level that all its nodes know. */
+/** Sets a new cluster's level to the highest level that all its nodes support. */
 function withInitialLevel(
   command: CommandOf<'init'>,
   { topology, getNodeLevel }: LeaderState,
@@ -111,7 +128,7 @@ function withInitialLevel(
   return level > baseClusterLevel ? { ...plain, level } : plain;
 }
 
-/** Throws with the nodes that are in the way. */
+/** Throws an error that lists the nodes that are disconnected or do not support `level`. */
 function checkNodeLevels(
   nodes: readonly { readonly id: number }[],
   level: number,
@@ -129,7 +146,8 @@ function checkNodeLevels(
   ];
   if (reasons.length === 0) return;
   const message = `the cluster cannot have level ${level} yet; ${reasons.join('; ')}`;
-  // Who is not connected may be in a moment.
+  // The error is retryable if the only obstacle is disconnected nodes, because they may connect
+  // soon.
   if (old.length === 0) throw unavailable(message);
   throw invalid(message);
 }

@@ -1,7 +1,8 @@
 /**
- * Tells the topology of groups that were recovered by force (rule D07): the leader of one knows by its
- * own generation, and says so until the metadata group has it. Until then its members do not change.
- * After a recovery of the metadata group all shards are told so, because it may have forgotten something.
+ * Reports forced recoveries (D07) to the metadata group. A group's leader detects an unrecorded
+ * recovery when its own generation is higher than the topology's, and repeats the report until it
+ * is recorded. The group's membership does not change until then. After a recovery of the metadata
+ * group itself, every shard reports its members, because recent changes may have been lost.
  */
 import { isJoint, type GroupId, type RaftStatus } from '../../raft/index.js';
 import type { HostedGroup } from '../group/host.js';
@@ -16,11 +17,14 @@ export interface RecoveryReporterOptions {
   readonly log: Log;
   readonly host: { readonly allGroups: () => readonly RecoveredGroup[] };
   readonly view: Pick<ClusterView, 'topology'>;
-  /** A command as JSON. Rejects when the metadata group could not be asked, or refuses. */
+  /**
+   * Proposes a JSON-encoded metadata command. Rejects if the metadata group is unreachable or
+   * rejects the command.
+   */
   readonly run: (command: string) => Promise<unknown>;
 }
 
-/** What is looked at in a group. */
+/** The properties of a local Raft group that the reporter reads. */
 type RecoveredGroup = Pick<HostedGroup, 'id' | 'isLeader' | 'generation' | 'status'>;
 
 const checkIntervalMs = 1000;
@@ -69,7 +73,8 @@ export class RecoveryReporter {
         'recorded after a forced recovery: missing replicas are rebuilt',
       );
     } catch (error) {
-      // The metadata group has no leader yet, or knows this node no more: said again in a second.
+      // The metadata group has no leader yet, or no longer knows this node. The next check retries
+      // the report.
       log('warn', { group, generation, error: String(error) }, 'the recovery is not known yet');
     } finally {
       this.reportsInFlight.delete(group);
@@ -80,9 +85,9 @@ export class RecoveryReporter {
 type Members = CommandOf<'recoverGroup'>['members'];
 
 /**
- * All of them, once they are committed: a metadata group that forgot what it was told is told again, and
- * must not take those for strangers that were added since. The leader stays whatever happens, then
- * those that were added last, then those that are only being built.
+ * Lists all members of the group, or none while a membership change is in progress. The list must
+ * be complete, or a recovered metadata group would treat recently added members as unlisted. It is
+ * ordered by priority to keep: the leader, then voters from newest to oldest, then learners.
  */
 function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Members {
   const { index, membership: now } = membership;

@@ -1,6 +1,8 @@
 /**
- * Requests that were carried out before. A client whose reply was lost repeats its request, and `apply` refuses
- * some of these: what they ask for is under way. The repetition gets the ids that the first one was given.
+ * Makes retried metadata commands idempotent. A client that lost a reply sends its command again,
+ * and `apply` rejects some repetitions because the requested change is already in progress. This
+ * file recognizes them and returns the original ids. For example, a repeated `startMigrations`
+ * returns the id of the existing migration.
  */
 import type { Permissions } from '../auth/permissions.js';
 import { applyCommand } from '../meta/apply-command.js';
@@ -16,13 +18,16 @@ import type { IssuedIds } from '../../proto/issued-ids.js';
 
 type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
 
-/** The reply to a command that was refused, if all that it asks for is so already or under way. */
+/**
+ * Returns a success result for a rejected command if everything that it requests is already done or
+ * in progress. Otherwise returns undefined.
+ */
 export function findPreviousResult(
   topology: Topology,
   command: MetaCommand,
   rights?: Permissions,
 ): SuccessResult | undefined {
-  // At any version: the first request has changed the one that it was meant for.
+  // Ignore the version condition, because the first attempt has itself changed the map version.
   const { result } = applyCommand(topology, { command }, rights);
   if (result.kind === 'done') return result.changed ? undefined : result;
   const issued = findPreviousIds(topology, command);
@@ -58,7 +63,8 @@ function findSameMigrations(
   for (const { slots, source, target } of moves) {
     if (problemOfSpans(slots) !== undefined) return undefined;
     const joined = joinSpans(slots);
-    // A later one may have taken the slots elsewhere since.
+    // Compare only with the latest migration of these slots, because an earlier one may have been
+    // superseded.
     const last = topology.migrations.findLast((each) => partsOf(each.slots, joined).length > 0);
     if (last?.source !== source || last.target !== target) return undefined;
     if (!areSpansEqual(last.slots, joined) || abortedStates.has(last.state)) return undefined;
@@ -106,7 +112,10 @@ function haveReplication(
   return targets.every((id) => findShard(topology, id)?.replication === wanted);
 }
 
-/** One that has ended: while it runs, `apply` says so itself. */
+/**
+ * Finds a completed replacement that matches the command. `apply` itself recognizes the repetition
+ * of a running one.
+ */
 function findSameReplacement(
   topology: Topology,
   { shard, from, to }: CommandOf<'replaceReplica'>,
@@ -115,7 +124,7 @@ function findSameReplacement(
   if (last?.replacement === undefined || last.state !== 'done') return undefined;
   const { from: old, to: fresh } = last.replacement;
   if (old.node !== from || fresh.node !== to) return undefined;
-  // It may have been undone since: then this is a new request.
+  // If the replacement has been undone since, the command is a new request and not a retry.
   const replicas = findShard(topology, shard)?.replicas ?? [];
   const hasNewReplica = replicas.some(({ replica }) => replica === fresh.replica);
   if (!hasNewReplica || replicas.some(({ node }) => node === from)) return undefined;

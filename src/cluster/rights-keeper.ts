@@ -1,7 +1,8 @@
 /**
- * The rights as this node knows them. The topology says at which map version they changed last. Nodes with a replica of
- * the metadata group have them from there, the others ask for them. A node that is cut off uses its last copy, which is
- * also in its data directory.
+ * Caches the cluster's permissions (users, roles and tokens) on this node. The topology carries
+ * only the version at which they last changed. A node with a metadata replica reads the permissions
+ * from that replica, and other nodes fetch them. A partitioned node keeps using its last copy,
+ * which is also saved in its data directory.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -12,31 +13,34 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
 const fetchRetryMs = 300;
-/** Attempts in vain before the log names the problem: about 3 s. */
+/** The number of failed fetches, about 3 seconds' worth, after which a warning is logged. */
 const attemptsBeforeWarning = 10;
 const fileName = 'rights.json';
 
 export interface PermissionCacheOptions {
   readonly clock: Clock;
   readonly log: Log;
-  /** The copy of an earlier run. */
+  /** The permissions that an earlier run saved in the data directory. */
   readonly stored: Permissions | undefined;
   readonly write: (rights: Permissions) => void;
-  /** Map version of the last change of the rights, as far as this node knows. */
+  /** Returns the version of the permissions according to this node's topology. */
   readonly requiredVersion: () => number;
-  /** Client addresses of the nodes with the metadata group. */
+  /** Returns the client addresses of the nodes that host the metadata group. */
   readonly addresses: () => readonly string[];
-  /** Rejects with KvError. */
+  /** Fetches the permissions from another node. Rejects with KvError. */
   readonly fetchPermissions: (address: string) => Promise<Permissions>;
 }
 
 export class PermissionCache {
-  /** Version 0 while they were never changed, or are not known yet. */
+  /** The cached permissions. Their version is 0 if they have never been changed or fetched. */
   known: Permissions;
-  /** Called with each change. */
+  /** Called when the cached permissions change or become stale. */
   onChange: () => void = () => undefined;
   private readonly options: PermissionCacheOptions;
-  /** False: this node has heard of rights, and never of what they are. */
+  /**
+   * False until this node has loaded or fetched the permissions, or has seen that the cluster has
+   * none.
+   */
   private hasCopy: boolean;
   private isFetching = false;
   private closed = false;
@@ -48,8 +52,9 @@ export class PermissionCache {
   }
 
   /**
-   * Rights were changed before this node came, and it has no copy: it refuses all users until it has one. Where it
-   * has seen the cluster without any, that is its last copy.
+   * True if the cluster has permissions, but this node has never had a copy. The node denies all
+   * users until it has one. A node that saw the cluster without permissions treats that state as
+   * its last copy.
    */
   get areMissing(): boolean {
     return !this.hasCopy && this.options.requiredVersion() > 0;
@@ -59,7 +64,10 @@ export class PermissionCache {
     return this.known.version === this.options.requiredVersion();
   }
 
-  /** For those who ask this node. Throws KvError while it has only an older copy. */
+  /**
+   * The up-to-date permissions, to be served to other nodes. Throws KvError while the cached copy
+   * is stale.
+   */
   get current(): Permissions {
     if (this.isCurrent) return this.known;
     throw new KvError('this node does not have the newest rights of users yet: ask another node', {
@@ -67,7 +75,10 @@ export class PermissionCache {
     });
   }
 
-  /** Called after each change of the topology. `local`: the rights in this node's replica of the metadata group. */
+  /**
+   * Updates the cache if it is stale. Called after each topology change, with the permissions of
+   * the local metadata replica if there is one.
+   */
   refresh(local?: Permissions): void {
     if (this.isCurrent) {
       this.hasCopy = true;
@@ -82,7 +93,10 @@ export class PermissionCache {
     this.closed = true;
   }
 
-  /** Others may be older, or from before a forced recovery of the metadata group. */
+  /**
+   * Adopts and saves the permissions if they have exactly the required version. Any other version
+   * is stale, or predates a forced recovery of the metadata group.
+   */
   private adopt(rights: Permissions): void {
     if (rights.version !== this.options.requiredVersion()) return;
     this.known = rights;
@@ -115,17 +129,20 @@ export class PermissionCache {
   }
 }
 
-/** Undefined when there is no copy, or none that can be read: then others are asked. */
+/**
+ * Reads the saved permissions. Returns undefined if the file is missing or unreadable, in which
+ * case they are fetched from other nodes.
+ */
 export function readPermissionsFile(directory: string): Permissions | undefined {
   try {
-    // Written by this program, whole or not at all.
+    // The file needs no validation, because this node wrote it atomically.
     return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Permissions;
   } catch {
     return undefined;
   }
 }
 
-/** Throws when the directory cannot be written. */
+/** Durably saves the permissions in the data directory. Throws if the directory is not writable. */
 export function writePermissionsFile(directory: string, rights: Permissions): void {
   writeFileDurably(join(directory, fileName), JSON.stringify(rights), 0o600);
 }

@@ -1,4 +1,7 @@
-/** Decides what the leader of the metadata group does about shards that are being merged or split. */
+/**
+ * The controller's policy for shard merges and splits: it records their progress, and ends them
+ * when their migrations end.
+ */
 import type { MetaCommand } from '../meta/commands.js';
 import { isEnded, countRemainingSlots } from '../meta/migrations.js';
 import { countSlots } from '../slots/slot-spans.js';
@@ -10,9 +13,9 @@ import {
 } from '../meta/topology.js';
 
 interface CommandPlan {
-  /** Topology after the commands so far. */
+  /** The topology as it will be after the commands planned so far. */
   readonly topology: Topology;
-  /** Returns false if the command would be refused or change nothing. */
+  /** Adds the command to the plan, or returns false if it would be rejected or change nothing. */
   tryCommand(command: MetaCommand): boolean;
   updateOperation(id: number, state: OperationRecord['state'], progress: string): void;
 }

@@ -1,4 +1,4 @@
-/** A group of this node as its metrics show it. */
+/** Collects the Raft metrics of one local group. */
 import type { HostedGroup } from '../group/host.js';
 import type { ShardSample } from '../observe/metrics.js';
 

@@ -1,10 +1,11 @@
 /**
- * Evens out replicas and leaders over the nodes of a cluster in which nothing else is going on, so that a
- * node that joined gets its share. Pure: what to do next follows from the topology alone.
+ * Balances replicas and leaders across the nodes of a healthy cluster, so that a new node receives
+ * its share. The functions are pure: the next move depends only on the topology.
  *
- * A replica moves only from a node with more than its share to one with less: where the giver's
- * `(replicas - 1/2) / weight` is above the receiver's `(replicas + 1/2) / weight`. Each such move lowers
- * the sum of `replicas² / weight` over all nodes, so they end, and none is ever taken back.
+ * A replica moves only if the donor's `(replicas - 1/2) / weight` exceeds the receiver's `(replicas
+ * + 1/2) / weight`. For example, with equal weights a replica moves from a node with 5 to a node
+ * with 3, but not to one with 4. Each move lowers the sum of `replicas² / weight`, so balancing
+ * terminates and never oscillates.
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { balanceLeaders } from '../meta/leader-spread.js';
@@ -36,10 +37,16 @@ export interface NodeLoad {
   leaders: number;
 }
 
-/** A topology is a value: a thousand shards are not counted again each second. */
+/**
+ * Caches the next move for each topology, so that the controller does not recount a thousand shards
+ * every second.
+ */
 const replicaMoveCache = new WeakMap<Topology, ReplicaMove | 'none'>();
 
-/** Tells whether one more replica may move: the cluster is whole, and all nodes have been up for `spreadAfterMs`. */
+/**
+ * Returns true if another balancing move may start: the cluster is healthy, all nodes have been up
+ * for `spreadAfterMs`, and fewer than `spreadMax` moves are running.
+ */
 export function isReadyForBalancing(topology: Topology, wallMs: number): boolean {
   const { nodes, operations, settings } = topology;
   const stableMs = getSetting(settings, 'spreadAfterMs');
@@ -54,8 +61,9 @@ export function isReadyForBalancing(topology: Topology, wallMs: number): boolean
 }
 
 /**
- * Tells whether nothing is lost, leaving or under way, except replicas that move. Never below level 4, where the
- * settings that limit the spreading cannot be changed.
+ * Returns true if all nodes are up, all shards are fully replicated, and nothing but replica moves
+ * is running. Always returns false below cluster level 4, where operators could not change the
+ * settings that limit balancing.
  */
 export function isClusterHealthy(topology: Topology): boolean {
   const { level, nodes, operations, shards } = topology;
@@ -69,14 +77,14 @@ export function isClusterHealthy(topology: Topology): boolean {
   );
 }
 
-/** The replica to move next; undefined when that would even nothing out. */
+/** Returns the next replica move, or undefined if no move would improve the balance. */
 export function nextReplicaMove(topology: Topology): ReplicaMove | undefined {
   const known = replicaMoveCache.get(topology) ?? findReplicaMove(topology) ?? 'none';
   replicaMoveCache.set(topology, known);
   return known === 'none' ? undefined : known;
 }
 
-/** Shards that another one of their replicas should lead. */
+/** Lists the changes of preferred leader that balance leadership across the nodes. */
 export function planLeaderMoves({ shards, nodes }: Topology): readonly LeaderMove[] {
   const weights = new Map(
     nodes.filter(({ state }) => state === 'up').map(({ id, weight }) => [id, weight]),
@@ -89,7 +97,10 @@ export function planLeaderMoves({ shards, nodes }: Topology): readonly LeaderMov
   });
 }
 
-/** Moves from the node with most for its weight to the one with least, as far as hosts allow it. */
+/**
+ * Finds a move from the most loaded to the least loaded node, relative to weight, that keeps a
+ * shard's replicas on different hosts.
+ */
 function findReplicaMove(topology: Topology): ReplicaMove | undefined {
   const loads = computeNodeLoads(topology);
   const donors = loads.toSorted((a, b) => replicasPerWeight(b, -0.5) - replicasPerWeight(a, -0.5));
@@ -126,7 +137,10 @@ export function replicasPerWeight({ node, replicas }: NodeLoad, step: number): n
   return (replicas + step) / node.weight;
 }
 
-/** One that the giver leads, if the receiver leads too little: the new replica takes the old one's place. */
+/**
+ * Chooses the shard whose replica moves. The new replica inherits the old one's position in the
+ * list, so a shard that the donor leads is preferred exactly when the receiver needs more leaders.
+ */
 function chooseShardToMove(
   topology: Topology,
   donor: NodeLoad,
@@ -141,7 +155,10 @@ function chooseShardToMove(
   return preferred ?? movable[0];
 }
 
-/** The giver has a replica of it that is not moving, and none of the others is on the receiver's host. */
+/**
+ * Returns true if the donor has a replica of the shard, the shard has no running replacement, and
+ * none of its other replicas is on the receiver's host.
+ */
 function isMovable(
   topology: Topology,
   { id, replicas }: ShardRecord,

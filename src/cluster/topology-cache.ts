@@ -1,6 +1,6 @@
 /**
- * The last topology a node knew, in its data directory: a node without the metadata group needs to
- * know whom to ask when it starts again.
+ * Saves the latest topology in the data directory. A node without a metadata replica needs this
+ * copy after a restart, to find the other nodes.
  */
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,18 +10,22 @@ import type { Cancel, Clock } from '../observe/clock.js';
 
 const fileName = 'topology.json';
 
-/** Between two writes: each writes the whole, which takes the event loop 40 ms at 16,384 shards. */
+/**
+ * The minimum interval between writes. Each write serializes the whole topology, which blocks the
+ * event loop for 40 ms with 16,384 shards.
+ */
 const writeIntervalMs = 1000;
 
 /**
- * Keeps the newest topology: the first is written at once, later ones at most once a second. A node that
- * is killed in between begins with an older one, as one that was away does.
+ * Saves the newest topology at most once a second; the first is written immediately. A node that is
+ * killed before a write restarts with a stale topology, and catches up like any node that was
+ * offline.
  */
 export class TopologyCacheWriter {
   private readonly clock: Clock;
   private readonly write: (topology: Topology) => void;
   private pending: Topology | undefined;
-  /** Set for a second after each write. */
+  /** Cancels the cooldown timer, which runs for one second after each write. */
   private cancelCooldown: Cancel | undefined;
 
   constructor(clock: Clock, write: (topology: Topology) => void) {
@@ -34,7 +38,7 @@ export class TopologyCacheWriter {
     if (this.cancelCooldown === undefined) this.writePending();
   }
 
-  /** What waits is written. */
+  /** Writes any pending topology and stops the timer. */
   close(): void {
     this.cancelCooldown?.();
     if (this.pending !== undefined) this.write(this.pending);
@@ -53,10 +57,13 @@ export class TopologyCacheWriter {
   }
 }
 
-/** Undefined when there is none, or none that can be read: then others are asked, by `--join` or `--initial-cluster`. */
+/**
+ * Reads the saved topology. Returns undefined if the file is missing or unreadable; the node then
+ * asks the nodes given by `--join` or `--initial-cluster`.
+ */
 export function readTopologyCache(directory: string): Topology | undefined {
   try {
-    // Written by this program, whole or not at all.
+    // The file needs no validation, because this node wrote it atomically.
     return parseTopology(readFileSync(join(directory, fileName), 'utf8'));
   } catch {
     return undefined;
@@ -64,8 +71,9 @@ export function readTopologyCache(directory: string): Topology | undefined {
 }
 
 /**
- * Synced: after a power cut of several nodes there may be no node to ask, and without a topology none of
- * them knows which slots its shards serve. Throws when the directory cannot be written.
+ * Saves the topology with fsync. After a power failure of several nodes there may be no node left
+ * to ask, and without a topology no node knows which slots its shards serve. Throws if the
+ * directory is not writable.
  */
 export function writeTopologyCache(directory: string, topology: Topology): void {
   writeFileDurably(join(directory, fileName), JSON.stringify(topology));

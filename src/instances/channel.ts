@@ -1,6 +1,7 @@
 /**
- * The channel between a supervisor and an instance, and the instance's end of it. The supervisor reads and changes
- * the cluster through its instances, so it needs no connection or rights of its own.
+ * Defines the IPC protocol between the supervisor and an instance, and implements the instance's
+ * side. The supervisor reads and changes the cluster through its instances, so it needs no
+ * connection or credentials of its own.
  */
 import type { Config } from '../config/config.js';
 import { messageOf } from '../errors.js';
@@ -9,32 +10,41 @@ import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { QuorateNode } from '../node/node.js';
 
-/** Variable that brings an instance its checked options, as JSON. */
+/** The environment variable that passes the validated options to an instance, as JSON. */
 export const optionsVariable = 'QUORATE_OPTIONS_OF_INSTANCE';
 export const stopSignals = ['SIGTERM', 'SIGINT', 'SIGHUP'] as const;
-/** Time after which an instance that does not stop is killed. */
+/** How long an instance may take to stop before it is killed. */
 export const stopMsMax = 30_000;
 
 export interface SupervisorRequest {
   readonly id: number;
   readonly knownVersion: number;
-  /** Command of the metadata group to run before the answer. */
+  /** A metadata command that the instance should execute before it replies. */
   readonly command: object | undefined;
 }
 
 export type InstanceMessage =
   | { readonly kind: 'serving'; readonly node: number }
-  /** `topology`: only one that is newer than the known version. */
+  /**
+   * A successful reply. It includes the topology only if that is newer than the request's
+   * `knownVersion`.
+   */
   | { readonly kind: 'answer'; readonly id: number; readonly topology: Topology | undefined }
   | { readonly kind: 'refusal'; readonly id: number; readonly reason: string };
 
-/** Returns the options of this process if a supervisor has started it. */
+/**
+ * Returns the options that a supervisor passed to this process, or undefined if no supervisor
+ * started it.
+ */
 export function readSupervisorOptions(): Config | undefined {
   const text = process.env[optionsVariable];
   return text === undefined ? undefined : (JSON.parse(text) as Config);
 }
 
-/** Ends this instance with its supervisor: the system closes the channel even after SIGKILL. */
+/**
+ * Stops this instance when its supervisor exits. The operating system closes the IPC channel even
+ * if the supervisor gets SIGKILL.
+ */
 export function exitWithSupervisor(clock: Clock, log: Log): void {
   const stop = (): void => {
     log('warn', {}, 'the supervisor has ended: this instance stops');
@@ -45,7 +55,7 @@ export function exitWithSupervisor(clock: Clock, log: Log): void {
   else stop();
 }
 
-/** Answers the supervisor, and resolves when this instance is to stop. */
+/** Handles the supervisor's requests, and resolves when this instance receives a stop signal. */
 export function serveSupervisor(node: QuorateNode, log: Log): Promise<void> {
   const send = (message: InstanceMessage): void => {
     process.send?.(message, (error: Error | null) => {
@@ -57,7 +67,8 @@ export function serveSupervisor(node: QuorateNode, log: Log): Promise<void> {
     (request: SupervisorRequest) => void handleRequest(node, request).then(send),
   );
   return new Promise((resolve) => {
-    // Not `once`: a signal to the process group arrives twice, directly and through the supervisor.
+    // Use `on`, not `once`: a signal to the process group arrives twice, directly and through the
+    // supervisor.
     for (const signal of stopSignals) process.on(signal, resolve);
     send({ kind: 'serving', node: node.id });
   });

@@ -1,4 +1,7 @@
-/** The folders of a host's instances. They are all that a supervisor remembers between two runs. */
+/**
+ * Manages the data directories of a host's instances. These directories are the supervisor's only
+ * persistent state.
+ */
 import { existsSync, lstatSync, readdirSync, rmSync, statSync } from 'node:fs';
 import { readdir, rm, rmdir } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -8,13 +11,21 @@ import { Identity, identityFile } from '../config/identity.js';
 import type { NodeRecord, Topology } from '../meta/topology.js';
 import { instanceDirectory } from './layout.js';
 
-/** Mark of a drain that the supervisor began. It takes back only those, never the drain of an operator. */
+/**
+ * The marker file for a drain that the supervisor started. The supervisor cancels only its own
+ * drains, never an operator's.
+ */
 const leavingFile = 'leaving';
-/** What a node and its supervisor write into a folder, including the temporary files of durable writes. */
+/**
+ * Matches the files that a node or its supervisor creates in a data directory, including the
+ * temporary files of atomic writes.
+ */
 const nodeFilePattern =
   /^(state|raft-log|((identity|topology|rights)\.json|leaving)(\.new|\.given-up)?)$/;
 
-/** Lists the instances from 2 up that have the files of a node, in ascending order. */
+/**
+ * Lists, in ascending order, the instance numbers from 2 up whose directories contain node data.
+ */
 export function listStoredInstances(dataDirectory: string): readonly number[] {
   if (!existsSync(dataDirectory) || !statSync(dataDirectory).isDirectory()) return [];
   return readdirSync(dataDirectory)
@@ -27,12 +38,18 @@ function hasNodeFiles(directory: string): boolean {
   return [identityFile, 'raft-log'].some((name) => existsSync(join(directory, name)));
 }
 
-/** Tells whether the folder has its node id. Throws for a damaged identity. */
+/**
+ * Returns true if the directory's node has been assigned a node id. Throws if the identity file is
+ * corrupt.
+ */
 export function hasJoined(directory: string): boolean {
   return existsSync(join(directory, identityFile)) && Identity.read(directory).nodeId > 0;
 }
 
-/** Finds the node of a folder; undefined: it has not finished joining this cluster. Throws for a damaged identity. */
+/**
+ * Finds the topology record of the node in a directory, or returns undefined if that node has not
+ * joined this cluster. Throws if the identity file is corrupt.
+ */
 export function findNodeInDirectory(
   directory: string,
   topology: Topology | undefined,
@@ -42,7 +59,10 @@ export function findNodeInDirectory(
   return topology?.nodes.find((node) => node.directoryId === directoryId);
 }
 
-/** Finds the `host` label that a new instance 1 must join with, when it replaces a lost one beside the others. */
+/**
+ * Finds the `host` label of the surviving instances, which instance 1 must reuse when it rejoins
+ * after losing its data.
+ */
 export function findInheritedHostLabel(dataDirectory: string): string | undefined {
   if (readTopologyCache(dataDirectory) !== undefined) return undefined;
   return listStoredInstances(dataDirectory)
@@ -66,8 +86,9 @@ export function unmarkLeaving(directory: string): void {
 }
 
 /**
- * Deletes the files of a removed node. Its identity goes after its data, so that the next run can finish an
- * interrupted deletion. A link or a mounted disk stays, and so do the files of others.
+ * Deletes the files of a removed node. The identity file is deleted after the data, so that the
+ * next run can finish an interrupted deletion. The directory itself is kept if it is a symlink or a
+ * mount point, or contains other files.
  */
 export async function deleteInstanceDirectory(directory: string): Promise<void> {
   const isPlainDirectory =

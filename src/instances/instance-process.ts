@@ -1,4 +1,7 @@
-/** The process of one instance, as its supervisor sees it: started again whenever it ends unasked. */
+/**
+ * Manages the child process of one instance, and restarts it with exponential backoff when it exits
+ * unexpectedly.
+ */
 import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
 import type { Topology } from '../meta/topology.js';
@@ -12,7 +15,7 @@ import {
   type InstanceMessage,
 } from './channel.js';
 
-/** Pause before a restart. It doubles with each run that is shorter than `steadyMs`. */
+/** The initial restart delay. It doubles after each run that is shorter than `stableRunMs`. */
 const restartDelayMsMin = 1000;
 const restartDelayMsMax = 30_000;
 const stableRunMs = 60_000;
@@ -20,18 +23,18 @@ const requestTimeoutMs = 10_000;
 
 export interface InstanceOptions {
   readonly instance: number;
-  /** Gives the options for a start. */
+  /** Returns the instance's options. Called for every start. */
   readonly config: () => Config;
-  /** Path of the server's entry. */
+  /** The path of the server's entry script. */
   readonly program: string;
   readonly clock: Clock;
   readonly log: Log;
 }
 
 export class InstanceProcess {
-  /** Resolves with true when the first run serves, with false if it ends before that. */
+  /** Resolves to true once the first process is serving, or to false if it exits before that. */
   readonly started: Promise<boolean>;
-  /** Id of its node while it serves. */
+  /** The instance's node id while it is serving, otherwise undefined. */
   node: number | undefined;
   private readonly options: InstanceOptions;
   private readonly pendingRequests = new Map<
@@ -56,7 +59,10 @@ export class InstanceProcess {
     this.start();
   }
 
-  /** Runs the command, if any, and returns the topology if it is newer. Rejects with the reason. */
+  /**
+   * Asks the instance to execute an optional metadata command, and returns its topology if that is
+   * newer than `knownVersion`. Rejects on failure or timeout.
+   */
   request(knownVersion: number, command?: object): Promise<Topology | undefined> {
     const { clock, instance } = this.options;
     const message: SupervisorRequest = { id: ++this.lastRequestId, knownVersion, command };
@@ -77,7 +83,10 @@ export class InstanceProcess {
     });
   }
 
-  /** Stops it for good. Resolves with false if its last run has failed, or had to be killed. */
+  /**
+   * Stops the instance permanently. Resolves to false if its last process failed or had to be
+   * killed.
+   */
   stop(): Promise<boolean> {
     const { child } = this;
     this.node = undefined;
@@ -100,7 +109,7 @@ export class InstanceProcess {
   private start(): void {
     const { instance, config, program, clock, log } = this.options;
     const startedMs = clock.monotonicMs();
-    // The arguments only name the process for `ps`.
+    // The arguments only label the process in `ps`; the options are passed in the environment.
     const child = fork(program, ['instance', String(instance)], {
       env: { ...process.env, [optionsVariable]: JSON.stringify(config()) },
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
@@ -137,11 +146,13 @@ export class InstanceProcess {
     const description = `instance ${instance} has ended with ${signal ?? `exit code ${code}`}`;
     this.child = undefined;
     this.node = undefined;
-    // A node that does not serve yet has no signal handler, and nothing to hand over.
+    // Dying from a stop signal is not a failure: a node that is still starting has no signal
+    // handler, and no leadership to transfer.
     this.hasFailed = code !== 0 && !stopSignals.some((each) => each === signal);
     for (const finish of this.pendingRequests.values()) finish(new Error(description));
     this.onStarted?.(false);
-    // The first start of instance 1 checks options and directory for all: its failure ends the service.
+    // The first start of instance 1 validates the options and data directory for all instances, so
+    // its failure stops the service instead of causing a restart.
     if (this.stopped !== undefined || (instance === 1 && !this.hasServed)) {
       if (this.hasFailed) log('error', { instance }, description);
       this.onStopped?.(!this.hasFailed);

@@ -1,14 +1,17 @@
 /**
- * The options of each instance of a host. Instance 1 is the node that the options describe, with or without
- * `--instances`, so a single node grows without moving a file. The others join its cluster. Pure.
+ * Derives each instance's options from the host's options. Instance 1 uses them unchanged, so a
+ * single node can grow into several instances without moving files. The other instances join its
+ * cluster with shifted ports and their own subdirectory: for example, instance 2 gets port 7404
+ * instead of 7400. The functions are pure.
  */
 import { join } from 'node:path';
 import { formatAddress, redisPortOffset, type Address } from '../config/address.js';
 import type { Config } from '../config/config.js';
 
 /**
- * Distance between the ports of two instances. By default client, peer and HTTP port are neighbours, and the Redis
- * port is 21 lower: divided by 4 they leave four different remainders, so they never meet.
+ * The port offset between consecutive instances. By default the client, peer and HTTP ports are
+ * consecutive and the Redis port is 21 lower. These four differ modulo 4, so the ports of different
+ * instances never collide.
  */
 const portStep = 4;
 const portMax = 65_535;
@@ -17,7 +20,7 @@ const wildcardHosts = new Set(['0.0.0.0', '::']);
 export interface InstancePort extends Address {
   readonly instance: number;
   readonly option: keyof Config;
-  /** False for the default Redis port: a node starts without it. */
+  /** False for the default Redis port, because a node starts even if that port is taken. */
   readonly isRequired: boolean;
 }
 
@@ -46,7 +49,7 @@ export function instanceConfig(host: Config, instance: number): Config {
   };
 }
 
-/** Lists where an instance listens. */
+/** Lists the addresses that an instance listens on. */
 export function listInstancePorts(host: Config, instance: number): readonly InstancePort[] {
   const config = instanceConfig(host, instance);
   const { clientAddress: client, listenHost } = config;
@@ -61,7 +64,7 @@ export function listInstancePorts(host: Config, instance: number): readonly Inst
   });
 }
 
-/** Names what keeps these instances from running side by side. */
+/** Returns the configuration errors that would prevent these instances from running on one host. */
 export function validateLayout(host: Config, instances: readonly number[]): readonly string[] {
   if (instances.length === 1) return [];
   const ports = instances.flatMap((instance) => listInstancePorts(host, instance));
@@ -70,7 +73,11 @@ export function validateLayout(host: Config, instances: readonly number[]): read
   );
 }
 
-/** Refuses a first node that listens elsewhere than it announces: a node that joins has one address for both. */
+/**
+ * Returns an error if `initialCluster` lists this node under addresses other than its own options.
+ * The other instances join the cluster, and a joining node announces exactly the addresses in its
+ * options.
+ */
 function checkAnnouncedAddresses(host: Config): string | undefined {
   const member = host.initialCluster.find(({ node }) => node === host.nodeId);
   if (member === undefined) return undefined;

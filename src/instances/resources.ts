@@ -1,4 +1,7 @@
-/** What the machine offers to instances: cores, memory and ports. */
+/**
+ * Checks how many instances the machine's cores and memory can support, and whether their ports are
+ * free.
+ */
 import { once } from 'node:events';
 import { existsSync, readFileSync } from 'node:fs';
 import { createServer } from 'node:net';
@@ -10,9 +13,15 @@ import { recordCacheMib } from '../config/limits.js';
 import { invalid, messageOf } from '../errors.js';
 import type { InstancePort } from './layout.js';
 
-/** Limit of `auto`, so that three large hosts stay below the 256 nodes of a cluster. */
+/**
+ * The most instances that `auto` chooses, so that three large hosts stay below the cluster limit of
+ * 256 nodes.
+ */
 const autoInstancesMax = 64;
-/** Memory of a busy node besides its engine: about 300 MiB are measured (docs/benchmarks.md). */
+/**
+ * The memory budgeted for a busy node in addition to its storage engine. About 300 MiB were
+ * measured (docs/benchmarks.md).
+ */
 const processMib = 384;
 const quotaFile = '/sys/fs/cgroup/cpu.max';
 
@@ -21,7 +30,10 @@ export interface Resources {
   readonly memoryMib: number;
 }
 
-/** Respects the limits of a container. Node 20 does not count its CPU quota by itself. */
+/**
+ * Returns the available cores and memory, respecting container limits. The CPU quota is read from
+ * the cgroup, because Node 20 ignores it.
+ */
 export function detectResources(): Resources {
   const quota = existsSync(quotaFile) ? parseCpuQuota(readFileSync(quotaFile, 'utf8')) : Infinity;
   return {
@@ -30,13 +42,19 @@ export function detectResources(): Resources {
   };
 }
 
-/** Reads "250000 100000" as 2 cores, and "max 100000" as no limit. */
+/**
+ * Converts the content of cgroup `cpu.max` to a number of cores: "250000 100000" gives 2, and "max
+ * 100000" gives Infinity.
+ */
 export function parseCpuQuota(text: string): number {
   const match = /^(\d+) (\d+)/.exec(text);
   return match === null ? Infinity : Math.max(1, Math.floor(Number(match[1]) / Number(match[2])));
 }
 
-/** Counts the instances that get a core each, and their memory. */
+/**
+ * Returns how many instances fit if each needs one core and its own memory. The result is at least
+ * 1.
+ */
 export function countFittingInstances(
   { engineMemoryMib }: Config,
   { cores, memoryMib }: Resources,
@@ -52,7 +70,10 @@ export function resolveInstanceCount(config: Config, resources: Resources): numb
     : instances;
 }
 
-/** Rejects if a port is taken. A new instance would notice that only after it has joined the cluster. */
+/**
+ * Rejects if a required port is in use. Without this check, a new instance would fail only after it
+ * had joined the cluster.
+ */
 export async function checkPortsFree(ports: readonly InstancePort[]): Promise<void> {
   for (const { host, port, option, instance } of ports.filter(({ isRequired }) => isRequired)) {
     const server = createServer((socket) => socket.destroy()).listen(port, host);

@@ -1,4 +1,7 @@
-/** `quorate server --instances`: checks the options, then supervises the instances until a signal stops them. */
+/**
+ * Implements `quorate server --instances`: validates the options, and then supervises the instances
+ * until a stop signal arrives.
+ */
 import { ConfigInvalid, type Config } from '../config/config.js';
 import { stopSignals } from './channel.js';
 import { listStoredInstances } from './folders.js';
@@ -13,12 +16,16 @@ import { Supervisor, type SupervisorOptions } from './supervisor.js';
 
 export type InstancePlan = Pick<SupervisorOptions, 'count' | 'instances'>;
 
-/** Finds the instances to run; undefined: one node in this process. Throws ConfigInvalid. */
+/**
+ * Determines which instances to run. Returns undefined if a single node should run in this process.
+ * Throws ConfigInvalid.
+ */
 export function planInstances(config: Config): InstancePlan | undefined {
   const stored = listStoredInstances(config.dataDirectory);
   if (config.instances === undefined) {
     if (stored.length === 0) return undefined;
-    // A forgotten option must neither leave nodes down nor move their data.
+    // Fail instead of guessing: a forgotten `--instances` must neither leave nodes down nor move
+    // their data.
     throw new ConfigInvalid([
       `instances: is missing, but ${config.dataDirectory} has several: keep them with ` +
         `--instances ${stored.at(-1)}, or move their data to other nodes with --instances 1`,
@@ -32,7 +39,7 @@ export function planInstances(config: Config): InstancePlan | undefined {
   return { count, instances };
 }
 
-/** Resolves when all instances have ended: with true if none of them has failed. */
+/** Runs the instances until they have all stopped. Resolves to true if none of them failed. */
 export async function runInstances(options: SupervisorOptions): Promise<boolean> {
   const { config, count, instances, log } = options;
   const resources = detectResources();

@@ -1,6 +1,7 @@
 /**
- * Decides the next step for one instance from the topology and its folder. Pure, and without memory: a supervisor
- * that was killed continues wherever the last one stopped.
+ * Decides the supervisor's next step for one instance, from the topology and the instance's
+ * directory. The function is pure and stateless, so a restarted supervisor continues where the
+ * previous one stopped.
  */
 import { instanceLabel } from '../config/instance-label.js';
 import { findRunningDrain } from '../meta/operations.js';
@@ -11,15 +12,15 @@ export type Labels = NodeRecord['labels'];
 export interface InstanceFacts {
   readonly topology: Topology;
   readonly instance: number;
-  /** Wanted number of instances. */
+  /** The desired number of instances on this host. */
   readonly count: number;
-  /** Its node; undefined: it has not joined. */
+  /** The instance's node, or undefined if it has not joined the cluster yet. */
   readonly node: NodeRecord | undefined;
-  /** Node of instance 1, whose `host` label counts for all. */
+  /** The node of instance 1, whose `host` label applies to all instances. */
   readonly firstNode: NodeRecord;
-  /** Labels from the options. */
+  /** The labels given in the server options. */
   readonly labels: Labels;
-  /** True if a supervisor has begun to drain it. */
+  /** True if a supervisor has started to drain this instance. */
   readonly isLeaving: boolean;
 }
 
@@ -50,7 +51,10 @@ export function nextInstanceStep(facts: InstanceFacts): InstanceStep {
   return { kind: 'label', node: node.id, labels };
 }
 
-/** Waits for the label of instance 1: without it the cluster would count this machine as two hosts. */
+/**
+ * Lets a new instance join only after instance 1 has a `host` label. Otherwise the cluster would
+ * count this machine as two hosts.
+ */
 function joinStep({ firstNode }: InstanceFacts): InstanceStep {
   if (firstNode.labels['host'] === undefined || firstNode.state === 'removed')
     return { kind: 'none' };
@@ -73,7 +77,7 @@ function leaveStep(topology: Topology, { id, state }: NodeRecord): InstanceStep 
   return { kind: 'wait', reason: parts.filter((part) => part !== '').join('; ') };
 }
 
-/** Lists those of the nodes that are receiving a replica from another one of them. */
+/** Lists the nodes in `nodes` that are receiving a replica from another node in `nodes`. */
 export function listReceivingNodes(
   { operations }: Topology,
   nodes: readonly number[],

@@ -1,4 +1,7 @@
-/** Runs the instances of a host, and carries out the steps that bring them to the wanted number. */
+/**
+ * Supervises the instances of a host, and adds or drains instances until their number matches
+ * `--instances`.
+ */
 import { instanceLabel } from '../config/instance-label.js';
 import type { Config } from '../config/config.js';
 import { messageOf } from '../errors.js';
@@ -11,15 +14,17 @@ import { instanceConfig, instanceDirectory } from './layout.js';
 import { nextInstanceStep, listReceivingNodes, type Labels, type InstanceStep } from './steps.js';
 
 const reconcileIntervalMs = 500;
-/** Longest delay of a stop by replicas that move within the host, and the time between two looks at them. */
+/**
+ * The longest time that shutdown waits for replicas that are moving between this host's instances.
+ */
 const stopDelayMsMax = 5000;
 const movePollIntervalMs = 50;
 
 export interface SupervisorOptions {
   readonly config: Config;
-  /** Wanted number of instances. */
+  /** The desired number of instances on this host. */
   readonly count: number;
-  /** Instances 1 to `count`, and those above it that still have a node. */
+  /** The instances to manage: 1 to `count`, plus any higher ones that still have node data. */
   readonly instances: readonly number[];
   readonly program: string;
   readonly clock: Clock;
@@ -31,10 +36,10 @@ export class Supervisor {
   private readonly instances: Set<number>;
   private readonly processes = new Map<number, InstanceProcess>();
   private readonly labels: Labels;
-  /** Last warning on each subject: a lasting one is logged once. */
+  /** The last warning for each subject, kept so that a persistent problem is logged only once. */
   private readonly warnings = new Map<string, string>();
   private topology = emptyTopology;
-  /** Node of instance 1, once it is in a cluster. */
+  /** The topology record of instance 1, once that instance belongs to a cluster. */
   private firstNode: NodeRecord | undefined;
   private isStopping = false;
 
@@ -47,14 +52,17 @@ export class Supervisor {
     this.labels = { ...Object.fromEntries(given), ...(host === undefined ? {} : { host }) };
   }
 
-  /** Resolves after `stop`, or when instance 1 cannot start. That one locks the directory, so it goes first. */
+  /**
+   * Starts and reconciles the instances. Resolves after `stop`, or if instance 1 cannot start.
+   * Instance 1 starts first, because it locks the data directory.
+   */
   async run(): Promise<void> {
     const { dataDirectory } = this.options.config;
     if ((await this.start(1)?.started) !== true) return;
     for (const instance of folders.listStoredInstances(dataDirectory))
       await this.runLoggingErrors(`instance ${instance}`, () => {
         const directory = instanceDirectory(dataDirectory, instance);
-        // One that has not joined yet must wait for the labels of instance 1.
+        // An instance that has not joined yet starts later, once instance 1 has its `host` label.
         if (folders.hasJoined(directory)) this.start(instance);
       });
     while (!this.isStopping) {
@@ -63,7 +71,7 @@ export class Supervisor {
     }
   }
 
-  /** Resolves with true if all instances have stopped in order. */
+  /** Stops all instances, and resolves to true if they all exited cleanly. */
   async stop(): Promise<boolean> {
     this.isStopping = true;
     const moves = this.runLoggingErrors('moving replicas', () => this.finishReplicaMoves());
@@ -73,15 +81,17 @@ export class Supervisor {
   }
 
   /**
-   * Stops all instances but those that receive a replica from another one. At the end of such a move this host has
-   * two of four voters, and the shard would lose its majority if both stopped.
+   * Stops the instances that are not receiving a replica from a sibling, and waits for those moves
+   * to finish. Near the end of such a move, this host has two of a shard's four voters, so stopping
+   * both would cost the shard its majority.
    */
   private async finishReplicaMoves(): Promise<void> {
     const nodes = this.servingInstances.flatMap(({ node }) => node ?? []);
     if (nodes.length < 2) return;
     await this.syncWithCluster();
     const others = this.servingInstances.filter((each) => !this.isReceivingReplica(each, nodes));
-    // The cluster begins further moves until it misses an instance. `stop` collects the results.
+    // Stop the other instances now, because the cluster keeps starting new moves until it sees an
+    // instance disconnect. `stop` collects their exit results later.
     await Promise.all(others.map((each) => each.stop()));
     while (this.servingInstances.length > 0) {
       await this.syncWithCluster();
@@ -106,7 +116,10 @@ export class Supervisor {
     return started;
   }
 
-  /** Gives each start the labels of the host: an instance whose folder was emptied joins as a new node. */
+  /**
+   * Builds an instance's options. Every start includes the host's labels, because an instance whose
+   * directory was wiped joins as a new node.
+   */
   private buildConfig(instance: number): Config {
     const config = instanceConfig(this.options.config, instance);
     const labels = { ...this.labels, ...this.firstNode?.labels, [instanceLabel]: String(instance) };
@@ -181,7 +194,8 @@ export class Supervisor {
         folders.unmarkLeaving(directory);
         return;
       case 'remove':
-        // Without force the cluster refuses a node that has a replica, however old this topology is.
+        // This is safe even with a stale topology, because without `force` the cluster refuses to
+        // remove a node that has replicas.
         return this.syncWithCluster({ kind: 'removeNode', node: step.node, force: false });
       case 'delete':
         return this.deleteInstance(instance, directory);
@@ -202,7 +216,8 @@ export class Supervisor {
   private async deleteInstance(instance: number, directory: string): Promise<void> {
     const { count, log } = this.options;
     await this.stopInstance(instance);
-    // Before the deletion, which may fail when the folder already looks like that of a new instance.
+    // Forget the instance first. If the deletion fails halfway, its directory could be mistaken for
+    // that of a new instance.
     if (instance > count) this.instances.delete(instance);
     await folders.deleteInstanceDirectory(directory);
     log(
@@ -212,7 +227,10 @@ export class Supervisor {
     );
   }
 
-  /** Runs the command, if any, and updates the topology. */
+  /**
+   * Executes an optional metadata command through a serving instance, and refreshes the
+   * supervisor's topology.
+   */
   private async syncWithCluster(command?: {
     readonly kind: string;
     readonly [field: string]: unknown;
@@ -232,7 +250,10 @@ export class Supervisor {
     if (command !== undefined) this.options.log('info', { command }, 'a change of the cluster');
   }
 
-  /** Logs a failure and continues: the instances still serve, and the next look tries again. */
+  /**
+   * Runs an action and logs its error instead of throwing. The instances keep serving, and the next
+   * reconciliation retries.
+   */
   private async runLoggingErrors(
     subject: string,
     action: () => Promise<void> | void,

@@ -1,9 +1,11 @@
 /**
- * The rules of the metadata group as a pure function: topology, rights and a command give the next ones
- * and a result. It uses no clock and no configuration; the time is part of the command.
+ * The transition function of the metadata group's replicated state machine. Given the topology, the
+ * permissions and a command, it returns the next state and a result. The function is pure: it reads
+ * no clock or configuration, and timestamps come from the command.
  *
- * A command is applied as a whole or not at all. Each change raises the map version by one. A refusal,
- * and a command that changes nothing, return the same topology object.
+ * Commands are atomic, and each change increments the map version. For example, `setWeight` at
+ * version 7 yields version 8, and repeating the command leaves version 8. A rejected command, or
+ * one that changes nothing, returns the same topology object.
  */
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import { applyInit } from './cluster-birth.js';
@@ -79,7 +81,8 @@ export function applyCommand(
         result: { kind: 'done', changed: false, version, issued: effect.issued },
       };
     case 'changed': {
-      // The command may have raised the version itself: a recovery does, by more than one.
+      // Increment the version of the effect, not the old one: a forced recovery has already skipped
+      // versions.
       const next = effect.topology.version + 1;
       const changedTopology = { ...startQueuedMigrations(effect.topology), version: next };
       const changesPermissions = effect.rights !== undefined;
@@ -94,7 +97,7 @@ export function applyCommand(
   }
 }
 
-/** Refuses a command that was decided on another version of the topology. */
+/** Rejects a conditional command unless the map version equals `ifVersion` (compare-and-swap). */
 function checkMapVersion(
   { version }: Topology,
   ifVersion: number | undefined,
@@ -118,7 +121,10 @@ const noClusterRejection = rejected(
   'no cluster exists yet: create one with `quorate cluster init`',
 );
 
-/** Applies one command. `written` is the command's version (D16). */
+/**
+ * Dispatches a command to its handler. `encodedVersion` is the format version that the command was
+ * logged with (D16).
+ */
 function applyTopologyCommand(
   topology: Topology,
   command: TopologyCommand,

@@ -1,4 +1,7 @@
-/** Creates the first topology of a cluster (`init`). The same command again changes nothing. */
+/**
+ * Bootstraps a cluster: the `init` command creates the first topology. Repeating the same `init` is
+ * a no-op.
+ */
 import { createHash } from 'node:crypto';
 import { groupId, nodeId, replicaId, type NodeId } from '../../raft/index.js';
 import { baseClusterLevel } from '../config/level.js';
@@ -13,7 +16,10 @@ import type { ReplicaRecord, ShardRecord, Topology } from './topology.js';
 
 export const shardCountMax = 1024;
 export const replicationMax = 7;
-/** Largest id that `init` may contain. The upper half is left for ids that are issued later. */
+/**
+ * The largest node or replica id that `init` accepts. The upper half of the 32-bit range is
+ * reserved for ids allocated later.
+ */
 const idMax = 0x7fff_ffff;
 
 type InitCommand = CommandOf<'init'>;
@@ -109,7 +115,8 @@ function withInitialNodes(topology: Topology, command: InitCommand): Topology | 
     next: {
       ...next.next,
       node: (nodes.at(-1)?.id ?? 0) + 1,
-      // The metadata group chose the ids of its first replicas itself. All others are above them.
+      // The first metadata replicas already have ids from their Raft membership, so new ids start
+      // above the highest.
       replica: Math.max(...metadata.map(({ replica }) => replica)) + 1,
     },
   };
@@ -152,12 +159,13 @@ function buildInitialMetadataReplicas(
   return [first, ...others];
 }
 
-/** Number of the migration that brings all slots of a backup. */
+/** The id of the migration that imports all slots when a backup is restored. */
 export const restoreMigrationId = 1;
 
 /**
- * Creates the shards, and divides the slots among them evenly, within one slot. Where a backup will be restored, the
- * slot map says which shard gets a slot, and a migration brings it.
+ * Creates the initial shards and divides the slots evenly among them. If a backup is to be
+ * restored, the shards start without slots: the slot map names their future owners, and the restore
+ * migration imports the data.
  */
 function withInitialShards(
   topology: Topology,
@@ -188,7 +196,10 @@ function isValidInitialId(id: number): boolean {
   return Number.isInteger(id) && id >= 1 && id <= idMax;
 }
 
-/** Hashes what the operator chose, but not time and level, which differ when the command is repeated. */
+/**
+ * Hashes the operator's choices in `init`, to recognize a repeated command. Timestamp and cluster
+ * level are left out, because they differ between attempts.
+ */
 function digestInitCommand({
   clusterId,
   nodes,

@@ -1,11 +1,11 @@
 /**
- * The commands of the metadata group, and their results. The log has them as JSON with a version (D16). A
- * version or kind that this program does not know stops the node, because skipping it would make the
- * replicas differ.
+ * Defines the commands of the metadata group and their results. Commands are stored in the Raft log
+ * as versioned JSON (D16). A node stops at a version or kind that its binary does not know, because
+ * skipping the entry would make the replicas diverge.
  *
- * The schema checks only the shape. `apply` checks what an operator can get wrong, such as weights, names
- * and addresses, and refuses it: a refusal is a result, while an exception in `apply` stops the node. So a
- * command of the wrong shape must not reach the log, and encoding checks it as well.
+ * The schema checks only a command's shape. `apply` validates operator input such as weights, names
+ * and addresses, and returns a rejection as an ordinary result. An exception in `apply` stops the
+ * node, so the encoder also checks the shape, and a malformed command never reaches the log.
  */
 import { z } from 'zod';
 import { isPermissionCommand, permissionCommands } from './rights-commands.js';
@@ -14,11 +14,13 @@ import type { IssuedIds } from '../../proto/issued-ids.js';
 import { messageOf } from '../errors.js';
 
 /**
- * Highest version of commands. It rises when a kind is added or the meaning of one changes. A command is
- * written with the lowest version in which it has its current meaning, so that older programs work until
- * something new is used. 2: migrations with their settings, and the members of a recovered group. 3: pins,
- * also forgotten ones after a recovery of the metadata group. From 4 on, a version needs the cluster level
- * of the same number.
+ * The newest command format version. It increases when a command is added or changes its meaning.
+ * Each command is encoded with the lowest version that has its current meaning, so older binaries
+ * keep working until a new feature is used.
+ *
+ * - Version 2 added migrations, their settings, and the members of a recovered group.
+ * - Version 3 added pins, and skips pin ids after a recovery of the metadata group.
+ * - From version 4 on, a version requires the cluster level with the same number.
  */
 export const commandVersion = 4;
 
@@ -41,13 +43,19 @@ const init = z.strictObject({
   kind: z.literal('init'),
   clusterId: text,
   nodes: z.array(initialNode).readonly(),
-  /** Voters that the metadata group has already, with the ids of its Raft membership. */
+  /** The existing voters of the metadata group, with the replica ids from its Raft membership. */
   metadata: z.array(replica).readonly(),
   shards: number,
   replication: number,
-  /** First cluster level; absent: the lowest. The proposer sets it after it has asked all nodes. */
+  /**
+   * The initial cluster level, by default the lowest. The proposer fills it in from the levels that
+   * all nodes support.
+   */
   level: number.exactOptional(),
-  /** Name of a backup that will be restored: until then no shard has slots. Absent: they begin empty. */
+  /**
+   * The name of a backup to restore. If it is set, the shards own no slots until the restore has
+   * imported them.
+   */
   restoring: text.exactOptional(),
   nowMs,
 });
@@ -55,7 +63,10 @@ const addNode = z.strictObject({ kind: z.literal('addNode'), ...nodeFields, nowM
 const setNodeState = z.strictObject({
   kind: z.literal('setNodeState'),
   node: number,
-  /** State that the metadata leader sees. The other states have commands of their own. */
+  /**
+   * The liveness state as observed by the metadata leader. `draining` and `removed` are set by
+   * other commands.
+   */
   state: z.enum(['up', 'suspect', 'down']),
   nowMs,
 });
@@ -64,7 +75,7 @@ const setLabels = z.strictObject({ kind: z.literal('setLabels'), node: number, l
 const drain = z.strictObject({
   kind: z.literal('drain'),
   node: number,
-  /** Node that gets the replicas, as far as it can take them; undefined: any node. */
+  /** The preferred destination for the drained replicas. By default they may go to any node. */
   to: number.exactOptional(),
   nowMs,
 });
@@ -88,9 +99,15 @@ const replaceReplica = z.strictObject({
   to: number,
   nowMs,
 });
-/** Puts this node's replica first in the shard's list, so that it leads whenever it can. */
+/**
+ * Makes the replica on `node` the shard's preferred leader, by moving it to the front of the
+ * replica list.
+ */
 const setLeader = z.strictObject({ kind: z.literal('setLeader'), shard: number, node: number });
-/** Sets several leaders at once, as a part of the changes could make the balance worse. */
+/**
+ * Changes several preferred leaders atomically, because applying only some of the changes could
+ * worsen the balance.
+ */
 const setLeaders = z.strictObject({
   kind: z.literal('setLeaders'),
   leaders: z.array(z.strictObject({ shard: number, node: number }).readonly()).readonly(),
@@ -101,28 +118,37 @@ const setSetting = z.strictObject({ kind: z.literal('setSetting'), name: text, v
 const endOperation = z.strictObject({
   kind: z.literal('endOperation'),
   id: number,
-  /** `running`: the operation continues, and only its progress is recorded. */
+  /** The operation's new state. With `running`, the command only records progress. */
   state: z.enum(['running', 'done', 'failed', 'cancelled']),
   progress: text,
   nowMs,
 });
-/** Sets the nodes of the metadata group. Existing replicas keep their ids, and others get new ones. */
+/**
+ * Sets the nodes that host the metadata group. Existing replicas keep their ids, and added ones get
+ * new ids.
+ */
 const setMetadata = z.strictObject({
   kind: z.literal('setMetadata'),
   nodes: z.array(number).readonly(),
 });
 
-/** Changes nothing, but makes every replica hash its state at this entry. */
+/**
+ * Makes every metadata replica hash its state at this log entry, for a consistency check. The state
+ * does not change.
+ */
 const hash = z.strictObject({ kind: z.literal('hash') });
 /**
- * Reports that a group was recovered by force (D07); group 0 is the metadata group itself. Its leader
- * repeats the report until the topology has it. By then the survivor may have new members.
+ * Records the forced recovery of a Raft group (D07); group 0 is the metadata group. The group's
+ * leader repeats this command until the topology shows it, and the group may have gained members by
+ * then.
  */
 const recoverGroup = z.strictObject({
   kind: z.literal('recoverGroup'),
   group: number,
   generation: number,
-  /** Members in its committed membership, in the order in which they should stay: the leader first. */
+  /**
+   * The group's committed members, leader first. If there are too many, the last ones are dropped.
+   */
   members: z.array(z.strictObject({ replica: number, node: number })).min(1),
 });
 
@@ -131,7 +157,7 @@ const count = number.int().nonnegative();
 
 const startMigrations = z.strictObject({
   kind: z.literal('startMigrations'),
-  /** Moves, each of which becomes a migration; if one is refused, none does. */
+  /** Each move becomes one migration. If any move is rejected, no migration starts. */
   moves: z.array(z.strictObject({ slots, source: number, target: number }).readonly()).readonly(),
   nowMs,
 });
@@ -145,10 +171,13 @@ const setMigration = z.strictObject({
 const throttleMigration = z.strictObject({
   kind: z.literal('throttleMigration'),
   id: number,
-  /** Limit; 0: that of the setting. */
+  /** The copy rate limit. 0 selects the cluster setting `migrationBytesPerSecond`. */
   bytesPerSecond: number,
 });
-/** Reports that the source has handed slots over, with their keys and bytes, and the longest freeze. */
+/**
+ * Sent by a migration's source shard after a handover. Reports the slots, their key and byte
+ * counts, and how long they were frozen.
+ */
 const moveSlots = z.strictObject({
   kind: z.literal('moveSlots'),
   id: number,
@@ -158,30 +187,35 @@ const moveSlots = z.strictObject({
   freezeMs: count,
   nowMs,
 });
-/** Reports that the source ends the migration without success. Both sides then delete unfinished copies. */
+/**
+ * Sent by the source shard when it gives up on a migration. Source and target then delete the
+ * unfinished copies.
+ */
 const failMigration = z.strictObject({
   kind: z.literal('failMigration'),
   id: number,
   reason: text,
 });
-/** Reports that both sides have deleted their unfinished copies. */
+/**
+ * Ends a cancelled or failed migration, after source and target have deleted the unfinished copies.
+ */
 const endMigration = z.strictObject({ kind: z.literal('endMigration'), id: number, nowMs });
-/** Removes a shard without slots. */
+/** Removes a shard that owns no slots. */
 const removeShard = z.strictObject({ kind: z.literal('removeShard'), shard: number });
-/** Moves all slots of a shard to others, and then removes it. */
+/** Migrates all slots of a shard to the shards in `into`, and then removes the empty shard. */
 const mergeShard = z.strictObject({
   kind: z.literal('mergeShard'),
   shard: number,
   into: z.array(number).readonly(),
   nowMs,
 });
-/** Moves equal shares of a shard's slots to new shards. */
+/** Splits a shard by migrating equal shares of its slots to new shards. */
 const splitShard = z.strictObject({
   kind: z.literal('splitShard'),
   shard: number,
-  /** Number of shards afterwards, including this one. */
+  /** The number of shards after the split, including the original. */
   into: number,
-  /** Number of replicas of each new shard; undefined: as many as this one has. */
+  /** The replication factor of the new shards. It defaults to that of the original shard. */
   replication: number.exactOptional(),
   nowMs,
 });
@@ -200,18 +234,26 @@ const unpinKeys = z.strictObject({
   isPrefix: z.boolean(),
   nowMs,
 });
-/** Reports, from the shard of the hash slot, that the pin has its keys. */
+/**
+ * Sent by the shard that owns the pin's hash slot, once all matching keys have moved into the pin.
+ */
 const pinFilled = z.strictObject({ kind: z.literal('pinFilled'), slot: number, nowMs });
-/** Reports, from the shard of the hash slot, that this slot has the keys again. */
+/**
+ * Sent by the shard that owns the pin's hash slot, once an unpin has moved all keys back to that
+ * slot.
+ */
 const pinGone = z.strictObject({ kind: z.literal('pinGone'), slot: number });
-/** Reports a node that was started with other addresses than those in the topology. */
+/** Sent by a node that was restarted with different addresses than the topology has for it. */
 const moveNode = z.strictObject({
   kind: z.literal('moveNode'),
   directoryId: text,
   peerAddress: text,
   clientAddress: text,
 });
-/** Raises the cluster level, which every node's program supports. */
+/**
+ * Raises the cluster level. The proposer has checked that every node's binary supports the new
+ * level.
+ */
 const setLevel = z.strictObject({ kind: z.literal('setLevel'), level: number });
 
 const commandSchema = z
@@ -283,7 +325,7 @@ const kindsOfVersion4: ReadonlySet<string> = new Set<MetaCommand['kind']>([
 const envelopeSchema = z
   .strictObject({
     version: z.literal([1, 2, 3, commandVersion]),
-    /** Map version at which alone the command may be applied; undefined: any. */
+    /** If set, the command is applied only while the topology has exactly this map version. */
     ifVersion: number.int().nonnegative().exactOptional(),
     command: commandSchema,
   })
@@ -294,7 +336,10 @@ export type CommandOf<K extends MetaCommand['kind']> = Extract<MetaCommand, { re
 
 export interface DecodedCommand {
   readonly command: MetaCommand;
-  /** Version that the command was written with, which decides its meaning; undefined: the newest. */
+  /**
+   * The format version that the command was encoded with, which determines its meaning. It defaults
+   * to the newest.
+   */
   readonly version?: number;
   readonly ifVersion?: number;
 }
@@ -353,7 +398,8 @@ export type RejectionReason =
   | 'futureVersion';
 
 /**
- * Refusal of a command, which has changed nothing. The message names the thing, the limit and the remedy.
+ * The result of a rejected command, which changed nothing. The message names the object, the limit
+ * and the remedy.
  */
 export interface Rejection {
   readonly kind: 'refused';
@@ -364,22 +410,31 @@ export interface Rejection {
 export type MetaResult =
   | {
       readonly kind: 'done';
-      /** False if the command changed nothing, as it was repeated. The map version is then the same. */
+      /**
+       * False if the command was a no-op, for example a repetition. The map version then stays the
+       * same.
+       */
       readonly changed: boolean;
       readonly version: number;
       readonly issued: IssuedIds;
     }
   | (Rejection & { readonly version: number });
 
-/** Reads an operator's command and adds the time. Throws if it is not a command. */
+/**
+ * Parses a command sent by an operator and adds the current time to it. Throws if the fields are
+ * not a valid command.
+ */
 export function parseMetaCommand(fields: unknown, now: number): MetaCommand {
   if (typeof fields !== 'object' || fields === null) throw new TypeError('a command is an object');
   const withTime = commandSchema.safeParse({ ...fields, nowMs: now });
-  // Commands without a time refuse this field.
+  // The strict schemas of commands without a timestamp reject `nowMs`, so parse those without it.
   return withTime.success ? withTime.data : commandSchema.parse(fields);
 }
 
-/** Encodes a command. Throws for one of the wrong shape, such as a weight that is not a number. */
+/**
+ * Encodes a command for the Raft log. Throws if its shape is wrong, for example if a weight is not
+ * a number.
+ */
 export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uint8Array {
   const envelope = envelopeSchema.parse({
     version: requiredCommandVersion(command),
@@ -389,7 +444,7 @@ export function encodeMetaCommand(command: MetaCommand, ifVersion?: number): Uin
   return Buffer.from(JSON.stringify(envelope), 'utf8');
 }
 
-/** Chooses the version that a command is written with. */
+/** Returns the lowest format version that can express the command. */
 export function requiredCommandVersion(command: MetaCommand): number {
   if (requiresVersion4(command)) return 4;
   if (kindsOfVersion3.has(command.kind)) return 3;
@@ -406,12 +461,16 @@ function requiresVersion4(command: MetaCommand): boolean {
   );
 }
 
-/** Decodes a command. Throws if this program does not know it, and the node must then stop (D16). */
+/**
+ * Decodes a command from the Raft log. Throws if this binary does not know the command; the node
+ * must then stop (D16).
+ */
 export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
   try {
     const received = envelopeSchema.parse(JSON.parse(Buffer.from(bytes).toString('utf8')));
     const { kind } = received.command;
-    // No program writes this: one that has only such a version does not know the kind.
+    // No binary writes a command kind with a version older than the one that introduced it, so
+    // treat that as unknown.
     const isKindTooNew =
       (received.version < 2 && kindsOfVersion2.has(kind)) ||
       (received.version < 3 && kindsOfVersion3.has(kind)) ||

@@ -1,4 +1,7 @@
-/** The effect of one command on the topology, before the map version rises, and shared refusals. */
+/**
+ * Defines the result type of the metadata command handlers, and the lookups and checks that they
+ * share.
+ */
 import type { Permissions } from '../auth/permissions.js';
 import type { Rejection, RejectionReason } from './commands.js';
 import {
@@ -16,7 +19,7 @@ export type CommandEffect =
   | {
       readonly kind: 'changed';
       readonly topology: Topology;
-      /** Absent: they stay as they are. */
+      /** The new permissions. The field is absent if the command does not change them. */
       readonly rights?: Permissions;
       readonly issued: IssuedIds;
     }
@@ -39,7 +42,7 @@ export function isRejection(value: object): value is Rejection {
   return 'kind' in value && value.kind === 'refused';
 }
 
-/** Finds a node, or refuses one that is unknown or removed. */
+/** Returns the node with this id, or a rejection if the node is unknown or removed. */
 export function requireNode(topology: Topology, id: number): NodeRecord | Rejection {
   const node = findNode(topology, id);
   if (node === undefined)
@@ -56,7 +59,7 @@ export function requireNode(topology: Topology, id: number): NodeRecord | Reject
   return node;
 }
 
-/** Finds a node that can get replicas, or refuses it. */
+/** Returns the node if it is up and can therefore receive replicas, or else a rejection. */
 export function requireUpNode(topology: Topology, id: number): NodeRecord | Rejection {
   const node = requireNode(topology, id);
   if (isRejection(node) || node.state === 'up') return node;
@@ -67,7 +70,10 @@ export function requireUpNode(topology: Topology, id: number): NodeRecord | Reje
   );
 }
 
-/** Refuses `node` if another replica is on its host, as one failure would stop both. */
+/**
+ * Rejects `node` if one of `replicas` is already on the same host, because one host failure would
+ * then take out two replicas.
+ */
 export function checkHostAntiAffinity(
   topology: Topology,
   replicas: readonly ReplicaRecord[],

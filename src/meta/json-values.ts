@@ -1,4 +1,7 @@
-/** Compares and hashes JSON values. The order of fields does not count: it depends on how a node got the record. */
+/**
+ * Compares and hashes JSON values. Field order is ignored, because it depends on how a node
+ * obtained the value.
+ */
 
 export function isSameJson(a: unknown, b: unknown): boolean {
   if (a === b) return true;
@@ -11,7 +14,10 @@ export function isSameJson(a: unknown, b: unknown): boolean {
   return Object.keys(a).length === Object.keys(b).length;
 }
 
-/** Hashes a value to 32 bits, against accidents only. Nodes compare it, so it must stay the same in all releases. */
+/**
+ * Computes a non-cryptographic 32-bit hash of a JSON value. Nodes compare these hashes, so the
+ * algorithm must be the same in all releases.
+ */
 export function jsonHash(value: unknown): number {
   if (typeof value === 'number') return mixHash(mixHash(1, value), value / 2 ** 32);
   if (Array.isArray(value))
@@ -29,14 +35,14 @@ function isRecord(value: unknown): value is Readonly<Record<string, unknown>> {
   return typeof value === 'object' && value !== null && !Array.isArray(value);
 }
 
-/** Hashes a text as FNV-1a does. */
+/** Hashes a string with FNV-1a. */
 function hashString(text: string): number {
   let hash = 0x811c9dc5 | 0;
   for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x01000193);
   return hash;
 }
 
-/** Adds the low 32 bits of `value` to a hash, with the final step of MurmurHash3. */
+/** Mixes the low 32 bits of `value` into a hash, using the MurmurHash3 finalizer. */
 function mixHash(hash: number, value: number): number {
   let bits = Math.imul(hash, 0x9e3779b1) ^ value;
   bits = Math.imul(bits ^ (bits >>> 16), 0x85ebca6b);

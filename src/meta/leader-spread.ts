@@ -1,10 +1,10 @@
 /**
- * Chooses a leader for each shard, so that each node leads its share by weight.
+ * Balances shard leaders across nodes in proportion to node weight, using augmenting paths.
  *
- * It is not enough to choose, shard by shard, the replica whose node leads least: nodes then end two to
- * five shards apart, as the last shards may have no replica on the nodes that need leaders. So leaders
- * move along chains a -> b -> c, where b takes a shard from a and gives one to c, as long as that makes
- * the shares more even. Pure: the order of the input decides ties.
+ * A greedy choice, shard by shard, leaves nodes two to five leaders apart, because the last shards
+ * may have no replica on the nodes that need leaders. Instead, leadership moves along chains: in a
+ * -> b -> c, node b takes over one shard from a and passes another to c. Chains are applied as long
+ * as one improves the balance. The functions are pure, and input order breaks ties.
  */
 import type { NodeId } from '../../raft/index.js';
 
@@ -14,12 +14,16 @@ interface LeaderLoad {
   leaderCount: number;
 }
 
-/** A chain of changes: each shard gets its leader on the node `to`, which leads the next one until then. */
+/**
+ * A sequence of leadership transfers. In each, node `to` takes over `shard`, and gives up the shard
+ * of the next transfer.
+ */
 type TransferChain = readonly { readonly shard: number; readonly to: LeaderLoad }[];
 
 /**
- * Returns the same lists of replicas, each with its new leader first. In `shards` the first replica is
- * the leader so far. This ends, because each chain lowers the sum of leads squared by weight.
+ * Returns each shard's node list, reordered so that its new leader comes first. In the input, the
+ * first node is the current leader. The loop terminates because every chain lowers the sum of
+ * `leaderCount² / weight`.
  */
 export function balanceLeaders(
   shards: readonly (readonly NodeId[])[],
@@ -46,7 +50,10 @@ export function balanceLeaders(
   });
 }
 
-/** Finds a chain that starts at the node with the most leaders for its weight; empty: none helps. */
+/**
+ * Finds a chain of transfers that improves the balance, starting with the most loaded nodes.
+ * Returns an empty chain if there is none.
+ */
 function findTransferChain(
   shards: readonly (readonly NodeId[])[],
   leaders: readonly (LeaderLoad | undefined)[],
@@ -63,7 +70,10 @@ function findTransferChain(
   return [];
 }
 
-/** For each leader: the nodes that could lead one of its shards instead, each with such a shard. */
+/**
+ * Builds the graph of possible leadership transfers. An edge from node a to node b names a shard
+ * that a leads and b could lead.
+ */
 function buildTransferGraph(
   shards: readonly (readonly NodeId[])[],
   leaders: readonly (LeaderLoad | undefined)[],
@@ -83,7 +93,10 @@ function buildTransferGraph(
   return steps;
 }
 
-/** Finds, breadth first, a shortest chain to the reachable node with the fewest leaders for its weight. */
+/**
+ * Searches breadth first from `source` for the shortest chain to the reachable node with the fewest
+ * leaders per weight.
+ */
 function findChainFrom(
   source: LeaderLoad,
   steps: ReadonlyMap<LeaderLoad, ReadonlyMap<LeaderLoad, number>>,

@@ -1,7 +1,10 @@
-/** The difference between two lists of immutable records. Pure. */
+/** Computes and applies diffs between lists of immutable records, for topology patches. */
 import { isSameJson } from './json-values.js';
 
-/** Replaces `remove` records of the old list, from index `at` on. The edits of a list ascend. */
+/**
+ * Replaces `remove` records of the old list, starting at index `at`, with `insert`. The edits of
+ * one diff are sorted by index.
+ */
 export interface ListEdit<T> {
   readonly at: number;
   readonly remove: number;
@@ -9,8 +12,8 @@ export interface ListEdit<T> {
 }
 
 /**
- * Finds edits that turn `before` into `after`. They are right for any lists, and minimal if both ascend by key.
- * A record that both lists share costs one comparison of pointers.
+ * Returns the edits that turn `before` into `after`. The diff is correct for any lists, and minimal
+ * if both are sorted by key. A record object that both lists share costs only a pointer comparison.
  */
 export function diffLists<T>(
   before: readonly T[],
@@ -43,7 +46,10 @@ export function diffLists<T>(
   return edits;
 }
 
-/** Applies edits. The result shares the other records with `before`, and is `before` if there is no edit. */
+/**
+ * Applies edits to a list. The result shares its unchanged records with `before`, and is `before`
+ * itself if there are no edits.
+ */
 export function applyEdits<T>(before: readonly T[], edits: readonly ListEdit<T>[]): readonly T[] {
   if (edits.length === 0) return before;
   const parts: (readonly T[])[] = [];

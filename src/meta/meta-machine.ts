@@ -1,6 +1,8 @@
 /**
- * The metadata group's state machine. It holds the topology and the rights in memory as one value each, and in the
- * engine in pieces. apply-command.ts has the effects of commands; this file decides when they become visible.
+ * The replicated state machine of the metadata group. It keeps the topology and the permissions in
+ * memory as immutable values, and persists them in the engine as many small records. A new state
+ * becomes visible only after its batch has been written. The commands themselves are implemented in
+ * commands/apply-command.ts.
  */
 import type { Entry } from '../../raft/index.js';
 import {
@@ -37,17 +39,23 @@ export {
 
 export class MetaMachine implements StateMachine<MetaResult> {
   readonly range: KeyRange;
-  /** The topology as of the last batch that is in the engine. Version 0: no cluster exists yet. */
+  /**
+   * The topology as of the last batch written to the engine. Its version is 0 until the cluster is
+   * initialized.
+   */
   topology: Topology = emptyTopology;
-  /** The rights, as of the same batch. */
+  /** The users, roles and tokens as of the same batch as `topology`. */
   rights: Permissions = emptyPermissions;
   onLeading: (leadership: Leadership) => void = () => undefined;
-  /** Called with each new topology and its rights: after a batch, a start or a snapshot. */
+  /**
+   * Called whenever a new topology becomes visible: after a batch is written, at startup, and after
+   * a snapshot is installed.
+   */
   onTopology: (topology: Topology, rights: Permissions) => void = () => undefined;
   readonly keys = 0;
   private readonly engine: Engine;
   private readonly prefix: Uint8Array;
-  /** The topology after the batch that is being written. */
+  /** The topology that becomes visible once the current batch has been written. */
   private pendingTopology: Topology = emptyTopology;
   private pendingPermissions: Permissions = emptyPermissions;
 
@@ -67,7 +75,7 @@ export class MetaMachine implements StateMachine<MetaResult> {
     this.publish();
   }
 
-  /** Pieces from the name `first` up to the name `behind`, in order. */
+  /** Reads the stored records from `firstKey` up to but excluding `endKey`, in key order. */
   private async readRecords(
     firstKey: string,
     endKey: string,

@@ -1,4 +1,7 @@
-/** Applies commands about migrations, from operators and from source shards (states: migrations.ts). */
+/**
+ * Applies the migration commands that operators and source shards send. topology/migrations.ts
+ * describes the states.
+ */
 import type { CommandOf, Rejection } from './commands.js';
 import {
   changed,
@@ -38,9 +41,12 @@ import {
 } from '../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, ShardRecord, Topology } from './topology.js';
 
-/** Limit of migrations that have not ended. */
+/** The maximum number of migrations that have not yet ended. */
 export const openMigrationsMax = 1000;
-/** Lowest speed, as a slot of any size would take days below it. 0 stands for the setting. */
+/**
+ * The lowest rate limit for a migration; below it, even a modest slot would take days. A limit of 0
+ * selects the cluster setting.
+ */
 const bytesPerSecondMin = 1024;
 const bytesPerSecondMax = 10_000_000_000;
 
@@ -60,7 +66,9 @@ export function applyStartMigrations(
   return isRejection(started) ? started : changed(started.topology, { migrations: started.ids });
 }
 
-/** Creates a migration for each move, or refuses all of them. */
+/**
+ * Creates one migration per move. If any move is invalid, returns its rejection and creates none.
+ */
 export function startMigrations(
   topology: Topology,
   moves: readonly SlotMove[],
@@ -172,7 +180,9 @@ function checkPinsExist(
   );
 }
 
-/** Refuses what must wait until a pin has its keys, or its hash slot has them again. */
+/**
+ * Builds the rejection for a command that must wait until a pin or unpin has finished moving keys.
+ */
 export function rejectPinInTransition(pin: PinRecord): Rejection {
   const isUnpinning = pin.state === 'unpinning';
   return rejected(
@@ -184,7 +194,10 @@ export function rejectPinInTransition(pin: PinRecord): Rejection {
   );
 }
 
-/** Keeps a pin and its hash slot in one shard while keys move between them. */
+/**
+ * Rejects a migration that would separate a pin from its hash slot while keys are moving between
+ * the two.
+ */
 function checkNoPinInTransition(
   topology: Topology,
   slots: readonly SlotSpan[],
@@ -197,7 +210,7 @@ function checkNoPinInTransition(
       isPinInTransition(pin) &&
       slots.some(({ first, last }) => pin.slot >= first && pin.slot <= last),
   );
-  // A pin that is being unpinned can move only to the shard of its hash slot.
+  // A pin that is being unpinned may migrate only to the shard that owns its hash slot.
   const targetsHashSlotOwner =
     movedPin?.state === 'unpinning' && findSlotOwner(topology, hashSlotOfPin(movedPin)) === id;
   return movedPin === undefined || targetsHashSlotOwner
@@ -205,7 +218,7 @@ function checkNoPinInTransition(
     : rejectPinInTransition(movedPin);
 }
 
-/** Refuses a target that is being merged, as its new slots would have to leave again. */
+/** Rejects a target shard that is being merged away, because the slots would have to move again. */
 export function checkTargetNotMerging(
   topology: Topology,
   { id }: ShardRecord,
@@ -270,12 +283,14 @@ export function applyThrottleMigration(
 }
 
 /**
- * Records slots that the source has handed over. As long as the migration is open, this is a fact, whatever
- * operators have asked for meanwhile. A repeated report changes nothing. If a part of it was recorded
- * before, the rest moves, but no keys are counted, since it is unknown how many were counted then.
+ * Records slots that the source shard has handed over. While the migration is open, the report is
+ * accepted even if an operator has paused or cancelled it, because the handover has already
+ * happened. A repeated report is a no-op. If the report overlaps an earlier one, the remaining
+ * slots move, but keys and bytes are not counted again.
  *
- * After the end the report is refused: a slot may have returned to the source, and an old report would give
- * it away again (D30). So a source reports the end only when all its handovers are recorded.
+ * After the migration has ended, the report is rejected: a slot may have returned to the source,
+ * and a stale report would reassign it (D30). The source therefore ends a migration only after all
+ * its handovers are recorded.
  */
 export function applyMoveSlots(topology: Topology, command: CommandOf<'moveSlots'>): CommandEffect {
   const { id, nowMs } = command;

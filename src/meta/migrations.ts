@@ -1,15 +1,15 @@
 /**
- * Migrations as the metadata group records them: what operators want, and what the source shards have
- * reported. This file changes the records; migration-commands.ts applies the commands.
+ * The life cycle of a migration record in the topology. A record holds the operator's intent and
+ * the progress that the source shard has reported.
  *
  *   queued -> running -> done            all slots belong to the target
  *   running <-> paused                   a resumed migration is queued again
  *   running, paused -> cancelling -> cancelled
  *   running, paused -> failing -> failed
  *
- * In `cancelling` and `failing`, source and target delete unfinished copies. A migration that never ran has
- * none, so it ends as soon as it is cancelled. Slots that were handed over stay at the target, however the
- * migration ends.
+ * In `cancelling` and `failing`, source and target delete unfinished copies. A migration that never
+ * ran has no copies, so it is cancelled immediately. Slots that were handed over stay at the
+ * target, however the migration ends.
  */
 import { overlaid, type SlotRange } from '../slots/slot-map.js';
 import { getSetting } from './settings.js';
@@ -18,9 +18,15 @@ import { slotCount } from '../slots/slot.js';
 import { countSlots, partsOf, type SlotSpan } from '../slots/slot-spans.js';
 import type { MigrationRecord, MigrationState, PinRecord, Topology } from './topology.js';
 
-/** Number of ended migrations that stay visible, besides those that a running operation waits for. */
+/**
+ * The number of ended migrations kept in the topology. Those that a running merge or split refers
+ * to are kept in addition.
+ */
 const endedMigrationsMax = 100;
-/** Limit of active migrations to one target, so that one can copy while another one ends. */
+/**
+ * The maximum number of active migrations per target shard. Two allow one migration to copy while
+ * another finishes.
+ */
 const migrationsPerTargetMax = 2;
 export const reasonLengthMax = 512;
 
@@ -28,7 +34,7 @@ export function isEnded({ state }: Pick<MigrationRecord, 'state'>): boolean {
   return state === 'done' || state === 'cancelled' || state === 'failed';
 }
 
-/** Tells whether the source works on the migration or on its cleanup. */
+/** Returns true if the source shard is copying for the migration or cleaning up after it. */
 function isActive({ state }: MigrationRecord): boolean {
   return state === 'running' || state === 'cancelling' || state === 'failing';
 }
@@ -37,7 +43,7 @@ export function openMigrations({ migrations }: Topology): readonly MigrationReco
   return migrations.filter((each) => !isEnded(each));
 }
 
-/** Counts the slots of a migration that its source still has. */
+/** Counts the slots of a migration that the source shard still owns. */
 export function countRemainingSlots(
   topology: Topology,
   { slots, source }: MigrationRecord,
@@ -61,7 +67,10 @@ export function markEnded(
   return { ...migration, state, endedMs: nowMs };
 }
 
-/** Cancels an open migration; one that is already ending continues to its end. */
+/**
+ * Returns the migration in its cancelling or cancelled state. A migration that is already
+ * cancelling or failing is returned unchanged.
+ */
 export function markCancelled(
   migration: MigrationRecord,
   reason: string,
@@ -74,7 +83,10 @@ export function markCancelled(
     : markEnded(withReason, 'cancelled', nowMs);
 }
 
-/** Gives those of the slots to the target that the source owns, and returns how many these were. */
+/**
+ * Reassigns the given slots from the source to the target in the slot map, and returns how many
+ * moved. Slots that the source does not own are skipped.
+ */
 export function reassignSlots(
   topology: Topology,
   { source, target }: MigrationRecord,
@@ -109,9 +121,9 @@ function reassignPins(
 }
 
 /**
- * Starts queued migrations in the order of their ids: at most `migrationsMax` at a time, one from each
- * source and two to each target. Migrations that are being cleaned up count too, since they still need
- * resources.
+ * Starts queued migrations in id order. At most `migrationsMax` are active at a time, with one per
+ * source shard and two per target shard. Migrations that are cleaning up count as active, because
+ * they still use resources.
  */
 export function startQueuedMigrations(topology: Topology): Topology {
   const queued = topology.migrations.filter(({ state }) => state === 'queued');
@@ -137,7 +149,10 @@ export function startQueuedMigrations(topology: Topology): Topology {
   return { ...topology, migrations };
 }
 
-/** Removes the migrations that ended first, except those that a running operation waits for. */
+/**
+ * Drops the oldest ended migrations beyond the history limit, except those that a running operation
+ * refers to.
+ */
 function pruneEndedMigrations(
   { operations }: Topology,
   migrations: readonly MigrationRecord[],

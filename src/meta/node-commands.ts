@@ -1,4 +1,4 @@
-/** Applies commands about nodes: joining, states, weights, labels, draining and removal. */
+/** Applies the metadata commands that add, update, drain and remove nodes. */
 import { nodeId } from '../../raft/index.js';
 import type { CommandOf, Rejection } from './commands.js';
 import {
@@ -30,7 +30,7 @@ import {
   type Topology,
 } from './topology.js';
 
-/** Limit of nodes that are not removed. */
+/** The maximum number of nodes in a cluster, not counting removed ones. */
 export const nodesMax = 256;
 const weightMax = 1000;
 const labelsMax = 16;
@@ -42,7 +42,10 @@ type NodeFields = Pick<
 >;
 type Addresses = Pick<NodeRecord, 'peerAddress' | 'clientAddress'>;
 
-/** Adds a node. The directory id identifies it, so a repeated join makes no second node. */
+/**
+ * Adds a node to the cluster. Nodes are identified by their data directory id, so a repeated join
+ * is idempotent.
+ */
 export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>): CommandEffect {
   const { directoryId, peerAddress, clientAddress, labels, weight, nowMs } = command;
   const problem = validateNode(command, { allowsEmptyDirectoryId: false });
@@ -87,7 +90,10 @@ export function applyAddNode(topology: Topology, command: CommandOf<'addNode'>):
   );
 }
 
-/** Changes a node's addresses. Unlike a join it adds no node, as another cluster may use an old address. */
+/**
+ * Updates the addresses of a known node. Unlike `addNode`, this never adds a node, because the
+ * request may have reached another cluster that now uses an old address.
+ */
 export function applyMoveNode(topology: Topology, command: CommandOf<'moveNode'>): CommandEffect {
   const { directoryId, peerAddress, clientAddress } = command;
   const known = topology.nodes.find((node) => node.directoryId === directoryId);
@@ -103,7 +109,10 @@ export function applyMoveNode(topology: Topology, command: CommandOf<'moveNode'>
   );
 }
 
-/** Records the addresses of a known node. Its labels and weight stay as operators have set them. */
+/**
+ * Updates the addresses of an existing node, and keeps the labels and weight that operators have
+ * set.
+ */
 function updateNodeAddresses(
   topology: Topology,
   known: NodeRecord,
@@ -157,7 +166,7 @@ export function applySetLabels(topology: Topology, command: CommandOf<'setLabels
   return checkHostLabelConflict(topology, labelled) ?? changed(withNode(topology, labelled));
 }
 
-/** Refuses a `host` label if another node on that host has a replica of the same shard. */
+/** Rejects a new `host` label if it would put two replicas of one shard on the same host. */
 function checkHostLabelConflict(topology: Topology, labelled: NodeRecord): Rejection | undefined {
   const host = getNodeHost(labelled);
   for (const shard of topology.shards) {
@@ -208,7 +217,10 @@ function handleRepeatedDrain(running: OperationRecord, { to }: CommandOf<'drain'
   );
 }
 
-/** Finds the node `id`, or refuses it if it cannot take all shard replicas of `leaving`. */
+/**
+ * Returns the node `id` as the destination of a drain, or a rejection if it cannot take all shard
+ * replicas from `leaving`.
+ */
 function requireDrainTarget(
   topology: Topology,
   leaving: NodeRecord,
@@ -261,7 +273,10 @@ export function applyRemoveNode(
   return changed(recorded, { operation });
 }
 
-/** Lists the node's replicas for a message. `apply` stores the text, so it must stay as it is (D16). */
+/**
+ * Names the groups that have a replica on the node. `apply` stores these strings in the topology,
+ * so they must never change (D16).
+ */
 function describeNodeReplicas(topology: Topology, { id }: NodeRecord): readonly string[] {
   const shards = topology.shards.filter((shard) =>
     listPossibleMembers(topology, shard).some(({ node }) => node === id),
@@ -283,7 +298,10 @@ function checkNodeEmpty(node: NodeRecord, left: readonly string[]): Rejection | 
   );
 }
 
-/** Refuses to remove a node, even by force, if it has the only copy of a shard or of the metadata. */
+/**
+ * Rejects even a forced removal if the node has the only replica of a shard or of the metadata
+ * group.
+ */
 function checkNotLastReplica(topology: Topology, { id }: NodeRecord): Rejection | undefined {
   const isOnlyOnNode = (replicas: readonly ReplicaRecord[]): boolean =>
     replicas.length > 0 && replicas.every(({ node }) => node === id);
@@ -314,7 +332,10 @@ function withoutNodeReplicas(topology: Topology, { id }: NodeRecord): Topology {
   };
 }
 
-/** Refuses invalid fields of a node. `anonymous`: its directory id may still be unknown. */
+/**
+ * Validates a node's directory id, addresses, labels and weight. The directory id may be empty for
+ * an initial node that has not reported it yet.
+ */
 export function validateNode(
   node: NodeFields,
   { allowsEmptyDirectoryId }: { readonly allowsEmptyDirectoryId: boolean },
@@ -373,7 +394,7 @@ function validateWeight(weight: number): Rejection | undefined {
   );
 }
 
-/** Refuses an address that another node uses for peers or clients. */
+/** Rejects addresses that another node already uses as its peer or client address. */
 export function checkAddressesFree(
   topology: Topology,
   { peerAddress, clientAddress }: Addresses,
@@ -394,7 +415,7 @@ export function checkAddressesFree(
   return undefined;
 }
 
-/** Sorts labels by name, so that equal labels have equal bytes. */
+/** Sorts labels by name, so that equal label sets serialize to identical bytes. */
 export function sortedLabels(
   labels: Readonly<Record<string, string>>,
 ): Readonly<Record<string, string>> {

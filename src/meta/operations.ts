@@ -1,6 +1,7 @@
 /**
- * Records operations: changes that take time. The leader of the metadata group runs them
- * (`src/cluster/decisions.ts`); the record has their goal, progress and end.
+ * Maintains the records of long-running operations, such as replica replacements, drains, merges
+ * and splits. A record holds the operation's goal, progress and outcome. The metadata leader drives
+ * the operations (src/cluster/decisions.ts).
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import type { CommandOf } from './commands.js';
@@ -15,7 +16,7 @@ import {
   type Topology,
 } from './topology.js';
 
-/** Number of ended operations that stay visible. */
+/** The number of ended operations kept in the topology as history. */
 const endedOperationsMax = 100;
 const progressLengthMax = 512;
 
@@ -24,7 +25,10 @@ type NewOperation = Pick<
   'kind' | 'what' | 'node' | 'to' | 'replacement' | 'shard' | 'migrations'
 >;
 
-/** Records a new operation. With a `result` it is done at once. */
+/**
+ * Adds an operation record to the topology. If `result` is given, the operation is recorded as
+ * already done.
+ */
 export function startOperation(
   topology: Topology,
   fields: NewOperation,
@@ -73,7 +77,10 @@ export function applyEndOperation(
   });
 }
 
-/** Applies the consequences of an operation's end. */
+/**
+ * Applies the side effects of a failed or cancelled operation, such as rolling back a replica
+ * replacement.
+ */
 function applyOperationOutcome(
   topology: Topology,
   { replacement, kind, node, migrations, progress }: OperationRecord,
@@ -82,10 +89,12 @@ function applyOperationOutcome(
 ): Topology {
   const isAborted = state === 'failed' || state === 'cancelled';
   if (replacement !== undefined && isAborted) return rollBackReplacement(topology, replacement);
-  // After a failed drain the node still gets no new replicas, until an operator cancels the drain.
+  // Only cancelling a drain makes the node `up` again. After a failed drain, the node still
+  // receives no new replicas.
   if (kind === 'drainNode' && node !== undefined && state === 'cancelled')
     return undrainNode(topology, node, nowMs);
-  // When a merge or a split fails, its other migrations continue: no slot is worse off at its target.
+  // Only cancelling a merge or split cancels its migrations. After a failure the others continue,
+  // since their targets serve the slots just as well.
   if (migrations !== undefined && state === 'cancelled')
     return cancelMigrations(topology, { migrations, reason: progress, nowMs });
   return topology;
@@ -117,8 +126,9 @@ export function findRunningMergeOrSplit(
 }
 
 /**
- * Puts the old replica back into its shard. It is still complete, since it leaves the Raft group only with
- * the change that makes its successor a voter. So a node that returns in time costs nothing (D06).
+ * Rolls back a replacement by putting the old replica back into the shard's record. The old replica
+ * still has all its data, because it stays in the Raft group until its successor becomes a voter. A
+ * node that returns in time therefore needs no rebuild (D06).
  */
 function rollBackReplacement(topology: Topology, { shard: id, from, to }: Replacement): Topology {
   const shard = findShard(topology, id);
@@ -152,7 +162,10 @@ export function endDrain(
     : withOperation(topology, { ...running, state, progress });
 }
 
-/** Ends replacements when a node is removed by force: those away from it succeed, those onto it fail. */
+/**
+ * Ends the running replacements that involve a forcibly removed node. Replacements away from the
+ * node succeed, and those onto the node fail.
+ */
 export function endNodeReplacements(topology: Topology, id: NodeId): Topology {
   let next = topology;
   for (const operation of topology.operations) {
@@ -172,7 +185,10 @@ export function endNodeReplacements(topology: Topology, id: NodeId): Topology {
   return next;
 }
 
-/** Ends a shard's replacement without putting the old replica back, as the members have changed. */
+/**
+ * Ends a shard's running replacement without rolling it back. Used when the shard has been removed
+ * or recovered by force.
+ */
 export function endShardReplacement(
   topology: Topology,
   id: GroupId,
@@ -190,7 +206,10 @@ function withOperation(topology: Topology, operation: OperationRecord): Topology
   return { ...topology, operations: pruneEndedOperations(operations) };
 }
 
-/** Removes the oldest ended operations. They are sorted by id, the order in which they began. */
+/**
+ * Drops the oldest ended operations beyond the history limit. The list is sorted by id, which is
+ * the start order.
+ */
 function pruneEndedOperations(operations: readonly OperationRecord[]): readonly OperationRecord[] {
   const ended = operations.filter(({ state }) => state !== 'running');
   if (ended.length <= endedOperationsMax) return operations;

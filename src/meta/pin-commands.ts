@@ -1,4 +1,7 @@
-/** Applies commands about pins, from operators and from shards (states: pins.ts). */
+/**
+ * Applies the pin commands that operators and shards send. topology/pins.ts describes the states of
+ * a pin.
+ */
 import { slotCount, pinSlotMax, type Slot } from '../slots/slot.js';
 import type { CommandOf, Rejection } from './commands.js';
 import {
@@ -67,14 +70,15 @@ export function applyPinKeys(topology: Topology, command: CommandOf<'pinKeys'>):
     {
       ...topology,
       pins: [...topology.pins, record],
-      // A pin's creation takes a migration number, as its data needs an instance like migrated data (D25).
+      // A new pin consumes a migration id, which becomes the instance number in the engine keys of
+      // its data (D25).
       next: { ...next, pin: slot + 1, migration: next.migration + 1 },
     },
     { pin: slot },
   );
 }
 
-/** Names what is wrong with a key or prefix; undefined: nothing. */
+/** Returns an error message if the key or prefix cannot be pinned, or undefined if it is valid. */
 function validatePinKey({ key, isPrefix }: PinKey): string | undefined {
   const bytes = decodePinKey({ key });
   if (Buffer.from(bytes).toString('base64') !== key) return 'the key is not valid base64';
@@ -141,7 +145,10 @@ function checkNoOverlappingPin(
   );
 }
 
-/** Refuses to pin or unpin in a slot that migrates or has another unfinished pin. */
+/**
+ * Rejects a pin or unpin while the hash slot is migrating, or while another of its pins is in
+ * transition.
+ */
 function checkSlotIdle(topology: Topology, slot: Slot): Rejection | undefined {
   const migration = openMigrations(topology).find(({ slots }) =>
     slots.some(({ first, last }) => slot >= first && slot <= last),
@@ -185,7 +192,7 @@ export function applyUnpinKeys(topology: Topology, command: CommandOf<'unpinKeys
   );
 }
 
-/** Starts a migration of the pin to the shard, unless it is there. */
+/** Starts a migration of the pin to the target shard, unless that shard already owns the pin. */
 function startPinMigration(
   topology: Topology,
   { slot, shard }: PinRecord,
@@ -199,18 +206,25 @@ function startPinMigration(
   return changed(started.topology, { pin: slot, migrations: started.ids });
 }
 
-/** Records that the shard of the hash slot serves the pin, and starts its migration to the target. */
+/**
+ * Marks a pin as `pinned` once its keys have moved into it, and starts its migration to the shard
+ * that the operator chose.
+ */
 export function applyPinFilled(topology: Topology, command: CommandOf<'pinFilled'>): CommandEffect {
   const pin = topology.pins.find(({ slot }) => slot === command.slot);
   if (pin?.state !== 'pinning') return unchanged();
   const filled: PinRecord = { ...pin, state: 'pinned', epoch: 1, sinceMs: command.nowMs };
   const withFilledPin = withPin(topology, filled);
   const effect = startPinMigration(withFilledPin, filled, filled.target, command.nowMs);
-  // If the target is gone, or too many migrations are open, the pin stays and can be moved later.
+  // If the target shard is gone or too many migrations are open, the pin stays on its current shard
+  // and can be migrated later.
   return isRejection(effect) ? changed(withFilledPin) : effect;
 }
 
-/** Removes a pin when the shard of its hash slot reports that the keys are in that slot again. */
+/**
+ * Removes a pin from the topology, after its shard has reported that the keys are back in their
+ * hash slot.
+ */
 export function applyPinGone(topology: Topology, { slot }: CommandOf<'pinGone'>): CommandEffect {
   const pin = topology.pins.find((each) => each.slot === slot);
   if (pin?.state !== 'unpinning') return unchanged();

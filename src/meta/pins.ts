@@ -1,11 +1,12 @@
 /**
- * Pins as the metadata group records them: what operators want, and what the shards have reported. The
- * shards' logs decide which keys belong to a pin (docs/architecture.md, "Slot migration").
+ * The life cycle of a pin record in the topology. A pin is a dedicated slot for one key or prefix.
+ * The record holds the operator's intent and the progress that shards have reported; the shard's
+ * Raft log decides which keys belong to the pin (docs/architecture.md, "Slot migration").
  *
  *   pinning -> pinned      the keys have moved from their hash slot to the pin, within one shard
  *   pinned -> unpinning    the pin migrates to the shard of its hash slot, and its keys return to that slot
  *
- * While a pin is in `pinning` or `unpinning`, its hash slot cannot migrate.
+ * A hash slot cannot migrate while one of its pins is `pinning` or `unpinning`.
  */
 import { overlap, type PinRule } from '../slots/pins.js';
 import { partsOf, type SlotSpan } from '../slots/slot-spans.js';
@@ -13,10 +14,13 @@ import { slotOf, type Slot } from '../slots/slot.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import type { PinRecord, Topology } from './topology.js';
 
-/** Limit of pins. Each costs every router a comparison, and every write to its hash slot some bytes. */
+/**
+ * The maximum number of pins. Each pin adds a comparison to routing, and a few bytes to every write
+ * to its hash slot.
+ */
 export const pinsMax = 1000;
 export const pinsPerSlotMax = 16;
-/** Limit of a pinned key or prefix: the default limit of keys. */
+/** The maximum length of a pinned key or prefix, equal to the default key size limit. */
 export const pinKeyBytesMax = 4096;
 
 export function decodePinKey({ key }: Pick<PinRecord, 'key'>): Uint8Array {
@@ -31,7 +35,7 @@ export function hashSlotOfPin(pin: Pick<PinRecord, 'key'>): Slot {
   return slotOf(decodePinKey(pin));
 }
 
-/** Returns the slot map with a range of one slot for each pin at its end. */
+/** Returns the ranges of the slot map, followed by a one-slot range for each pin. */
 export function rangesWithPins({ slots, pins }: Topology): readonly SlotRange[] {
   if (pins.length === 0) return slots;
   return [
@@ -40,7 +44,9 @@ export function rangesWithPins({ slots, pins }: Topology): readonly SlotRange[] 
   ];
 }
 
-/** Finds the shard of a slot or pin; undefined: there is no such pin. */
+/**
+ * Returns the id of the shard that owns a hash slot or pin, or undefined if the pin does not exist.
+ */
 export function findSlotOwner(topology: Topology, slot: Slot): number | undefined {
   return partsOf(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
 }
@@ -49,7 +55,9 @@ export function isPinInTransition({ state }: PinRecord): boolean {
   return state !== 'pinned';
 }
 
-/** Finds a pin whose keys are moving out of one of these slots, or back into it. */
+/**
+ * Finds a pin whose keys are currently moving out of, or back into, one of the given hash slots.
+ */
 export function findPinInTransition(
   { pins }: Topology,
   slots: readonly SlotSpan[],
@@ -83,7 +91,7 @@ export function withPin(topology: Topology, pin: PinRecord): Topology {
   return { ...topology, pins };
 }
 
-/** Names a pin in messages: "key 'user:1'", "prefix '{a}'". */
+/** Describes a pin for messages, for example "key 'user:1'" or "prefix '{a}'". */
 export function describePin({ key, isPrefix }: Pick<PinRecord, 'key' | 'isPrefix'>): string {
   const text = Buffer.from(key, 'base64').subarray(0, 64).toString('utf8');
   return `${isPrefix ? 'prefix' : 'key'} '${text}'`;

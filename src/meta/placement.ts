@@ -1,10 +1,11 @@
 /**
- * Chooses the nodes for a shard's replicas: never two on one host, and for each node its share by weight,
- * of replicas and of first replicas (the first in a list should lead the shard). Pure.
+ * Replica placement: chooses the nodes for a shard's replicas. Two replicas of a shard never share
+ * a host, and each node gets replicas and preferred leaders in proportion to its weight. The first
+ * replica in a list is the preferred leader.
  *
- * It chooses hosts first, then a node on each: the one with the fewest replicas for its weight, where the
- * next replica counts half (Sainte-Laguë's divisors). So nodes of equal weight end within one replica of
- * each other, and others in proportion, except that no host can have more than one replica of a shard.
+ * Placement uses the Sainte-Laguë method: it picks the host, and then the node on it, with the
+ * lowest `(replicas + 1/2) / weight`. For example, nodes of equal weight end up within one replica
+ * of each other, as far as the host rule allows. The code is pure.
  */
 import type { NodeId } from '../../raft/index.js';
 import { balanceLeaders } from './leader-spread.js';
@@ -32,7 +33,7 @@ export class Placement {
     this.hosts = hosts;
   }
 
-  /** Counts the replicas of the nodes that are up. */
+  /** Creates a placement over the nodes that are up, starting from their current replica counts. */
   static fromTopology(topology: Topology): Placement {
     const nodes = topology.nodes.filter(({ state }) => state === 'up').map(emptyLoad);
     const loads = new Map(nodes.map(({ load }) => [load.id, load]));
@@ -47,19 +48,25 @@ export class Placement {
     return new Placement(groupByHost(nodes));
   }
 
-  /** Number of hosts, and so the highest number of replicas that a shard can have. */
+  /** The number of hosts with a node that is up, which limits the replication factor. */
   get hostCount(): number {
     return this.hosts.length;
   }
 
-  /** Chooses the nodes of a new cluster's shards, with leaders balanced over all nodes. */
+  /**
+   * Chooses the nodes for all shards of a new cluster, and balances the preferred leaders across
+   * the nodes.
+   */
   placeShards(count: number, replication: number): readonly (readonly NodeId[])[] {
     const placed = Array.from({ length: count }, () => this.placeShard(replication));
     const nodes = this.hosts.flatMap((host) => host.nodes);
     return balanceLeaders(placed, new Map(nodes.map(({ id, weight }) => [id, weight])));
   }
 
-  /** Chooses the nodes of a new shard, the leader first, and counts their new replicas. */
+  /**
+   * Chooses the nodes for a new shard, preferred leader first, and adds the replicas to the load
+   * counts.
+   */
   placeShard(replication: number): readonly NodeId[] {
     const chosen: { host: HostLoad; node: NodeLoad }[] = [];
     const free = new Set(this.hosts);
@@ -76,7 +83,7 @@ export class Placement {
     return orderLeaderFirst(chosen);
   }
 
-  /** Chooses a node for one more replica, on none of the hosts `taken`. */
+  /** Chooses a node for one additional replica, avoiding the hosts in `taken`. */
   placeReplica(taken: ReadonlySet<string>): NodeId | undefined {
     const host = leastLoaded(this.hosts.filter(({ name }) => !taken.has(name)));
     const node = host === undefined ? undefined : leastLoaded(host.nodes);
@@ -88,8 +95,8 @@ export class Placement {
 }
 
 /**
- * Chooses a node for a new replica of the shard, in place of the one on `leaving` or in addition.
- * Undefined: no host without a replica of the shard is up.
+ * Chooses a node for a new replica of the shard, which replaces the one on `leaving` if that is
+ * given. Returns undefined if every available host already has a replica of the shard.
  */
 export function placeReplacement(
   topology: Topology,
@@ -134,7 +141,10 @@ function sum(loads: readonly Load[], field: keyof Load): number {
   return loads.reduce((total, load) => total + load[field], 0);
 }
 
-/** Finds the least loaded node or host; among equals the one with fewer leaders, then the first. */
+/**
+ * Returns the node or host with the fewest replicas per weight. Ties go to the one with fewer
+ * leaders, and then to the first.
+ */
 function leastLoaded<L extends Load>(loads: readonly L[]): L | undefined {
   let least: L | undefined;
   for (const load of loads) {

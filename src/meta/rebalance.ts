@@ -1,6 +1,7 @@
 /**
- * Plans which slots move so that every shard has its share: as few slots as possible, in few ranges, and
- * none that migrates already. Pure.
+ * Plans a slot rebalance, so that each shard owns slots in proportion to its weight. The plan moves
+ * as few slots as possible, in few ranges, and never a slot that is already migrating. For example,
+ * adding a fourth shard to three equal ones moves a quarter of the slots. The functions are pure.
  */
 import { slotCount } from '../slots/slot.js';
 import { countSlots, joinSpans, partsOf, takeSlots, type SlotSpan } from '../slots/slot-spans.js';
@@ -13,19 +14,26 @@ export const weightMax = 1_000_000;
 
 export interface RebalanceOptions {
   /**
-   * Weights by shard, 0 to `weightMax`; 0: the shard gives up its slots. Default: mean weight of its nodes.
+   * Weights by shard id, from 0 to `weightMax`. A weight of 0 empties the shard. The default is the
+   * mean weight of the shard's nodes.
    */
   readonly weights?: ReadonlyMap<number, number>;
-  /** Tolerated difference from a share, in percent of it. Within it, or within one slot, nothing moves. */
+  /**
+   * How far a shard may deviate from its share, in percent. Nothing moves if every shard is within
+   * this threshold or within one slot.
+   */
   readonly thresholdPercent?: number;
 }
 
 export interface ShardShare {
   readonly shard: number;
   readonly weight: number;
-  /** Number of slots once the open migrations have ended. */
+  /** The number of slots that the shard will own once the open migrations have ended. */
   readonly slots: number;
-  /** Number of slots that the shard should have. Shares of equal weights differ by at most one. */
+  /**
+   * The number of slots that the shard should own. Shards of equal weight differ by at most one
+   * slot.
+   */
   readonly share: number;
 }
 
@@ -38,11 +46,13 @@ interface ShardLoad {
   readonly shard: number;
   readonly weight: number;
   slots: number;
-  /** Slots that may move, the longest range first. */
+  /** The shard's slot ranges that are free to migrate, longest first. */
   movable: readonly SlotSpan[];
 }
 
-/** Names what is wrong with the options; undefined: nothing. */
+/**
+ * Returns an error message if the rebalance options are invalid, or undefined if they are valid.
+ */
 export function validateRebalanceOptions(
   topology: Topology,
   { weights = new Map<number, number>(), thresholdPercent = 0 }: RebalanceOptions,
@@ -62,7 +72,7 @@ export function validateRebalanceOptions(
   return total > 0 ? undefined : 'all weights are 0: give at least one shard a higher one';
 }
 
-/** Plans the moves for options that `validateRebalanceOptions` has accepted. */
+/** Plans the slot moves of a rebalance. The options must have passed `validateRebalanceOptions`. */
 export function planRebalance(topology: Topology, options: RebalanceOptions = {}): RebalancePlan {
   const { weights = new Map<number, number>(), thresholdPercent = 2 } = options;
   const loads = computeShardLoads(topology, weights);
@@ -84,7 +94,7 @@ export function planRebalance(topology: Topology, options: RebalanceOptions = {}
   };
 }
 
-/** Finds the weight of a shard: 0 while it is being merged into others. */
+/** Returns a shard's weight for rebalancing. A shard that is being merged away has weight 0. */
 function getShardWeight(
   topology: Topology,
   { id, replicas }: ShardRecord,
@@ -120,7 +130,7 @@ function computeShardLoads(
   }
   const open = openMigrations(topology);
   for (const { source, target, slots, state } of open) {
-    // A migration that is being cancelled leaves its remaining slots at the source.
+    // A cancelling or failing migration leaves its remaining slots at the source.
     if (state === 'cancelling' || state === 'failing') continue;
     const left = countSlots(partsOf(topology.slots, slots).filter(({ shard }) => shard === source));
     const [from, to] = [byShard.get(source), byShard.get(target)];
@@ -128,7 +138,8 @@ function computeShardLoads(
     if (to !== undefined) to.slots += left;
   }
   const ranges = new Map<number, SlotSpan[]>();
-  // Slots with an unfinished pin cannot migrate either. Pins themselves stay where operators put them.
+  // A hash slot with a pin in transition cannot migrate. Rebalancing never moves the pins
+  // themselves.
   const pinHashSlots = topology.pins.filter(isPinInTransition).map(hashSlotOfPin);
   const busy = [
     ...open.flatMap(({ slots }) => slots),
@@ -157,8 +168,8 @@ function complementSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
 }
 
 /**
- * Rounds the shares to whole slots. Shards that would have to give a slot away are rounded up first. So no
- * slot moves needlessly, and a second plan after the first is empty.
+ * Rounds the exact shares to whole slots. Shards that already own the extra slot are rounded up
+ * first, so no slot moves needlessly and planning again afterwards yields no moves.
  */
 function roundShares(
   loads: readonly ShardLoad[],
@@ -183,7 +194,8 @@ function roundShares(
 }
 
 /**
- * Lets the shard with the largest surplus give first, to the shard that lacks most; each pair at most once.
+ * Matches shards that have too many slots with shards that have too few, largest imbalance first.
+ * Each pair gets at most one move.
  */
 function planMoves(
   loads: readonly ShardLoad[],

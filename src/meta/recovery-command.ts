@@ -1,18 +1,18 @@
 /**
- * Applies a forced recovery (D07) to the topology. The Raft group has its new members already, and the
- * record follows it. The usual repair then adds the missing replicas with new ids. A lost node that returns
- * finds that it is no longer a member, and deletes its data.
+ * Records a forced recovery from quorum loss (D07) in the topology. The Raft group already has its
+ * new membership, and this command updates the record to match. Normal repair then adds the missing
+ * replicas under new ids. A lost node that returns learns that it is no longer a member, and
+ * deletes its data.
  *
  * Open migrations of a recovered shard stay open:
- * - The source's log decides about each slot, as far as the survivor has it, and its leader continues from
- *   there.
- * - Slots with a recorded handover stay at the target, whatever the source has lost: the higher epoch
- *   counts (D31).
- * - A recovered target may have lost copied data. Then the source cannot hand over, and the migration fails
- *   or an operator cancels it.
+ * - The source's surviving log decides the state of each slot, and its leader continues from there.
+ * - Slots with a recorded handover stay at the target even if the source has lost that entry,
+ *   because the higher epoch wins (D31).
+ * - A recovered target may have lost copied data. The source then cannot hand over, and the
+ *   migration fails or an operator cancels it.
  *
- * A recovered metadata group may have forgotten that slots moved. It then names the old owner, which
- * redirects requests to the new one.
+ * A recovered metadata group may have lost the record of a slot move. Its map then names the old
+ * owner, which redirects requests to the new one.
  */
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import type { CommandOf } from './commands.js';
@@ -37,15 +37,21 @@ import {
 } from './topology.js';
 
 /**
- * Distance to skip in versions and ids after a recovery of the metadata group. The lost majority may have
- * issued some that the survivor does not know, and none may be used twice (D01). It cannot have issued this
- * many.
+ * How far versions and ids jump ahead after a forced recovery of the metadata group. The lost
+ * majority may have allocated ids that the survivor never saw, and no id may be reused (D01). The
+ * gap is far larger than the number of such ids.
  */
 const recoveryIdGap = 1_000_000;
-/** Distance to skip in pin ids, of which there are few: as many pins as can exist at a time. */
+/**
+ * The corresponding gap for pin ids. Their range is small, so the gap is only the maximum number of
+ * pins.
+ */
 const recoveryPinIdGap = pinsMax;
 
-/** Records the members and generation of a recovered group. `written` is the command's version (D16). */
+/**
+ * Records the members and generation of a recovered group. `encodedVersion` is the command's format
+ * version (D16).
+ */
 export function applyRecoverGroup(
   topology: Topology,
   command: CommandOf<'recoverGroup'>,
@@ -57,13 +63,15 @@ export function applyRecoverGroup(
     return rejected('badGeneration', `a generation is an integer, got ${generation}`);
   const [leading] = members.map(({ node }) => requireNode(topology, node));
   if (leading !== undefined && isRejection(leading)) return leading;
-  // Nodes that only the lost majority of the metadata group knew are no longer members.
+  // Drop members on nodes that this topology does not know: only the lost majority of the metadata
+  // group had recorded them.
   const replicas = members
     .filter(({ node }) => !isRejection(requireNode(topology, node)))
     .map(({ replica, node }) => ({ replica: replicaId(replica), node: nodeId(node) }));
   if (group === 0) {
     const { next, ...recovered } = recoverMetadata(topology, replicas, generation);
-    // Programs before version 3 do not know pins, so they left this id unchanged.
+    // Binaries before command version 3 had no pins and did not skip pin ids. Replaying their
+    // entries must give the same result.
     const pin = encodedVersion < 3 ? next.pin : next.pin + recoveryPinIdGap;
     return changed({ ...recovered, next: { ...next, pin } });
   }
@@ -73,7 +81,8 @@ export function applyRecoverGroup(
   const issued = Math.max(next.replica, ...replicas.map(({ replica }) => replica + 1));
   const known = { ...topology, next: { ...next, replica: issued } };
   const present = new Set(listPossibleMembers(topology, shard).map(({ replica }) => replica));
-  // The members are those in the record, so a running replacement continues.
+  // If the recovered members match the topology, only the generation changes and a running
+  // replacement continues.
   if (
     present.size === members.length &&
     members.every((each) => present.has(replicaId(each.replica)))
@@ -83,14 +92,18 @@ export function applyRecoverGroup(
     state: 'failed',
     progress: `shard ${group} was recovered by force`,
   });
-  // While a replica was being replaced, there is one more than wanted. The last in the list is dropped.
+  // A group that was in the middle of a replacement has one member too many, so drop the last in
+  // the list.
   const keptReplicas = replicas.slice(0, shard.replication);
   return changed(
     withShard(ended, { ...withGeneration(shard, generation), replicas: keptReplicas }),
   );
 }
 
-/** Sets the generation of a shard. 0 is left out, so that equal records have equal bytes. */
+/**
+ * Sets a shard's generation. Generation 0 is omitted, so that equal records serialize to identical
+ * bytes.
+ */
 function withGeneration({ generation: _, ...shard }: ShardRecord, generation: number): ShardRecord {
   return generation === 0 ? shard : { ...shard, generation };
 }
@@ -101,16 +114,18 @@ function recoverMetadata(
   generation: number,
 ): Topology {
   const { node, replica, shard, operation, migration, pin } = topology.next;
-  // Two recoveries that do not know of each other issue ids from different ranges.
+  // The gap depends on the generation, so that two independent recoveries allocate ids from
+  // different ranges.
   const gap = recoveryIdGap + (generation % recoveryIdGap);
   return {
     ...topology,
-    // The later of two recoveries has the higher generation, and so the newer topology.
+    // Of two independent recoveries, the later has the higher generation, so its topology gets the
+    // higher version.
     version: Math.max(topology.version + recoveryIdGap, generation),
     metadata,
     generation,
-    // Only the lost nodes may have known a change of members, so the leader of each shard reports them
-    // again.
+    // The lost nodes may have recorded membership changes that the survivor lacks. Lowering each
+    // shard's generation makes its leader report the members again.
     shards: topology.shards.map((each) => withGeneration(each, (each.generation ?? 0) - 1)),
     next: {
       node: node + gap,

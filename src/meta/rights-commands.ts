@@ -1,4 +1,4 @@
-/** Commands that change the rights of the cluster. */
+/** Defines the schemas of the metadata commands that manage users, roles and tokens (RBAC). */
 import { z } from 'zod';
 
 const text = z.string();
@@ -19,13 +19,13 @@ export const tokenFields = {
   expiresAtMs: z.number().int().nonnegative(),
 };
 
-/** All of command version 4. */
+/** The commands that change permissions. All of them require command version 4. */
 export const permissionCommands = [
   z.strictObject({ kind: z.literal('enableRights'), enabled: z.boolean() }),
   z.strictObject({ kind: z.literal('setRole'), ...roleFields }),
   z.strictObject({ kind: z.literal('removeRole'), name: text }),
   z.strictObject({ kind: z.literal('setUser'), ...userFields }),
-  /** Removes the user's tokens, too. */
+  /** Removes a user together with all of the user's tokens. */
   z.strictObject({ kind: z.literal('removeUser'), name: text }),
   z.strictObject({ kind: z.literal('addToken'), ...tokenFields }),
   z.strictObject({ kind: z.literal('removeToken'), id: text }),

@@ -1,6 +1,8 @@
 /**
- * What commands do to the rights of the cluster, and the pieces in which the engine has them. They are no part of the
- * topology, which every client can read. But a change raises the map version, by which other nodes notice it.
+ * Applies the commands that manage users, roles and tokens (RBAC), and encodes these permissions as
+ * engine records. Permissions are kept outside the topology, because every client can read the
+ * topology. A change still increments the map version, which tells the other nodes to fetch the new
+ * permissions.
  */
 import { z } from 'zod';
 import type { Rejection, RejectionReason } from './commands.js';
@@ -10,12 +12,15 @@ import { roleFields, tokenFields, userFields, type PermissionCommand } from './r
 
 const [rolesMax, usersMax, tokensMax, prefixesMax, userRolesMax] = [1000, 10_000, 20_000, 100, 100];
 
-/** A label of a DNS name, as users have one in their certificates. */
+/** User and role names have the form of a DNS label, because user names appear in certificates. */
 const namePattern = /^[a-z0-9](?:[a-z0-9_-]{0,61}[a-z0-9])?$/;
 const nameRule = 'a name has 1 to 63 characters: a to z, 0 to 9, and inside also - and _';
 const base64Pattern = /^(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?$/;
 
-/** The rights after the command; the same object if it changes nothing. */
+/**
+ * Returns the permissions after applying the command, or a rejection. A no-op returns the same
+ * object.
+ */
 export function changePermissions(
   rights: Permissions,
   command: PermissionCommand,
@@ -84,7 +89,7 @@ function setUser(
   name: string,
   roles: readonly string[],
 ): Permissions | Rejection {
-  // Redis clients send this one for every user.
+  // The name 'default' is reserved, because Redis clients send it when no user name is configured.
   if (!namePattern.test(name) || name === 'default')
     return rejectInvalid(`'${name}' cannot be the name of a user: ${nameRule}; 'default' is taken`);
   if (roles.length > userRolesMax) return rejectInvalid(`a user has at most ${userRolesMax} roles`);
@@ -101,7 +106,7 @@ function setUser(
 
 type ListName = 'roles' | 'users' | 'tokens';
 
-/** Adds a record, or replaces the one of this name. */
+/** Adds a role, user or token, or replaces the existing one with the same name. */
 function upsertRecord<K extends ListName>(
   rights: Permissions,
   list: K,
@@ -129,9 +134,12 @@ function rejectUnknown(what: string): Rejection {
   return rejected(reason, `there is no ${what}: see \`quorate auth list\``);
 }
 
-// ---- pieces in the engine
+// ---- engine records
 
-/** Beginning of all names. In byte order they are before `permissionKeysEnd`. */
+/**
+ * The key prefix of all permission records. `permissionKeysEnd` is the exclusive end of that key
+ * range.
+ */
 export const permissionKeysStart = 'auth/';
 export const permissionKeysEnd = 'auth0';
 
@@ -144,7 +152,10 @@ const roleSchema = z.strictObject(roleFields);
 const userSchema = z.strictObject(userFields);
 const tokenSchema = z.strictObject(tokenFields);
 
-/** Lists the pieces to write when the rights change. Undefined: the piece is deleted. */
+/**
+ * Returns the engine records that differ between two versions of the permissions. An undefined
+ * value means that the record must be deleted.
+ */
 export function diffPermissionRecords(
   before: Permissions,
   after: Permissions,
@@ -156,7 +167,10 @@ export function diffPermissionRecords(
   return new Map([...gone.map((name) => [name, undefined] as const), ...changed]);
 }
 
-/** None before the first change. Names each field, as their order must not depend on how a record was made. */
+/**
+ * Encodes the permissions as engine records; there are none before the first change. Fields are
+ * listed explicitly, so that their order in the JSON is deterministic.
+ */
 function encodePermissionRecords({
   version,
   enabled,
@@ -185,7 +199,7 @@ function encodePermissionRecords({
   );
 }
 
-/** Builds the rights from their pieces, sorted by name. */
+/** Rebuilds the permissions from their engine records, which must be sorted by key. */
 export function decodePermissions(
   records: Iterable<readonly [name: string, text: string]>,
 ): Permissions {

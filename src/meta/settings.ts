@@ -1,12 +1,15 @@
-/** The settings of a running cluster: names, limits and first values. */
+/**
+ * Defines the cluster-wide settings that operators can change at run time, with their ranges and
+ * defaults.
+ */
 
 interface Setting {
   readonly min: number;
   readonly max: number;
   readonly first: number;
-  /** Command version that introduced the setting (D16); absent: 1. */
+  /** The command version that introduced the setting (D16). It defaults to 1. */
   readonly since?: number;
-  /** Text for `quorate cluster settings`. */
+  /** The description that `quorate cluster settings` prints. */
   readonly meaning: string;
 }
 
@@ -114,15 +117,17 @@ export function describeSettings(
 }
 
 /**
- * Returns the settings that `init` stores. Later settings have their defaults without being stored, so that
- * the same command gives the same bytes in every version of the program.
+ * Returns the settings that `init` stores. Settings added after version 1 are not stored and use
+ * their defaults, so that `init` produces identical bytes in every release.
  */
 export function initialSettings(): Readonly<Record<string, number>> {
   const known = [...settings].filter(([, { since = 1 }]) => since === 1);
   return Object.fromEntries(known.map(([name, { first }]) => [name, first]));
 }
 
-/** Returns the value of a setting. Throws RangeError for an unknown name. */
+/**
+ * Returns the current value of a setting, or its default. Throws RangeError for an unknown name.
+ */
 export function getSetting(current: Readonly<Record<string, number>>, name: string): number {
   const value = current[name] ?? settings.get(name)?.first;
   if (value === undefined) throw new RangeError(`there is no setting '${name}'`);
@@ -135,8 +140,8 @@ export function getSettingVersion(name: string): number {
 }
 
 /**
- * Names what is wrong with a new value; undefined: nothing. `version` is that of the command, for which
- * later settings do not exist.
+ * Returns an error message if a setting's new value is invalid, or undefined if it is valid.
+ * Settings newer than the command's format `version` count as unknown.
  */
 export function validateSetting(
   current: Readonly<Record<string, number>>,

@@ -1,4 +1,7 @@
-/** Applies commands about the wanted replicas of shards and of the metadata group. */
+/**
+ * Applies the metadata commands that create shards and change the desired replicas of a shard or of
+ * the metadata group.
+ */
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import { rejectTooFewHosts, validateReplication, replicationMax } from './cluster-birth.js';
 import type { CommandOf, Rejection } from './commands.js';
@@ -24,7 +27,7 @@ import {
   type Topology,
 } from './topology.js';
 
-/** Limit of shards: one for each slot. */
+/** The maximum number of shards, which equals the number of hash slots. */
 const shardsMax = 16_384;
 
 export function applyAddReplica(
@@ -47,14 +50,17 @@ export function applyAddReplica(
   if (hostConflict !== undefined) return hostConflict;
   const { replica, topology: next } = allocateReplica(topology, node);
   const replicas = [...shard.replicas, replica];
-  // Also raises the wanted number, as an operator has asked for one more.
+  // An explicit request for one more replica also raises the shard's replication factor.
   const replication = Math.max(shard.replication, replicas.length);
   return changed(withShard(next, { ...shard, replicas, replication }), {
     replica: replica.replica,
   });
 }
 
-/** Removes a replica, and lowers the wanted number too, or repair would add another one. */
+/**
+ * Removes a replica and lowers the shard's replication factor, so that automatic repair does not
+ * add it back.
+ */
 export function applyRemoveReplica(
   topology: Topology,
   command: CommandOf<'removeReplica'>,
@@ -79,7 +85,8 @@ export function applyRemoveReplica(
 }
 
 /**
- * Starts a replacement. The new replica takes the old one's place in the list; both exist until it ends.
+ * Starts a replica replacement. The new replica takes the old one's position in the shard's list,
+ * and both exist until the operation ends.
  */
 export function applyReplaceReplica(
   topology: Topology,
@@ -119,7 +126,10 @@ export function applyReplaceReplica(
   return changed(opened, { replica: to.replica, operation: id });
 }
 
-/** Puts the wanted leaders first in their lists, which leadership follows. One refusal refuses all. */
+/**
+ * Moves each preferred leader to the front of its shard's replica list. If one change is rejected,
+ * none is applied.
+ */
 export function applySetLeaders(
   topology: Topology,
   command: CommandOf<'setLeader'> | CommandOf<'setLeaders'>,
@@ -145,7 +155,7 @@ export function applyCreateShard(
   return isRejection(created) ? created : changed(created.topology, { shard: created.id });
 }
 
-/** Adds a shard without slots. */
+/** Adds a shard that owns no slots yet, and places its replicas. */
 export function createShard(
   topology: Topology,
   replication: number,
@@ -207,7 +217,7 @@ export function applySetMetadata(
   return changed({ ...next, metadata });
 }
 
-/** Finds a shard, or refuses it while one of its replicas is being replaced. */
+/** Returns the shard, or a rejection if it is unknown or one of its replicas is being replaced. */
 function requireIdleShard(topology: Topology, id: number): ShardRecord | Rejection {
   const shard = requireShard(topology, id);
   if (isRejection(shard)) return shard;
@@ -243,7 +253,10 @@ function requireReplicaOnNode(shard: ShardRecord, node: number): ReplicaRecord |
   );
 }
 
-/** Refuses a removal after which the replicas on live nodes are no majority, as the shard would stop. */
+/**
+ * Rejects a replica removal that would leave the shard without a majority of replicas on live
+ * nodes.
+ */
 function checkQuorumRemains(
   topology: Topology,
   shard: ShardRecord,

@@ -1,4 +1,4 @@
-/** Applies commands that merge, split and remove shards. */
+/** Applies the metadata commands that merge, split and remove shards. */
 import type { GroupId } from '../../raft/index.js';
 import type { CommandOf, Rejection } from './commands.js';
 import { slotsOfShard } from '../slots/slot-map.js';
@@ -21,7 +21,10 @@ import type { OperationRecord, Topology } from './topology.js';
 const splitShardsMax = 64;
 const removedShardsMax = 1000;
 
-/** Removes an empty shard. Its replicas delete themselves when their nodes get the new topology. */
+/**
+ * Removes a shard that owns no slots. Each node deletes its replica when it receives the new
+ * topology.
+ */
 export function applyRemoveShard(
   topology: Topology,
   { shard: id }: CommandOf<'removeShard'>,
@@ -71,7 +74,7 @@ export function applyMergeShard(
   const problem = checkNoMergeOrSplit(topology, id) ?? checkNoInboundMigration(topology, id);
   if (problem !== undefined) return problem;
   const slots = slotsOfShard(rangesWithPins(topology), id);
-  // With fewer slots than target shards, the last of those get none.
+  // If there are fewer slots than target shards, the last targets receive nothing.
   const moves = equalShares(slots, into.length).map((share, at): SlotMove => ({
     slots: share,
     source: id,
@@ -162,7 +165,10 @@ function checkNoMergeOrSplit(topology: Topology, id: GroupId): Rejection | undef
   );
 }
 
-/** Refuses a merge while slots migrate to the shard, as they would be left behind. */
+/**
+ * Rejects a merge while slots are migrating into the shard, because the merge would miss those
+ * slots.
+ */
 function checkNoInboundMigration(topology: Topology, id: GroupId): Rejection | undefined {
   const open = openMigrations(topology).find(({ target }) => target === id);
   if (open === undefined) return undefined;
@@ -172,7 +178,10 @@ function checkNoInboundMigration(topology: Topology, id: GroupId): Rejection | u
   );
 }
 
-/** Names up to eight shards. Texts that `apply` stores have it, so it must stay as it is (D16). */
+/**
+ * Formats up to eight shard ids for a message. `apply` stores texts that contain the result, so the
+ * format must never change (D16).
+ */
 export function formatShardList(shards: readonly number[]): string {
   const shown = shards.length > 8 ? [...shards.slice(0, 8), `${shards.length - 8} more`] : shards;
   return `${shards.length === 1 ? 'shard' : 'shards'} ${shown.join(', ')}`;

@@ -1,15 +1,20 @@
 /**
- * A patch turns one topology into a later one. Nodes send patches to one another as JSON.
+ * Delta encoding of the topology. A patch turns one topology into a later one, and nodes exchange
+ * patches as JSON.
  *
- * A version alone does not name the topology that a patch fits. After a forced recovery (D07), the survivor applies
- * entries that the lost majority may have replaced, so one version can have two contents. A digest tells them
- * apart. It is a sum over all records, so a patch updates it without reading the records that stay.
+ * A version number alone does not identify the base of a patch: after a forced recovery (D07), the
+ * survivor applies entries that the lost majority may have overwritten, so one version can have two
+ * contents. A content digest tells them apart. The digest is the sum of all record hashes, so a
+ * patch can update it incrementally, without reading the unchanged records.
  */
 import { jsonHash } from './json-values.js';
 import { applyEdits, diffLists, listInserted, listRemoved, type ListEdit } from './list-edits.js';
 import type { Topology } from './topology.js';
 
-/** The fields that grow with the cluster. The others are the head, which each patch has in full. */
+/**
+ * The topology fields that grow with the cluster and are therefore diffed. The other fields form
+ * the header, which every patch carries in full.
+ */
 const listNames = [
   'nodes',
   'shards',
@@ -26,13 +31,16 @@ type TopologyEdits = { readonly [Name in ListName]: readonly ListEdit<Topology[N
 export interface TopologyPatch {
   readonly head: TopologyHeader;
   readonly edits: TopologyEdits;
-  /** Digest of the result. */
+  /** The digest of the topology that results from applying the patch. */
   readonly digest: number;
 }
 
 const checksumCache = new WeakMap<Topology, number>();
 
-/** Returns the digest of the whole content. It is never 0, which stands for "none" in calls. */
+/**
+ * Returns the digest of the topology's content. The digest is never 0, because 0 means "no digest"
+ * in RPCs.
+ */
 export function digestTopology(topology: Topology): number {
   return getChecksum(topology) >>> 0 || 1;
 }
@@ -52,7 +60,10 @@ export function diffTopologies(before: Topology, after: Topology): TopologyPatch
   return { head: extractHeader(after), edits, digest: digestTopology(after) };
 }
 
-/** Applies a patch, given as JSON. Throws unless the result has the digest of the sender's topology. */
+/**
+ * Applies a JSON-encoded patch. Throws if the digest of the result differs from the digest of the
+ * sender's topology.
+ */
 export function applyPatch(before: Topology, text: string): Topology {
   const { head, edits, digest } = JSON.parse(text) as TopologyPatch;
   const after: Topology = {
@@ -73,12 +84,15 @@ export function applyPatch(before: Topology, text: string): Topology {
   return after;
 }
 
-/** Counts the records of a topology, with its head, as a measure of its size. */
+/** Measures the size of a topology as its number of records, counting the header as one. */
 export function countTopologyRecords(topology: Topology): number {
   return listNames.reduce((count, name) => count + topology[name].length, 1);
 }
 
-/** Counts the records of a patch in the same way. */
+/**
+ * Measures the size of a patch as the number of records that it inserts, counting the header as
+ * one.
+ */
 export function countPatchRecords({ edits }: TopologyPatch): number {
   return listNames.reduce((count, name) => count + listInserted<unknown>(edits[name]).length, 1);
 }
@@ -100,7 +114,10 @@ function getChecksum(topology: Topology): number {
   return sum;
 }
 
-/** Derives the sum of `after` from that of `before`. */
+/**
+ * Computes the checksum of `after` incrementally from the checksum of `before` and the edits, and
+ * caches it.
+ */
 function updateChecksum(before: Topology, edits: TopologyEdits, after: Topology): void {
   let sum = getChecksum(before) - jsonHash(extractHeader(before)) + jsonHash(extractHeader(after));
   for (const name of listNames) {

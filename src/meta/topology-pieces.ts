@@ -1,16 +1,18 @@
 /**
- * Stores the topology in the engine: a head, and a small piece for each node, shard, sixteenth of the
- * slots, operation, migration and pin, so that a change writes only what it changed. Pieces are JSON, with
- * lists of numbers where there are many. The head has the version of the format: 1 until the first
- * migration, then 2; 3 from the first pin on, and 4 from cluster level 4 on. So a program can read
- * everything that its own commands can produce.
+ * The storage format of the topology. The engine holds a header and one small JSON record for each
+ * node, shard, block of 1,024 slots, operation, migration and pin, so a change writes only the
+ * affected records. Large records use flat arrays of numbers.
  *
- * Measured: 10 nodes with 1,024 shards of 3 replicas take 60 KB in 1,050 pieces. The largest topology,
- * 16,384 shards with one slot each, takes 860 KB. A change of one shard among 1,000 is applied and written
- * in 0.3 ms, the forced removal of a node in 2 to 4 ms, and `init` in 10 ms.
+ * The header carries the lowest format version that fits: 1 at first, 2 from the first migration, 3
+ * from the first pin, and 4 from cluster level 4. A binary can therefore read every state that its
+ * own commands can produce.
  *
- * The bytes depend only on the topology. So replicas that applied the same entries in other batches have
- * the same bytes (R41).
+ * Measured: 10 nodes with 1,024 shards of 3 replicas take 60 KB in 1,050 records. The largest
+ * topology, 16,384 shards with one slot each, takes 860 KB. Changing one shard among 1,000 is
+ * applied and written in 0.3 ms, the forced removal of a node in 2 to 4 ms, and `init` in 10 ms.
+ *
+ * The stored bytes depend only on the topology, so replicas are byte-identical even if they batched
+ * the log entries differently (R41).
  */
 import { z } from 'zod';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
@@ -28,10 +30,12 @@ import {
   type Topology,
 } from './topology.js';
 
-/** Pieces by name. Undefined: the piece is deleted. */
+/** Maps record keys to their new JSON. An undefined value means that the record must be deleted. */
 export type RecordChanges = ReadonlyMap<string, string | undefined>;
 
-/** Beginning of all names. In byte order they are before `topologyKeysEnd`. */
+/**
+ * The key prefix of all topology records. `topologyKeysEnd` is the exclusive end of that key range.
+ */
 export const topologyKeysStart = 'map/';
 export const topologyKeysEnd = 'map0';
 
@@ -75,8 +79,9 @@ const nodeSchema = z.strictObject({
   stateSinceMs: int,
 });
 /**
- * A shard: id, replication, replicas and founders as [replica, node, ...] (founders 0: the same), first
- * slots, and the generation unless it is 0.
+ * A shard is stored as the tuple [id, replication, replicas, founders, initial slots, generation].
+ * Replicas and founders are flat [replica, node, ...] arrays. Founders is 0 if it equals replicas,
+ * and generation 0 is omitted.
  */
 const foundersSchema = z.union([z.literal(0), ints]);
 const shardSchema = z.tuple([group, int, ints, foundersSchema, ints, z.number().int().optional()]);
@@ -97,7 +102,7 @@ const migrationSchema = z.strictObject({
   id: int,
   source: group,
   target: group,
-  /** [first, last, ...] */
+  /** The slot ranges as a flat array: [first, last, first, last, ...]. */
   slots: ints,
   state: z.enum([
     'queued',
@@ -132,7 +137,9 @@ const pinSchema = z.strictObject({
   sinceMs: int,
 });
 
-/** Lists the pieces to write when the topology changes from `before` to `after`. */
+/**
+ * Returns the engine records to write or delete when the topology changes from `before` to `after`.
+ */
 export function diffTopologyRecords(before: Topology, after: Topology): RecordChanges {
   const records = new Map<string, string | undefined>();
   if (before === after) return records;
@@ -158,7 +165,10 @@ export function diffTopologyRecords(before: Topology, after: Topology): RecordCh
   return records;
 }
 
-/** Builds the topology from its pieces, sorted by name. Without pieces no cluster exists yet. */
+/**
+ * Rebuilds the topology from its engine records, which must be sorted by key. No records means that
+ * the cluster is not initialized.
+ */
 export function decodeTopology(records: Iterable<readonly [name: string, text: string]>): Topology {
   let header: Omit<Topology, 'nodes' | 'shards' | 'slots' | 'operations' | 'migrations' | 'pins'> =
     emptyTopology;
@@ -192,7 +202,10 @@ function recordKey(kind: string, number: number): string {
   return `${topologyKeysStart}${kind}/${String(number).padStart(10, '0')}`;
 }
 
-/** Compares records by identity: they are never changed in place, so the same object has the same piece. */
+/**
+ * Adds the changed and deleted entries of one list to `records`. Entries are immutable, so
+ * comparing object identity is enough.
+ */
 function diffRecords<T extends { readonly id: number }>(
   before: readonly T[],
   after: readonly T[],
@@ -264,14 +277,20 @@ function encodeHeader(topology: Topology): string {
   });
 }
 
-/** Chooses the lowest format that fits, so that older programs can read it until something new is used. */
+/**
+ * Returns the lowest storage format that can hold the topology, so that older binaries can read it
+ * until a new feature is used.
+ */
 function chooseFormatVersion({ level, next, removedShards }: Topology): number {
   if (level > baseClusterLevel) return 4;
   if (next.pin > slotCount) return 3;
   return next.migration > 1 || removedShards.length > 0 ? 2 : 1;
 }
 
-/** Names each field, here and below, as their order must not depend on how the object was made. */
+/**
+ * Encodes a node record. Like the other encoders, it lists the fields explicitly, so that their
+ * order in the JSON is deterministic.
+ */
 function encodeNode(each: NodeRecord): string {
   const { id, directoryId, peerAddress, clientAddress, labels, weight } = each;
   return JSON.stringify({
@@ -360,7 +379,8 @@ function decodeMigration(stored: z.output<typeof migrationSchema>): MigrationRec
 }
 
 /**
- * Compares the slot map by blocks. Ranges are cut at the borders of blocks, and joined when they are read.
+ * Diffs the slot map in blocks of 1,024 slots. Ranges are split at block boundaries, and merged
+ * again when they are loaded.
  */
 function diffSlotBlocks(
   before: readonly SlotRange[],
@@ -373,7 +393,10 @@ function diffSlotBlocks(
   });
 }
 
-/** Writes each block as [first, shard, epoch, ...]. A range ends where the next one begins. */
+/**
+ * Encodes each block of the slot map as a flat [first, shard, epoch, ...] array. A range ends where
+ * the next one begins.
+ */
 function encodeSlotBlocks(ranges: readonly SlotRange[]): readonly string[] {
   if (ranges.length === 0) return [];
   const blocks = Array.from({ length: slotCount / slotsPerBlock }, (): number[] => []);

@@ -1,6 +1,7 @@
 /**
- * The cluster as its metadata group knows it: a plain, immutable value with a version. All other nodes and
- * clients have copies, which may be old and decide nothing.
+ * The topology describes the cluster: nodes, shards, slot map and settings. It is an immutable,
+ * versioned value owned by the metadata group. Other nodes and clients hold copies, which may be
+ * stale and are never authoritative.
  */
 import {
   groupId,
@@ -15,32 +16,39 @@ import { slotCount, type Slot } from '../slots/slot.js';
 import type { SlotSpan } from '../slots/slot-spans.js';
 
 /**
- * State of a node. `suspect`, `down`: without a connection for a short, long time. `draining`: its replicas
- * leave.
+ * A node is `suspect` after a short time without a connection to the metadata leader, and `down`
+ * after a longer time. A `draining` node is having its replicas moved away.
  */
 export type NodeState = 'up' | 'suspect' | 'down' | 'draining' | 'removed';
 
 export interface NodeRecord {
   readonly id: NodeId;
   /**
-   * Id of its data directory, 32 hexadecimal digits: a node that joins with the same id is the same node.
-   * Empty for a first node that has not reported its id yet.
+   * The id of the node's data directory, as 32 hexadecimal digits. A node that joins with a known
+   * id is treated as the same node. The id is empty for an initial node that has not reported it
+   * yet.
    */
   readonly directoryId: string;
-  /** Addresses (host:port) for other nodes and for clients. */
+  /**
+   * The host:port at which other nodes connect for Raft traffic. Clients connect to
+   * `clientAddress`.
+   */
   readonly peerAddress: string;
   readonly clientAddress: string;
-  /** Failure domains and other notes of operators. Replicas of a shard never share a `host`. */
+  /**
+   * Labels set by operators. The `host` label names the failure domain: two replicas of a shard
+   * never share a host.
+   */
   readonly labels: Readonly<Record<string, string>>;
-  /** Relative share of replicas and leaders, 1 to 1000, usually 100. */
+  /** The node's relative share of replicas and leaders, from 1 to 1000. The usual weight is 100. */
   readonly weight: number;
   readonly state: NodeState;
-  /** Time of the last change of `state`, in milliseconds since 1970, taken from the command. */
+  /** The time of the last `state` change in Unix milliseconds, taken from the command. */
   readonly stateSinceMs: number;
 }
 
 export interface ReplicaRecord {
-  /** Id that is issued only once (D01). */
+  /** The replica id, which is never reused (D01). */
   readonly replica: ReplicaId;
   readonly node: NodeId;
 }
@@ -48,43 +56,64 @@ export interface ReplicaRecord {
 export interface ShardRecord {
   readonly id: GroupId;
   /**
-   * Wanted members, the preferred leader first. The shard's leader changes the Raft membership accordingly.
+   * The desired members, preferred leader first. The shard's leader changes the Raft membership to
+   * match this list.
    */
   readonly replicas: readonly ReplicaRecord[];
-  /** Wanted number of replicas. `replicas` has fewer if nodes are missing. */
+  /** The replication factor. `replicas` may be shorter while too few nodes are available. */
   readonly replication: number;
-  /** First voters. The Raft log begins with this membership on each of them, and on no other replica. */
+  /**
+   * The initial voters. Only these replicas bootstrap their Raft log with a membership; later
+   * replicas learn it from the leader.
+   */
   readonly founders: readonly ReplicaRecord[];
-  /** Slots that the shard gets when it is created, at epoch 1; none if migrations will fill it. */
+  /**
+   * The slots that the shard owns from its creation, at epoch 1. The list is empty if migrations
+   * will fill the shard.
+   */
   readonly birthSlots: readonly SlotSpan[];
   /**
-   * Generation of the Raft group; absent until its first forced recovery (D07). If it is lower than that of
-   * the group, `replicas` may be out of date, and the group's leader reports the members.
+   * The generation of the Raft group, absent until its first forced recovery (D07). If the group
+   * itself has a higher generation, `replicas` may be stale, and the group's leader reports the
+   * actual members.
    */
   readonly generation?: Generation;
 }
 
 export interface Replacement {
   readonly shard: GroupId;
-  /** Old replica, a member of the Raft group until the operation is done. */
+  /** The old replica. It remains a member of the Raft group until the replacement is done. */
   readonly from: ReplicaRecord;
-  /** New replica, in `replicas` of its shard since the operation began. */
+  /** The new replica. The shard's `replicas` list contains it from the start of the replacement. */
   readonly to: ReplicaRecord;
 }
 
-/** A change that takes time, begun by an operator or by the cluster itself, with its progress. */
+/**
+ * A long-running change to the cluster, started by an operator or automatically, and its progress.
+ */
 export interface OperationRecord {
   readonly id: number;
   readonly kind: 'replaceReplica' | 'drainNode' | 'removeNode' | 'mergeShard' | 'splitShard';
-  /** Description such as "shard 3: replica 12 on node 2 -> replica 31 on node 5". */
+  /**
+   * A description for operators, such as "shard 3: replica 12 on node 2 -> replica 31 on node 5".
+   */
   readonly what: string;
-  /** Node that replicas leave; absent if only slots move. */
+  /** The node that replicas are moved away from. The field is absent for merges and splits. */
   readonly node?: NodeId;
-  /** Node that gets the replicas of `drainNode`, as far as it can take them. Absent: any node. */
+  /**
+   * The preferred destination node of a `drainNode` operation. If it is absent, replicas may go to
+   * any node.
+   */
   readonly to?: NodeId;
-  /** Replicas of `replaceReplica`. If it fails or is cancelled, `from` takes its place again. */
+  /**
+   * The old and new replica of a `replaceReplica` operation. If the operation fails or is
+   * cancelled, the old replica is put back.
+   */
   readonly replacement?: Replacement;
-  /** Shard that slots leave by `mergeShard` or `splitShard`, and the migrations that move them. */
+  /**
+   * The shard being merged or split. `migrations` lists the ids of the migrations that move its
+   * slots.
+   */
   readonly shard?: GroupId;
   readonly migrations?: readonly number[];
   readonly state: 'running' | 'done' | 'failed' | 'cancelled';
@@ -92,103 +121,124 @@ export interface OperationRecord {
   readonly sinceMs: number;
 }
 
-/** State of a migration. migrations.ts explains the states and their order. */
+/** The state of a migration. migrations.ts describes the transitions. */
 export type MigrationState =
   'queued' | 'running' | 'paused' | 'cancelling' | 'failing' | 'done' | 'cancelled' | 'failed';
 
 /**
- * A migration of slots from one shard to another, each slot by itself. The log of the source decides about
- * each slot, and its leader runs the migration. This record has what operators want and what the source has
- * reported. The slot map shows which slots have moved: those of the target.
+ * A migration of slots from one shard to another. The source shard's leader drives it, and the
+ * source's Raft log decides the state of each slot. This record holds only the operator's intent
+ * and the reported progress. The slot map shows which slots have already moved.
  */
 export interface MigrationRecord {
-  /** Id that is issued only once and rises. The slots' data at the target has it as its instance (D25). */
+  /**
+   * The migration id, which increases and is never reused. The target uses it as the instance
+   * number in the engine keys of the imported slots (D25).
+   */
   readonly id: number;
   readonly source: GroupId;
   readonly target: GroupId;
   /**
-   * Ranges in ascending order with gaps between them. While the migration is open, source or target own
-   * each slot.
+   * The slots to move, as sorted, non-adjacent ranges. While the migration is open, each of them
+   * belongs to the source or the target.
    */
   readonly slots: readonly SlotSpan[];
   readonly state: MigrationState;
   /**
-   * True once the migration has run. It then ends only when the source reports that the cleanup is done.
+   * True once the migration has started. After that, it ends early only when the source reports
+   * that cleanup is complete.
    */
   readonly hasRun: boolean;
-  /** Limit of the copy speed; 0: that of the setting `migrationBytesPerSecond`. */
+  /** The copy rate limit. 0 selects the cluster setting `migrationBytesPerSecond`. */
   readonly bytesPerSecond: number;
-  /** Reason why the migration was paused or cancelled, or has failed. */
+  /** Explains why the migration was paused or cancelled, or why it failed. */
   readonly reason: string;
-  /** Number of slots handed over, with their keys and bytes, and the longest freeze in milliseconds. */
+  /**
+   * The number of slots handed over so far. The next fields give their keys and bytes, and the
+   * longest freeze.
+   */
   readonly moved: number;
   readonly keys: number;
   readonly bytes: number;
   readonly freezeMsMax: number;
-  /** Times of its start and end, in milliseconds since 1970; the end is 0 while the migration is open. */
+  /** The start time in Unix milliseconds. `endedMs` is 0 while the migration is open. */
   readonly sinceMs: number;
   readonly endedMs: number;
 }
 
-/** A slot of its own for a key or for all keys with a prefix. pins.ts explains the states. */
+/**
+ * A pin: a dedicated slot for one key or for all keys with a prefix. pins.ts describes the states.
+ */
 export interface PinRecord {
-  /** Id from 16384 up, issued only once (D25). */
+  /** The pin's slot number. Pin slots start at 16384 and are never reused (D25). */
   readonly slot: Slot;
-  /** Key or prefix in base64. */
+  /** The pinned key or prefix, in base64. */
   readonly key: string;
   readonly isPrefix: boolean;
   readonly state: 'pinning' | 'pinned' | 'unpinning';
-  /** Owner and epoch; while the pin has no keys yet, the shard of its hash slot, and 0. */
+  /**
+   * The shard that owns the pin. Until the pin is filled, this is the owner of its hash slot and
+   * `epoch` is 0.
+   */
   readonly shard: number;
   readonly epoch: number;
-  /** Shard that the operator has chosen. */
+  /** The shard that the operator pinned the keys to. */
   readonly target: number;
-  /** First instance of its data, a number from the sequence of migrations. */
+  /** The first instance number of the pin's data, allocated from the sequence of migration ids. */
   readonly migration: number;
-  /** Time of the last change of `state`, in milliseconds since 1970. */
+  /** The time of the last `state` change in Unix milliseconds. */
   readonly sinceMs: number;
 }
 
 export interface Topology {
   readonly clusterId: string;
-  /** Digest of the `init` command that created the cluster, by which a repetition is recognised. */
+  /**
+   * The digest of the `init` command that created the cluster. It is used to recognize a repeated
+   * `init`.
+   */
   readonly birth: string;
-  /** Map version, which rises with every change; 0: no cluster exists yet. */
+  /**
+   * The map version, which increases with every change. It is 0 until the cluster is initialized.
+   */
   readonly version: number;
   /**
-   * Cluster level (config/level.ts), which decides the allowed log codes and stored formats. It only rises.
+   * The cluster level (config/level.ts), which determines the log codes and storage formats that
+   * nodes may use. It never decreases.
    */
   readonly level: number;
   readonly nodes: readonly NodeRecord[];
-  /** Wanted members of the metadata group. */
+  /** The desired members of the metadata group. */
   readonly metadata: readonly ReplicaRecord[];
-  /** Generation of the metadata group, like that of a shard. */
+  /** The generation of the metadata group, absent until its first forced recovery. */
   readonly generation?: Generation;
   readonly shards: readonly ShardRecord[];
   /**
-   * Slot map: ascending ranges that cover all slots once a cluster exists. Neighbours differ in shard or
-   * epoch, so that each map has only one form.
+   * The slot map: sorted ranges that cover all hash slots once the cluster is initialized. Adjacent
+   * ranges always differ in shard or epoch, so the representation is canonical.
    */
   readonly slots: readonly SlotRange[];
   readonly settings: Readonly<Record<string, number>>;
-  /** Running operations, and the last 100 that ended. */
+  /** The running operations and the last 100 that ended. */
   readonly operations: readonly OperationRecord[];
-  /** Open migrations and the last 100 that ended, sorted by id. No slot is in two open ones. */
+  /**
+   * The open migrations and the last 100 that ended, sorted by id. A slot is in at most one open
+   * migration.
+   */
   readonly migrations: readonly MigrationRecord[];
-  /** Pins sorted by slot. No key belongs to two of them. */
+  /** The pins, sorted by slot. A key matches at most one pin. */
   readonly pins: readonly PinRecord[];
   /**
-   * The last 1,000 removed shards, whose replicas delete themselves. A shard that is merely missing in
-   * `shards` may have been forgotten by a forced recovery of the metadata group (D07), and may still have
-   * slots.
+   * The ids of the last 1,000 removed shards. Nodes delete their replicas of these shards. Absence
+   * from `shards` is not enough for that, because a forced recovery of the metadata group (D07) can
+   * lose the record of a shard that still owns slots.
    */
   readonly removedShards: readonly GroupId[];
   /**
-   * Map version of the last change of the rights, which are stored apart from the topology: every client can read
-   * this one. 0: there has been none.
+   * The map version at which the permissions last changed, or 0 if they never did. The permissions
+   * are stored separately, because every client can read the topology.
    */
   readonly rightsVersion: number;
-  /** Next id of each kind. No id is used twice. */
+  /** The next id to allocate for each kind of object. Ids are never reused. */
   readonly next: {
     readonly node: number;
     readonly replica: number;
@@ -199,7 +249,7 @@ export interface Topology {
   };
 }
 
-/** The Raft group that stores the topology. Shards have the ids from 1 on. */
+/** The id of the Raft group that stores the topology. Shard ids start at 1. */
 export const metadataGroup: GroupId = groupId(0);
 
 /** The topology before `cluster init`. */
@@ -221,20 +271,23 @@ export const emptyTopology: Topology = {
   next: { node: 1, replica: 1, shard: 1, operation: 1, migration: 1, pin: slotCount },
 };
 
-/** Reads JSON from this program or an older one. Throws for invalid JSON. */
+/**
+ * Parses a topology from JSON, and fills in defaults for fields that older releases did not write.
+ * Throws for invalid JSON.
+ */
 export function parseTopology(text: string): Topology {
   const known = JSON.parse(text) as Topology;
   return { ...emptyTopology, ...known, next: { ...emptyTopology.next, ...known.next } };
 }
 
-/** Finds a node by its id; undefined: it never existed. */
+/** Finds a node by id, including removed nodes. Returns undefined if the node never existed. */
 export function findNode(topology: Topology, id: number): NodeRecord | undefined {
   return topology.nodes.find((node) => node.id === id);
 }
 
 /**
- * Indexes of shards by id, built once for each list, since up to a thousand shards are looked up very
- * often.
+ * Caches an index by shard id for each shard list, because lookups are frequent and a list can hold
+ * a thousand shards.
  */
 const shardIndexes = new WeakMap<readonly ShardRecord[], ReadonlyMap<number, ShardRecord>>();
 
@@ -247,26 +300,26 @@ export function findShard({ shards }: Topology, id: number): ShardRecord | undef
   return index.get(id);
 }
 
-/** Finds the generation of a shard's Raft group, or of the metadata group (0). */
+/** Returns the recorded generation of a shard's Raft group, or of the metadata group for id 0. */
 export function getGroupGeneration(topology: Topology, group: GroupId): Generation {
   return (group === metadataGroup ? topology : findShard(topology, group))?.generation ?? 0;
 }
 
 /**
- * Names the failure domain of a node: its `host` label, or the node itself without one, so that several
- * nodes can share a machine in tests.
+ * Returns the name of a node's failure domain. A node without a `host` label counts as its own
+ * host, so that several nodes can share a machine in tests.
  */
 export function getNodeHost(node: NodeRecord): string {
   const label = node.labels['host'];
   return label === undefined ? `node ${node.id}` : `host ${label}`;
 }
 
-/** Returns the slot map for routers; undefined: no cluster exists yet. */
+/** Returns the slot map used for routing, or undefined if the cluster is not initialized. */
 export function toSlotMap({ version, slots }: Topology): SlotMap | undefined {
   return version === 0 ? undefined : { version, ranges: slots };
 }
 
-/** Finds the running replacement of a shard. There is at most one. */
+/** Finds the running replica replacement of a shard. A shard has at most one. */
 export function findRunningReplacement(
   topology: Topology,
   shard: GroupId,
@@ -276,7 +329,10 @@ export function findRunningReplacement(
   )?.replacement;
 }
 
-/** Lists all replicas that may be in the shard's Raft group, also the one that is being replaced. */
+/**
+ * Lists all replicas that may be in the shard's Raft group: the desired ones, plus the old replica
+ * of a running replacement.
+ */
 export function listPossibleMembers(
   topology: Topology,
   shard: ShardRecord,
@@ -285,7 +341,10 @@ export function listPossibleMembers(
   return replacement === undefined ? shard.replicas : [...shard.replicas, replacement.from];
 }
 
-/** Lists the replicas that have the shard's data, without a new one that is still being built. */
+/**
+ * Lists the replicas that hold the shard's data, which excludes the new replica of a running
+ * replacement.
+ */
 export function listReplicasWithData(
   topology: Topology,
   shard: ShardRecord,

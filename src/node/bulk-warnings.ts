@@ -1,4 +1,7 @@
-/** What `quorate cluster status` says about followers that catch up, and about writes that wait for compaction. */
+/**
+ * Builds the warnings of `quorate cluster status` about followers that are catching up, and about
+ * writes slowed by compaction.
+ */
 import { MiB } from '../bytes.js';
 import type { CatchUpStatus } from '../group/catch-ups.js';
 import type { Host } from '../group/host.js';

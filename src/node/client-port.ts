@@ -1,4 +1,7 @@
-/** A node's client port with its two endpoints, health, and the HTTP port. */
+/**
+ * Opens and closes a node's client-facing listeners: the gRPC port, the Redis ports, and the HTTP
+ * port for health and metrics.
+ */
 import { Caller } from '../auth/access.js';
 import { identityOf } from '../router/cluster-guard.js';
 import { ClientListener, methodName, type OpenPort } from '../api/endpoints/client-listener.js';
@@ -30,7 +33,10 @@ export interface ClientPortOptions {
   readonly adminMethods: AdminMethods;
 }
 
-/** Calls in flight have so long to end when the node stops, ms. A Pipeline has less, so that its status still leaves. */
+/**
+ * How long in-flight RPCs may take to finish at shutdown. Pipeline streams get less time, so that
+ * their final status can still be sent.
+ */
 const drainTimeoutMs = 2000;
 const pipelineDrainTimeoutMs = 1500;
 const healthIntervalMs = 200;
@@ -54,7 +60,10 @@ export class ClientPort {
     this.loopDelay = new LoopDelayWindow(options.components.clock);
   }
 
-  /** Listens; rejects with a message that names the address when somebody else does. */
+  /**
+   * Starts listening on all client ports. Rejects with a message that names the address if one is
+   * already in use.
+   */
   async open(): Promise<void> {
     const { components, services, adminMethods, status } = this.options;
     const { config, clock, infrastructure, accessControl } = components;
@@ -109,19 +118,25 @@ export class ClientPort {
     });
   }
 
-  /** The cluster may have come to the level that Redis clients need. */
+  /**
+   * Called after each topology change, because the cluster may have reached the level that the
+   * Redis Cluster port requires.
+   */
   onTopology(): void {
     this.redis.openIfLevelReached();
   }
 
-  /** Reports this node as not serving, so that clients go elsewhere; it still answers. */
+  /**
+   * Makes the health checks fail, so that clients move to other nodes. The node keeps answering
+   * requests.
+   */
   markNotServing(): void {
     this.isShuttingDown = true;
     this.stopHealth();
     this.grpc?.health.leave();
   }
 
-  /** Lets calls end for a moment. */
+  /** Closes all listeners, after giving in-flight RPCs a short time to finish. */
   async close(): Promise<void> {
     this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();

@@ -1,4 +1,7 @@
-/** What clients of a node can call, whatever the port: the KV methods, and how they find a shard. */
+/**
+ * Assembles the KV, batch, scan and pub/sub services that all client ports share, and the routing
+ * from a key to its shard.
+ */
 import { groupId } from '../../raft/index.js';
 import { BatchService } from '../api/batch-service.js';
 import { Deadlines } from '../router/deadlines.js';
@@ -34,7 +37,7 @@ export class ClientServices {
   readonly unaryMethods: UnaryMethods;
   readonly streamMethods: StreamMethods;
   readonly dispatch: Dispatch;
-  /** Between the Redis clients of all nodes. */
+  /** The pub/sub broker, which relays messages between the Redis clients of all nodes. */
   readonly messages: Messages;
   private readonly options: ClientServicesOptions;
 
@@ -80,7 +83,9 @@ export class ClientServices {
       .flatMap(({ id }) => findClientAddress(id) ?? []);
   }
 
-  /** Counts the keys of all shards, as their leaders know them. Rejects with KvError. */
+  /**
+   * Returns the total number of keys, by asking the leader of every shard. Rejects with KvError.
+   */
   async countKeys(): Promise<number> {
     const { components, leaderCalls } = this.options;
     const { shards } = components.view.topology;
@@ -90,7 +95,10 @@ export class ClientServices {
     return figures.reduce((sum, { keys }) => sum + keys, 0);
   }
 
-  /** Called when no group is left that could answer the waiting calls. */
+  /**
+   * Fails all pending requests. Called at shutdown, after the Raft groups that could have answered
+   * them are closed.
+   */
   failPendingRequests(): void {
     this.deadlines.close();
   }

@@ -1,4 +1,7 @@
-/** How a cluster is made of its first nodes, and how others join it: answered by any node of it. */
+/**
+ * Handles the InitCluster and Join RPCs, which bootstrap a cluster and add a node to it. Any node
+ * can serve them.
+ */
 import type { InitClusterRequest, JoinRequest } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { formatAddress } from '../config/address.js';
@@ -75,7 +78,10 @@ export class ClusterAdmission {
     return { nodeId: node, topology: view.topology };
   }
 
-  /** Hexadecimal. A first node must have been heard once before a cluster is made of it. */
+  /**
+   * Returns a node's data directory id in hexadecimal. Throws a retryable error if the node has
+   * never connected, because `init` needs the ids of all initial nodes.
+   */
   private requireDirectoryId(node: number): string {
     const { identity } = this.options;
     const known = node === identity.nodeId ? identity.directoryId : identity.findDirectoryId(node);

@@ -1,5 +1,6 @@
 /**
- * The two lower floors of a node, and who it is: identity, state engine, Raft log, transport, host.
+ * Opens the lower layers of a node: its identity, storage engine, Raft log, peer transport and Raft
+ * host.
  */
 import { join } from 'node:path';
 import { nodeId, type NodeId } from '../../raft/index.js';
@@ -32,15 +33,18 @@ export interface InfrastructureOptions {
   readonly config: Config;
   readonly log: Log;
   readonly clock: Clock;
-  /** Called once, before the Raft log is opened: a node that joins is given its id by the cluster. */
+  /**
+   * Called once with the node id, before the Raft log is opened. A joining node gets its id from
+   * the cluster.
+   */
   readonly onIdentity: (nodeId: number) => void;
-  /** The node cannot go on; nothing is acknowledged any more. Called once. */
+  /** Called once if the node hits a fatal error and must not acknowledge anything more. */
   readonly onFatal: (error: Error) => void;
-  /** The real one if left out. */
+  /** The access to disk and network. It defaults to the real ones; the simulator passes its own. */
   readonly platform?: Platform;
 }
 
-/** Everything below the services. */
+/** The storage and networking components on which a node's services are built. */
 export interface NodeInfrastructure {
   readonly node: NodeId;
   readonly identity: NodeIdentity;
@@ -51,14 +55,14 @@ export interface NodeInfrastructure {
   readonly forwarder: NodeCalls;
   readonly link: NodeLink;
   readonly meters: Meters;
-  /** What a node that has joined knows of the cluster from the beginning. */
+  /** The topology known at startup, either saved by an earlier run or received when joining. */
   readonly topology: Topology | undefined;
   readonly platform: Platform;
   readonly tls: NodeTls;
   readonly budget: ConnectionBudget;
 }
 
-/** What a node has on disk, and the topology that it begins with. */
+/** A node's persistent state, and the topology that it starts with. */
 interface Storage {
   readonly engine: Engine;
   readonly identity: NodeIdentity;
@@ -67,9 +71,10 @@ interface Storage {
 }
 
 /**
- * First the engine: it locks the directory. A node writes its identity before its Raft log, and that
- * before it keeps a topology, meets a peer or writes to the engine. So these tell a first start, killed
- * half-way perhaps, from a directory that has lost its identity, or the log with this node's votes (R24).
+ * Opens the node's persistent state, starting with the engine, which locks the data directory. A
+ * node writes its identity before its Raft log, and its Raft log before it saves a topology, meets
+ * a peer or writes to the engine. This order distinguishes an interrupted first start from a
+ * directory that has lost its identity, or the log with the node's votes (R24).
  */
 async function openStorage(
   options: InfrastructureOptions,
@@ -104,7 +109,10 @@ async function openStorage(
   }
 }
 
-/** Segments are held up to what one group keeps, and at least two: see `shouldRelocate`. */
+/**
+ * Computes the Raft log's segment limits. The log holds as many old segments as one group's
+ * retention needs, and at least two (see `shouldRelocate`).
+ */
 export function segmentSizes({
   segmentMib,
   logKeptMib,
@@ -118,7 +126,10 @@ export function segmentSizes({
   };
 }
 
-/** `kept`, or what the cluster says to a node that joins; it gives the node its id, too, once. */
+/**
+ * Returns the saved topology, or fetches one from the `--join` addresses. On its first start a
+ * joining node also receives and stores its node id.
+ */
 async function loadInitialTopology(
   { config, log, clock }: InfrastructureOptions,
   {
@@ -132,7 +143,8 @@ async function loadInitialTopology(
   },
 ): Promise<Topology | undefined> {
   const { clusterId, join: addresses } = config;
-  // Without its copy a first node asks the others, once it runs (api/topology-feed.ts).
+  // An initial node without a saved topology fetches it from the others after startup
+  // (api/topology-feed.ts).
   if (addresses.length === 0) return cachedTopology;
   const joining = { addresses, link, clock, log };
   if (identity.nodeId > 0) return cachedTopology ?? (await fetchTopology(joining));
@@ -156,12 +168,15 @@ async function loadInitialTopology(
   return joined.topology;
 }
 
-/** Where the port with this announced address listens. */
+/** Returns the address to bind for an announced address, taking `--listen-host` into account. */
 export function resolveListenAddress({ listenHost }: Config, { host, port }: Address): Address {
   return { host: listenHost === '' ? host : listenHost, port };
 }
 
-/** Every other node that has an address: the first ones, and those of the topology. */
+/**
+ * Returns the peer addresses of the initial nodes and of the topology's nodes, leaving out removed
+ * nodes.
+ */
 export function collectPeerAddresses(
   config: Config,
   topology: Topology | undefined,
@@ -184,7 +199,10 @@ function createConnectionBudget({ log, clock }: InfrastructureOptions): Connecti
   });
 }
 
-/** Opens what is on disk; rejects with a message that names the remedy. Opens no port yet. */
+/**
+ * Opens the node's storage and creates its transport and Raft host, without listening on any port
+ * yet. Errors name the remedy.
+ */
 export async function openInfrastructure(
   options: InfrastructureOptions,
 ): Promise<NodeInfrastructure> {
@@ -249,7 +267,8 @@ function buildRaftSettings(config: Config): RaftSettings {
   return {
     electionTicks,
     heartbeatTicks,
-    // The rest of an election timeout is the drift that clocks may have (R31, R33).
+    // The lease is shorter than the election timeout, and the difference is the allowance for clock
+    // drift (R31, R33).
     leaseTicks: config.leases ? Math.floor((electionTicks * config.leasePercent) / 100) : 0,
     preVote: true,
     checkQuorum: true,
@@ -259,7 +278,7 @@ function buildRaftSettings(config: Config): RaftSettings {
     inflightBytesMax: 16 * MiB,
     uncommittedBytesMax: config.uncommittedMib * MiB,
     windowBytesMax: 16 * MiB,
-    // A disk or apply loop that has not moved for two election timeouts hangs.
+    // A disk or apply loop counts as hung after two election timeouts without progress.
     stalledTicksMax: electionTicks * 2,
     quietTicks: Math.ceil(config.quietAfterMs / config.tickMs),
     promoteLagMax: 64,
@@ -267,7 +286,10 @@ function buildRaftSettings(config: Config): RaftSettings {
   };
 }
 
-/** Where the figures of `/metrics` come from; `rest`: those of the services above. */
+/**
+ * Creates the data source for `/metrics`. `rest` supplies the metrics of the layers above the
+ * infrastructure.
+ */
 export function createMetricsSource(
   { host, transport, raftLog, engine, forwarder, budget }: NodeInfrastructure,
   rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,

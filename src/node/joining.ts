@@ -1,4 +1,7 @@
-/** How a new node comes to its id: it asks the nodes it was told about until one of them answers. */
+/**
+ * Joins a new node to a cluster, by trying the `--join` addresses in turn until one of them
+ * answers.
+ */
 import type { JoinRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { parseTopology, type Topology } from '../meta/topology.js';
@@ -23,8 +26,9 @@ export interface JoinOptions {
 }
 
 /**
- * Asks again under the same directory id until there is an answer, which is then the same (rule D40).
- * Rejects with KvError when the cluster refuses, or no node can be reached for a minute.
+ * Sends the Join RPC until it is answered. Retries are idempotent, because the cluster identifies
+ * the node by its directory id (D40). Rejects with KvError if the cluster rejects the node, or if
+ * no node answers within a minute.
  */
 export function joinCluster(request: JoinRequest, options: JoinOptions): Promise<JoinResult> {
   return retryAcrossAddresses(options, async (address) => {
@@ -33,7 +37,9 @@ export function joinCluster(request: JoinRequest, options: JoinOptions): Promise
   });
 }
 
-/** The topology, from whichever node answers first; rejects after a minute. */
+/**
+ * Fetches the topology from the first node that answers. Rejects after a minute without an answer.
+ */
 export function fetchTopology(options: JoinOptions): Promise<Topology> {
   return retryAcrossAddresses(options, async (address) =>
     parseTopology((await options.link.topology(address)).document),

@@ -1,6 +1,6 @@
 /**
- * What a node takes from the machine it runs on: files, sockets and chance. The simulator has a
- * machine of its own for the same node.
+ * Abstracts a node's access to files, sockets and randomness, so that the simulator can run the
+ * same node code on a simulated platform.
  */
 import { randomInt } from 'node:crypto';
 import { statfs } from 'node:fs/promises';
@@ -22,7 +22,10 @@ import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transpo
 import type { Transport } from '../transport/transport.js';
 import { recordCacheMib } from '../config/limits.js';
 
-/** The transport of a node, which follows the addresses of the others. */
+/**
+ * The Raft transport, extended with peer address updates and the status that nodes share with their
+ * peers.
+ */
 export type PeerTransport = Transport &
   Pick<
     TcpTransport,
@@ -43,30 +46,37 @@ export type NodeIdentity = Pick<
 
 export interface Platform {
   /**
-   * Locks the data directory, too, until the engine is closed or the process ends: opened before
-   * anything else there. Rejects with EngineLocked.
+   * Opens the storage engine, which also locks the data directory until the engine is closed or the
+   * process exits. Call this before touching anything else in the directory. Rejects with
+   * EngineLocked.
    */
   openEngine(config: Config): Promise<Engine>;
-  /** Whose the data directory is. `hasData`: a new one is refused. Throws IdentityMismatch. */
+  /**
+   * Opens or creates the data directory's identity. If `hasData` is true, a missing identity is an
+   * error. Throws IdentityMismatch.
+   */
   openIdentity(config: Config, hasData: boolean): NodeIdentity;
   readonly raftLog: RaftLogDependencies;
-  /** The last topology that this node knew. */
+  /** Reads the topology that an earlier run saved. */
   readTopology(config: Config): Topology | undefined;
   writeTopology(config: Config, topology: Topology): void;
-  /** The last rights that this node knew. */
+  /** Reads the permissions that an earlier run saved. */
   readPermissions(config: Config): Permissions | undefined;
   writePermissions(config: Config, rights: Permissions): void;
-  /** Left for the data directory. */
+  /** Returns the free space on the file system of `directory`. */
   freeBytes(directory: string): Promise<number>;
-  /** To the client ports of other nodes. */
+  /** Creates the RPC client that forwards requests to the client ports of other nodes. */
   openForwarder(clock: Clock, dial: Dial): NodeCalls;
   watchTopology(options: TopologyWatchOptions): () => void;
   createTransport(options: TcpTransportOptions): PeerTransport;
-  /** Unsigned 32-bit. */
+  /** Returns a random unsigned 32-bit integer. */
   randomSeed(): number;
 }
 
-/** Keeps the lock of the data directory, which only RocksDB can take, as long as it is open. */
+/**
+ * An in-memory engine that keeps a RocksDB instance open, only to hold the lock on the data
+ * directory.
+ */
 class LockingMemoryEngine extends MemoryEngine {
   private readonly lockHolder: RocksEngine;
 
@@ -84,11 +94,12 @@ class LockingMemoryEngine extends MemoryEngine {
 export const realPlatform: Platform = {
   async openEngine({ engine, dataDirectory, engineMemoryMib, clusterId, nodeId }) {
     makeDataDirectory(dataDirectory);
-    // Before the lock, which says less of a directory whose node is running.
+    // Check ownership before taking the lock: if another node is running in the directory, this
+    // gives the clearer error.
     Identity.checkOwner({ directory: dataDirectory, clusterId, nodeId });
     const directory = join(dataDirectory, 'state');
     if (engine === 'memory') {
-      // Opened for its lock alone.
+      // RocksDB is opened only for its file lock.
       return new LockingMemoryEngine(
         await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB }),
       );

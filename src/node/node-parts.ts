@@ -1,6 +1,6 @@
 /**
- * What a node consists of between its foundations and its client port: the metadata group, the
- * replicas of shards, what is known of everybody else, and the space on its disk.
+ * Assembles the middle layer of a node, between its infrastructure and its client ports: the
+ * metadata service, the local shards, the cluster view, access control and disk space monitoring.
  */
 import { AccessControl } from '../auth/access.js';
 import { identifyPeer } from '../auth/identity.js';
@@ -42,7 +42,7 @@ export interface NodeComponents {
   readonly config: Config;
   readonly clock: Clock;
   readonly log: Log;
-  /** The node must stop. */
+  /** Called on a fatal error, after which the node must stop. */
   readonly onFatal: (error: Error) => void;
   readonly infrastructure: NodeInfrastructure;
   readonly metadata: MetadataService;
@@ -52,17 +52,23 @@ export interface NodeComponents {
   readonly permissions: PermissionCache;
   readonly accessControl: AccessControl;
   readonly disk: DiskSpace;
-  /** Takes a topology from wherever it came, unless it is older than what is known. */
+  /** Adopts a topology from any source, unless it is older than the current one. */
   readonly onTopology: (topology: Topology) => void;
-  /** By which others are to know this node. */
+  /** This node's directory id and the addresses that it announces to the cluster. */
   readonly announced: AddressAnnouncerOptions['own'];
-  /** The most promising first: the topology may be older than the start command, or newer. */
+  /**
+   * Returns the possible client addresses of a node, most likely first. The topology and the
+   * `--initial-cluster` option may disagree, and either may be stale.
+   */
   readonly listClientAddresses: (node: number) => readonly string[];
-  /** Address of a node's client port, also before the cluster exists; undefined for an unknown node. */
+  /**
+   * Returns a node's most likely client address, even before the cluster is initialized, or
+   * undefined for an unknown node.
+   */
   readonly findClientAddress: (node: number) => string | undefined;
 }
 
-/** Recovers what is on disk and joins its groups. Rejects with a message that names the remedy. */
+/** Recovers the node's state from disk and opens its Raft groups. Errors name the remedy. */
 export async function openComponents(options: InfrastructureOptions): Promise<NodeComponents> {
   const { config, clock, log, onFatal } = options;
   const infrastructure = await openInfrastructure(options);
@@ -71,14 +77,15 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
   const view = new ClusterView(own);
   const topologyCache = createTopologyCacheWriter(options, infrastructure);
   const permissions = createPermissionCache(options, infrastructure, view);
-  // Before the reserve itself is reached, at which clients would be refused.
+  // Use twice the reserve, so that the host reacts before client writes are rejected.
   host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
   host.generationOf = (group) => getGroupGeneration(view.topology, group);
   infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
   const onTopology = (topology: Topology, local?: Permissions): void => {
     const isNewer = topology.version > view.version;
     view.update(topology);
-    // Another node may have told of a change before the replica on this one had it.
+    // Refresh even if the topology is not new: another node may have delivered it before the local
+    // metadata replica had the permissions.
     permissions.refresh(local);
     if (!isNewer) return;
     transport.updatePeers(collectPeerAddresses(config, topology), topology.level);
@@ -114,9 +121,11 @@ export async function openComponents(options: InfrastructureOptions): Promise<No
       view.learnOwner(slot, owner);
     },
   });
-  // Before the topology is known: a restarted node votes and serves with what it had.
+  // Reopen the replicas without waiting for a topology, so that a restarted node can vote and serve
+  // immediately.
   await shards.recover(raftLog.recovered);
-  // The first nodes are the metadata group's first voters; who joins is given a replica, or none.
+  // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
+  // replica only if the topology assigns one.
   const founders = config.initialCluster.map(({ node }) => ({
     replica: replicaId(node),
     node: nodeId(node),
@@ -207,8 +216,8 @@ function createPermissionCache(
 }
 
 /**
- * It is only a copy, of which nothing is acknowledged: a disk that fails is found out by who has to be sure,
- * in the next write to the Raft log.
+ * Writes a cache file and only logs a failure, because no acknowledgement depends on the file. A
+ * failing disk is detected by the next write to the Raft log.
  */
 function writeCacheFile(
   what: 'topology' | 'rights',
@@ -240,7 +249,8 @@ function openDiskSpace(
       log('warn', { error: String(error) }, 'cannot measure the free disk space');
     },
     reclaim: async (freeBytes, pause) => {
-      // Its log and tables take up to so much before any room comes back.
+      // Reclaiming space first writes new log and table files of up to this size, so skip it if
+      // they would not fit.
       if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
       try {
         await engine.reclaimSpace(pause);
@@ -260,7 +270,10 @@ function openDiskSpace(
   });
 }
 
-/** The list of first nodes names the node as others reach it, whatever it listens at. */
+/**
+ * Returns the addresses that this node announces. Its entry in `--initial-cluster` takes precedence
+ * over its own address options.
+ */
 function getAnnouncedAddresses(
   { initialCluster, peerAddress, clientAddress }: Config,
   { directoryId }: NodeInfrastructure['identity'],
@@ -281,7 +294,8 @@ function clientAddressesOf(
   const member = config.initialCluster.find((each) => each.node === node);
   const configured = member === undefined ? undefined : formatAddress(member.client);
   const known = view.findClientAddress(node);
-  // Where this node has moved, the others may have moved with it.
+  // If this node's address has changed, the other nodes may have moved too, so prefer the
+  // configured address over the topology's.
   const both = hasAddressChanged(view.topology, announced)
     ? [configured, known]
     : [known, configured];

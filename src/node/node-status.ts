@@ -1,6 +1,6 @@
 /**
- * What a node tells of itself and its replicas: to operators, to its health checks, and to the node
- * that decides for the cluster.
+ * Reports the status of a node and its replicas to operators, health checks and the cluster
+ * controller.
  */
 import { replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
@@ -19,7 +19,7 @@ import { reportedMs } from '../shard/log-time.js';
 import type { NodeComponents } from './node-parts.js';
 import { packageVersion } from '../config/package-version.js';
 
-/** Migrations that this node drives from a shard, by id. */
+/** Lists the stats of the migrations that this node drives out of a shard, by migration id. */
 export type MigrationStatsSource = (
   shard: GroupId,
 ) => Iterable<readonly [id: number, MigrationStats]>;
@@ -39,7 +39,7 @@ export class NodeStatus {
     this.startedMs = components.clock.monotonicMs();
   }
 
-  /** Reason why requests would fail now; undefined if they would not. */
+  /** Returns the reason why this node cannot serve requests now, or undefined if it is ready. */
   notReadyReason(): string | undefined {
     const { view, shards } = this.components;
     if (view.version === 0) return 'no cluster exists yet: create one with quorate cluster init';
@@ -66,7 +66,10 @@ export class NodeStatus {
     return this.components.shards.all().flatMap(({ shard }) => shard.timeSample ?? []);
   }
 
-  /** How far this node's clock is from those of the nodes that it reaches, by majority; 0 if they do not contradict it. */
+  /**
+   * The offset of this node's clock from the time range on which a majority of the reachable nodes
+   * agree. It is 0 within that range.
+   */
   get clockOffsetMs(): number {
     const { clock, infrastructure } = this.components;
     const ownMs = clock.wallMs();
@@ -100,7 +103,10 @@ export class NodeStatus {
     }
   }
 
-  /** Asks a shard's leader, here or elsewhere, for its members; undefined without an answer. */
+  /**
+   * Asks a group's leader, local or remote, for the group's membership. Resolves to undefined if
+   * the leader does not answer.
+   */
   async fetchMembershipReport(id: GroupId): Promise<MembershipReport | undefined> {
     const { infrastructure, view, findClientAddress } = this.components;
     const local = infrastructure.host.allGroups().find((group) => group.id === id);
@@ -118,7 +124,7 @@ export class NodeStatus {
       if (found !== undefined && found.leaderNode > 0) remote.learn(found.leaderNode);
       else remote.avoid(node);
     } catch {
-      // It does not answer: somebody else is asked in the next round.
+      // The node did not answer, so try another replica in the next round.
       remote.avoid(node);
     }
     return undefined;
@@ -197,7 +203,8 @@ export class NodeStatus {
 }
 
 function toMembershipReport(status: GroupStatusMessage): MembershipReport | undefined {
-  // This node leads the metadata group, so its decisions follow the change in the same log.
+  // An uncommitted membership is acceptable only for the metadata group, because the controller's
+  // commands follow that change in the same log.
   if (!status.membershipCommitted && status.groupId !== metadataGroup) return undefined;
   return {
     voters: status.voterReplicas.map(replicaId),

@@ -1,4 +1,7 @@
-/** TLS of one node: its certificate, its ports, its connections to others, and what the operator must know. */
+/**
+ * Sets up a node's TLS: its certificate, its listening ports, its outgoing connections, and the
+ * warnings for operators.
+ */
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import type { StatusReply } from '../../proto/messages.js';
 import { TlsPorts } from '../auth/accept.js';
@@ -10,7 +13,7 @@ import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 
 const dayMs = 86_400_000;
-/** A certificate that ends within so many days is reported. */
+/** The node warns when its certificate expires within this many days. */
 const expiryWarningDays = 30;
 const peersRejectWarning = 'no other node can work with this one';
 const loopbackPattern = /^(127\.\d+\.\d+\.\d+|::1|localhost)$/;
@@ -22,14 +25,17 @@ export interface NodeTlsOptions {
 }
 
 export class NodeTls {
-  /** Undefined: the node takes no TLS. */
+  /** The TLS settings for the listening ports, or undefined if the node runs without TLS. */
   readonly ports: TlsPorts | undefined;
   readonly dial: Dial = dialPlain;
   private readonly options: NodeTlsOptions;
   private readonly credentials: Credentials | undefined;
   private readonly timerCancels: Cancel[] = [];
 
-  /** Throws an error that names the file and the remedy when the certificate cannot be used. */
+  /**
+   * Loads the certificate. Throws an error that names the file and the remedy if the certificate is
+   * unusable.
+   */
   constructor(options: NodeTlsOptions) {
     this.options = options;
     const { config, clock, log } = options;
@@ -47,7 +53,10 @@ export class NodeTls {
     this.logWarnings();
   }
 
-  /** Called at the start. Rejects if other nodes would refuse the certificate. A single node can serve with it, and only warns. */
+  /**
+   * Checks at startup that other nodes would accept the certificate, and rejects if not. A single
+   * node only logs a warning, because it can still serve clients.
+   */
   async verify(): Promise<void> {
     const { config, log } = this.options;
     await this.credentials?.verify();
@@ -60,18 +69,18 @@ export class NodeTls {
     log('warn', { problem }, peersRejectWarning);
   }
 
-  /** Open connections that others could read. */
+  /** The number of open unencrypted connections. */
   get plainConnections(): number {
     return this.ports?.plainConnections ?? 0;
   }
 
-  /** Days until the certificate or a CA of its chain expires; without one there is none to end. */
+  /** The days until the certificate or a CA in its chain expires, or Infinity without TLS. */
   get daysLeft(): number {
     if (this.credentials === undefined) return Infinity;
     return (this.credentials.expiresAtMs - this.options.clock.wallMs()) / dayMs;
   }
 
-  /** Ports that other machines reach without TLS. */
+  /** True if the node has no TLS and listens on an address that other machines can reach. */
   get isExposed(): boolean {
     const { listenHost, clientAddress, peerAddress } = this.options.config;
     const hosts = listenHost === '' ? [clientAddress.host, peerAddress.host] : [listenHost];

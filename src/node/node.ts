@@ -1,8 +1,7 @@
 /**
- * Puts a node together, floor by floor, and takes it apart again in the opposite order. Each file
- * wires a part: `foundations.ts` what is on disk and between nodes, `node-parts.ts` the replicas and
- * what is known of the cluster, `client-port.ts` what clients speak to; this one what the node does of
- * its own accord.
+ * Assembles a node layer by layer, and shuts it down in reverse order. infrastructure.ts provides
+ * storage and transport, components.ts the replicas and the cluster view, and client-port.ts the
+ * listeners. This file adds the background tasks, such as the controller and the migration drivers.
  */
 import { adminMethods } from '../api/admin-service.js';
 import { BackupService } from '../api/backup-service.js';
@@ -30,13 +29,13 @@ import { ReplicaAdmin } from './replica-calls.js';
 
 const leadershipTransferTimeoutMs = 2000;
 
-/** What a node is called through. */
+/** The listeners through which clients reach a node. */
 export type Port = Pick<ClientPort, 'open' | 'onTopology' | 'markNotServing' | 'close'>;
 
 type PortFactory = (options: ClientPortOptions) => Port;
 
 export interface NodeOptions extends InfrastructureOptions {
-  /** Sockets if left out. */
+  /** Creates the client listeners. The default uses real sockets; the simulator passes its own. */
   readonly createPort?: PortFactory;
 }
 
@@ -99,7 +98,10 @@ export class QuorateNode {
     this.recoveryReporter = this.createRecoveryReporter();
   }
 
-  /** Recovers, joins its groups and begins to serve. Rejects with a message that names the remedy. */
+  /**
+   * Recovers the node from disk, starts its Raft groups and begins to serve. Errors name the
+   * remedy.
+   */
   static async open(options: NodeOptions): Promise<QuorateNode> {
     const { config, log } = options;
     const node = new QuorateNode(
@@ -122,17 +124,20 @@ export class QuorateNode {
     return this.components.view.topology;
   }
 
-  /** Runs a command of the metadata group in this node's name. Rejects with KvError. */
+  /** Executes a metadata command on behalf of this node. Rejects with KvError. */
   async changeCluster(command: object): Promise<void> {
     await this.metadataCalls.changeText(JSON.stringify(command), false);
   }
 
-  /** Hands leadership over, lets calls end, and closes everything in order. */
+  /**
+   * Shuts the node down gracefully: transfers leadership, drains in-flight requests, and closes all
+   * components.
+   */
   async close(): Promise<void> {
     const { infrastructure, shards, disk, config, clock } = this.components;
     const { host, raftLog, engine, forwarder, tls } = infrastructure;
     this.port.markNotServing();
-    // The node serves as usual until load balancers have seen its health checks fail.
+    // Keep serving until load balancers have seen the health checks fail.
     if (config.stopDelayMs > 0)
       await new Promise<void>((resolve) => clock.after(config.stopDelayMs, resolve));
     this.feed.close();
@@ -143,7 +148,8 @@ export class QuorateNode {
     this.pins.close();
     this.backups.close();
     this.controller.close();
-    // During the handover this node still answers: requests are forwarded to the next leader.
+    // The client port stays open during the leadership transfer, and forwards requests to the new
+    // leaders.
     await host.handOver(leadershipTransferTimeoutMs);
     await this.port.close();
     shards.close();
@@ -198,7 +204,9 @@ export class QuorateNode {
     return topologies;
   }
 
-  /** Acts for the cluster whenever this node leads the metadata group. */
+  /**
+   * Creates the cluster controller, which is active whenever this node leads the metadata group.
+   */
   private createController(): Controller {
     const { clock, log, metadata, view, infrastructure } = this.components;
     const { transport, node } = infrastructure;
@@ -249,7 +257,7 @@ export class QuorateNode {
     });
   }
 
-  /** Into their hash slots and out of them, in the shards that this node leads. */
+  /** Starts the drivers that move keys into and out of pins, in the shards that this node leads. */
   private createPinDrivers(): PinDrivers {
     const { clock, log, view, shards, onFatal } = this.components;
     return new PinDrivers({

@@ -1,8 +1,14 @@
-/** RocksDB keeps every table open: with much data they are more than a process may have open. */
+/**
+ * Checks the process's file descriptor limit. RocksDB keeps every table file open, so a large data
+ * set can exceed that limit.
+ */
 import { readFileSync } from 'node:fs';
 import { fileLimitRemedy } from '../../storage/index.js';
 
-/** What is to be said at the start, while there is still time; `statistics`: of the engine. */
+/**
+ * Returns a startup warning if the engine's table files use more than half of the file descriptor
+ * limit.
+ */
 export function checkOpenTableFiles(
   statistics: Readonly<Record<string, number>>,
   filesMax = openFilesMax(),
@@ -10,7 +16,8 @@ export function checkOpenTableFiles(
   let tables = 0;
   for (const [name, value] of Object.entries(statistics))
     if (name.startsWith('num-files-at-level')) tables += value;
-  // Sockets and the Raft log need some, too, and compaction has old and new tables open for a while.
+  // Leave half of the limit for sockets, the Raft log, and compaction, which briefly has both old
+  // and new tables open.
   if (tables <= filesMax / 2) return undefined;
   return (
     `the state engine keeps ${tables} table files open, and this process may have ${filesMax} files open; ` +
@@ -18,7 +25,10 @@ export function checkOpenTableFiles(
   );
 }
 
-/** Infinity where the system has no limit, or does not tell it as Linux does. */
+/**
+ * Returns the process's limit on open files, or Infinity if there is none or `/proc/self/limits` is
+ * unavailable.
+ */
 export function openFilesMax(): number {
   try {
     const limits = readFileSync('/proc/self/limits', 'latin1');

@@ -1,6 +1,7 @@
 /**
- * The ports for Redis clients. The one for Redis Cluster opens once the cluster has the level of its commands; the
- * plain one, which forwards everything, only where the operator wants it.
+ * Manages a node's two Redis ports. The Redis Cluster port opens once the cluster level supports
+ * Redis commands. The plain port, which forwards commands instead of redirecting clients, opens
+ * only if the operator configures it.
  */
 import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
@@ -21,23 +22,31 @@ import type { NodeComponents } from './node-parts.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 
-/** Commands of one connection that run at the same time: each may read a value of 1 MiB. */
+/**
+ * The maximum number of concurrently executing commands per connection. It bounds memory, because
+ * each command may read a 1 MiB value.
+ */
 const runningMax = 128;
 const unreadBytesMax = 32 * MiB;
 const allUnreadBytesMax = 256 * MiB;
-/** Sent by all clients of a port, of commands that are not whole yet. */
+/** The limit on the total size of partially received commands, across all clients of a port. */
 const unfinishedBytesMax = 256 * MiB;
-/** Commands up to this size are served also when others have used up `unfinishedBytesMax`. */
+/**
+ * Commands up to this size are accepted even when other clients have used up `unfinishedBytesMax`.
+ */
 const exemptBytes = 64 * KiB;
-/** What a command has beside its keys and values. */
+/** The allowance for a command's name and options, on top of its keys and values. */
 const commandOverheadBytes = 64 * KiB;
-/** Its commands write codes of this cluster level. */
+/** The cluster level that introduced the log codes that Redis commands write. */
 const clusterLevelMin = 4;
-/** Redis' own default. */
+/** The connection limit per port, equal to Redis' default `maxclients`. */
 const connectionsMax = 10_000;
-/** From the client port up to that of /metrics, unless told otherwise. */
+/** The default offset from a node's client port to its HTTP port. */
 const httpPortOffset = 2;
-/** Between two looks at clients that listen or wait: a token may have been revoked, or have expired. */
+/**
+ * The interval between permission checks of subscribed and blocked clients, whose tokens may have
+ * expired or been revoked.
+ */
 const permissionCheckIntervalMs = 1000;
 const wildcardHosts = new Set(['0.0.0.0', '::']);
 
@@ -54,7 +63,7 @@ export class RedisPorts {
   private readonly startedMs: number;
   private isOpen = false;
   private stopChecks: Cancel = () => undefined;
-  /** The attempt to open the port for Redis Cluster: there is one. */
+  /** The attempt to open the Redis Cluster port, which is made only once. */
   private opening: Promise<void> | undefined;
 
   constructor(options: RedisPortsOptions) {
@@ -90,7 +99,10 @@ export class RedisPorts {
     };
   }
 
-  /** Rejects with a message that names the address when it is taken, and the operator has chosen it. */
+  /**
+   * Opens the Redis ports. Rejects with a message that names the address if an explicitly
+   * configured port is in use.
+   */
   async open(): Promise<void> {
     const { redisPlainAddress } = this.options.components.config;
     if (redisPlainAddress !== undefined) this.plain = await this.listen(redisPlainAddress);
@@ -106,7 +118,7 @@ export class RedisPorts {
     });
   }
 
-  /** Opens the port for Redis Cluster, once, when the cluster has come to its level. */
+  /** Opens the Redis Cluster port the first time that the cluster has the required level. */
   openIfLevelReached(): void {
     if (this.isOpen && this.hasRequiredLevel) this.opening ??= this.openClusterPort(false);
   }
@@ -178,7 +190,10 @@ export class RedisPorts {
     }
   }
 
-  /** Throws when another node has it: that node could not start again. */
+  /**
+   * Returns the default address of the Redis Cluster port. Throws if that address belongs to
+   * another node, which could otherwise not restart.
+   */
   private defaultAddress(): Address {
     const { config, view } = this.options.components;
     const { host, port } = config.clientAddress;
@@ -222,7 +237,10 @@ export class RedisPorts {
     return this.options.components.shards.all().filter(({ group }) => group.isLeader);
   }
 
-  /** Clients of Redis Cluster add up what all masters say. */
+  /**
+   * Counts only the keys of the shards that this node leads, because Redis Cluster clients add up
+   * the counts of all masters.
+   */
   private countOwnKeys(): number {
     return this.listLedShards().reduce((sum, { shard }) => sum + shard.keys, 0);
   }

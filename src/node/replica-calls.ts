@@ -1,4 +1,7 @@
-/** What other nodes and operators can ask of the replicas on this node. */
+/**
+ * Exposes this node's replicas to the Admin service, for status, leadership transfer, state hashes
+ * and migration steps.
+ */
 import { invalid } from '../errors.js';
 import { groupId, replicaId, type GroupId } from '../../raft/index.js';
 import type { NodeComponents } from './node-parts.js';

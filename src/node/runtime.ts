@@ -1,20 +1,29 @@
-/** Fits V8 to a node: a small heap, many buffers, and objects that live as long as a call. */
+/**
+ * Tunes V8 for a node's workload: a small heap, many buffers, and objects that live only as long as
+ * a request.
+ */
 import { setFlagsFromString } from 'node:v8';
 
 const v8Flags = [
-  // Buffers count against the limit of the heap. By default a busy follower marks its whole heap twice a second.
+  // Buffers count towards the heap limit, so with the default growth a busy follower marks its
+  // whole heap twice a second.
   '--heap-growing-percent=300',
-  // With a thousand calls in flight V8 takes their objects for long-lived, and only a full collection frees them.
+  // With a thousand requests in flight, V8 would pretenure their objects, and only a full
+  // collection could free them.
   '--no-allocation-site-pretenuring',
-  // Helper threads spend more time waiting for each other than the small collections take.
+  // Young-generation collections are so short that parallel threads lose more time synchronizing
+  // than they save.
   '--no-parallel-scavenge',
 ];
 
-/** Changes the whole process. A flag that Node.js was started with stays as it is. */
+/**
+ * Applies the V8 flags to the whole process, except flags that were set explicitly on the Node.js
+ * command line.
+ */
 export function tuneRuntime(): void {
   const given = process.execArgv.map(parseFlagName);
   for (const flag of v8Flags) if (!given.includes(parseFlagName(flag))) setFlagsFromString(flag);
-  // Node.js defines this global by a getter, which each use would call.
+  // Node.js defines the global `Buffer` with a getter. A plain property avoids a call on every use.
   Object.defineProperty(globalThis, 'Buffer', { value: Buffer, writable: true });
 }
 

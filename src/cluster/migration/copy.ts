@@ -1,23 +1,31 @@
 /**
- * What the target of a migration lacks, piece by piece, and when so little is missing that the slots can
- * stand still for the rest. Nothing here is more than a guess of how to go on: what the target has, it says.
+ * The pre-copy phase of a live slot migration. The source first sends a scan of each slot and then
+ * rounds of the changes made meanwhile, until the lag is small enough to freeze the slots and send
+ * the rest. This class chooses the next chunk and the time to freeze. Its counters are only
+ * heuristics: the target's reports determine what has been copied.
  */
 import type { Slot } from '../../slots/slot.js';
 import { bytesOfParts, type ChunkPart } from '../../shard/migration/migration-step.js';
 import type { SourceShard } from './order.js';
 import type { MigrationTarget } from './target.js';
 
-/** More would hold the log and the event loop of the target for too long. */
+/**
+ * The size limits of one chunk. A larger chunk would block the target's Raft log and event loop for
+ * too long.
+ */
 const chunkBytesMax = 256 * 1024;
 const chunkRecordsMax = 512;
-/** Few enough changes to be copied while the slots are frozen. */
+/** The largest number of outstanding changes that is normally copied while the slots are frozen. */
 const freezeLagMax = 512;
-/** Rounds of changes after which slots are frozen though they lag more: writers may be as fast as we are. */
+/**
+ * After this many catch-up rounds, the slots are frozen at a higher lag (`forcedFreezeLagMax`),
+ * because clients may write as fast as the copy proceeds.
+ */
 const catchUpRoundsMax = 20;
 const forcedFreezeLagMax = 16_384;
 
 export interface MigrationCopyOptions {
-  /** Id of the migration. */
+  /** The id of the migration. */
   readonly id: number;
   readonly shard: Pick<SourceShard, 'slotState' | 'scanPart' | 'changesPart'>;
   readonly target: Pick<MigrationTarget, 'getSlotMigration'>;
@@ -26,28 +34,31 @@ export interface MigrationCopyOptions {
 export class MigrationCopy {
   private readonly options: MigrationCopyOptions;
   private rounds = 0;
-  /** Bytes of changes in the last one; the changes left for the freeze are about as many. */
+  /**
+   * The size of the last catch-up round, which estimates how much remains to be sent during the
+   * freeze.
+   */
   private roundBytes = 0;
-  /** The least lag of the slots at hand since their copy is complete. */
+  /** The lowest lag seen for the current batch of slots since its initial copy completed. */
   private lowestLag = Number.POSITIVE_INFINITY;
 
   constructor(options: MigrationCopyOptions) {
     this.options = options;
   }
 
-  /** Resets the counters for the next slots. */
+  /** Resets the counters for the next batch of slots. */
   resetForBatch(): void {
     this.resetRounds();
     this.lowestLag = Number.POSITIVE_INFINITY;
   }
 
-  /** Slots that stood still take writes again. */
+  /** Resets the round counters. Called when frozen slots are thawed and accept writes again. */
   resetRounds(): void {
     this.rounds = 0;
     this.roundBytes = 0;
   }
 
-  /** Changes were sent that came after the copy. */
+  /** Counts one catch-up round, in which `bytes` of changes were sent after the initial copy. */
   recordRound(bytes: number): void {
     this.rounds++;
     this.roundBytes = bytes;
@@ -57,25 +68,31 @@ export class MigrationCopy {
     return slots.every((slot) => this.options.target.getSlotMigration(slot)?.copied === true);
   }
 
-  /** Changes that the target does not have yet. */
+  /** Returns the number of changes to the slots that the target has not received yet. */
   lag(slots: readonly Slot[]): number {
     return slots.reduce((sum, slot) => sum + this.getSlotLag(slot), 0);
   }
 
-  /** Unlike the copy, changes may never end: only fewer of them than ever are progress. */
+  /**
+   * Records the lag and returns true if it is a new minimum. Changes may keep arriving forever, so
+   * only a new minimum counts as progress.
+   */
   recordLowestLag(lag: number): boolean {
     if (lag >= this.lowestLag) return false;
     this.lowestLag = lag;
     return true;
   }
 
-  /** Little is missing, and the last round was smaller than a chunk; or there is no end of it. */
+  /**
+   * Returns true if the lag is small and the last round fit into one chunk, or if the round limit
+   * is reached and the lag is tolerable.
+   */
   shouldFreeze(lag: number): boolean {
     if (this.rounds >= catchUpRoundsMax) return lag <= forcedFreezeLagMax;
     return lag === 0 || (lag <= freezeLagMax && this.rounds > 0 && this.roundBytes < chunkBytesMax);
   }
 
-  /** The next piece of each slot, as much as goes into one chunk. */
+  /** Reads the next records or changes of each slot, up to the size of one chunk. */
   async nextParts(slots: readonly Slot[]): Promise<ChunkPart[]> {
     const parts: ChunkPart[] = [];
     let [bytes, records] = [chunkBytesMax, chunkRecordsMax];
@@ -95,7 +112,8 @@ export class MigrationCopy {
     limits: { readonly bytesMax: number; readonly lengthMax: number },
   ): Promise<ChunkPart | undefined> {
     const { shard, id, target } = this.options;
-    // A target that has not answered yet is assumed to have nothing. If it has data, it ignores this part.
+    // Assume that a target that has not reported yet has no data. If it does have some, it ignores
+    // this part.
     const migration = target.getSlotMigration(slot);
     if (migration?.copied !== true)
       return shard.scanPart(slot, migration?.cursor ?? new Uint8Array(), limits);

@@ -1,10 +1,12 @@
 /**
- * Drives one migration, on the node that leads its source shard. It remembers nothing that matters: what
- * to do next is read off the slots' states at both ends, so the next leader continues where this one
- * stopped, at any step. It only says steps; whether one counts is decided in the shards' logs.
+ * Drives one live slot migration, on the leader of the source shard. The driver keeps no essential
+ * state: it derives each step from the slot states in the source and target shards, so a new leader
+ * can resume at any point. The driver only proposes steps; the shards' Raft logs decide whether
+ * they take effect.
  *
- * A few slots at a time go all the way: export, copy, freeze, last changes, seal, handover, activate,
- * told to the metadata group, collected.
+ * Slots move in small batches. Each batch goes through export, copy, freeze, final changes, seal,
+ * handover and activation. The driver then reports the batch to the metadata group, and deletes the
+ * source's copy.
  */
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
@@ -35,20 +37,20 @@ export interface MigrationDriverOptions {
   readonly stepAtTarget: StepAtTarget;
   readonly clock: Clock;
   readonly log: Log;
-  /** Undefined: nothing more is to be done about it. */
+  /** Returns the desired state of the migration, or undefined when there is nothing left to do. */
   readonly spec: () => MigrationSpec | undefined;
-  /** A command of the metadata group. Rejects with KvError. */
+  /** Proposes a command to the metadata group. Rejects with KvError. */
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
 }
 
 /**
- * Slots that go together, and are frozen at one time, after all of them were copied. Each batch costs eight
- * entries or more in three logs, one after the other; a larger one costs its slots a longer freeze as well: at
- * full load 110 ms (p99) for 128 of them, 132 for 256.
+ * The maximum number of slots in a batch, which is copied and then frozen as a unit. Each batch
+ * costs at least eight sequential entries in three Raft logs, but a larger batch freezes its slots
+ * for longer: at full load the p99 is 110 ms for 128 slots and 132 ms for 256.
  */
 const batchSlotsMax = 128;
 const batchBytesMax = 2 * 1024 * 1024;
-/** Slots in one command that ends an export or an import. */
+/** The maximum number of slots in one step that ends an export or import. */
 const slotsPerEndStepMax = 512;
 const retryDelayMs = 200;
 const targetTimeoutMs = 2000;
@@ -60,7 +62,10 @@ export class MigrationDriver {
   private readonly target: MigrationTarget;
   private readonly copy: MigrationCopy;
   private readonly freezes: FreezeTimer;
-  /** Leadership under which everything of the log was seen applied here; 0: not yet. */
+  /**
+   * The leadership period in which the driver has confirmed that the whole log is applied, or 0 if
+   * it must confirm that again.
+   */
   private caughtUpLeadership = 0;
   private lastProgressMs: number;
   private closed = false;
@@ -108,12 +113,15 @@ export class MigrationDriver {
     this.wake();
   }
 
-  /** The order may have changed: not to be found out only after a pause. */
+  /** Interrupts the driver's current sleep, so that it notices a changed spec immediately. */
   wakeUp(): void {
     this.wake();
   }
 
-  /** Ends when nothing is left to be done, or somebody else leads. */
+  /**
+   * Runs the migration until nothing is left to do, or until this node no longer leads the source
+   * shard.
+   */
   async run(): Promise<void> {
     for (let spec = this.spec(); spec !== undefined; spec = this.spec()) {
       const hasProgressed = (await this.attempt(() => this.runStep(spec))) === true;
@@ -123,29 +131,37 @@ export class MigrationDriver {
       const stallReason =
         this.stallReason || 'clients change the slots faster than the changes can be copied';
       const why = `no progress for ${Math.round(stalledMs / 1000)} s: ${stallReason}`;
-      // The source continues to serve, and keeps its data.
+      // Failing a stalled migration is safe, because the source keeps its data and continues to
+      // serve.
       if (stalledMs > spec.giveUpMs) await this.attempt(() => this.fail(why));
       if (this.spec() !== undefined) await this.sleep(retryDelayMs);
     }
   }
 
-  /** How long a migration that could fail has got nowhere. */
+  /**
+   * Returns how long the migration has made no progress. The time is counted only while the
+   * migration is running and can fail.
+   */
   private stalledMs({ goal, canFail }: MigrationSpec): number {
     const nowMs = this.options.clock.monotonicMs();
     if (goal !== 'go' || !canFail) this.lastProgressMs = nowMs;
     return nowMs - this.lastProgressMs;
   }
 
-  /** Undefined: it was not possible now. */
+  /**
+   * Runs `work`. If it throws a KvError, records the error as the stall reason and returns
+   * undefined, so that the caller retries later.
+   */
   private async attempt<T>(work: () => Promise<T>): Promise<T | undefined> {
     try {
       return await work();
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       this.recordStall(error.message);
-      // What was asked for may have been carried out, and not be applied here yet.
+      // The step may have been committed without being applied locally yet, so catch up before
+      // reading the slot states again.
       if (error.outcome !== 'notApplied') this.caughtUpLeadership = 0;
-      // Nothing is frozen before the target was heard of again.
+      // Do not freeze any slot until the target has answered again.
       this.target.markUnreachable();
       return undefined;
     }
@@ -163,8 +179,8 @@ export class MigrationDriver {
   }
 
   /**
-   * A new leader may not have applied all that its log holds: slots would look as
-   * they no longer are. What it logs itself is applied behind all of that.
+   * Waits until the source has applied its whole log, by proposing an empty step. A new leader may
+   * have unapplied entries, and would otherwise act on stale slot states.
    */
   private async catchUp(spec: MigrationSpec): Promise<void> {
     const { leadership } = this.options.shard;
@@ -193,15 +209,18 @@ export class MigrationDriver {
     try {
       await this.options.proposeMetaCommand(command);
     } catch (error) {
-      // Without the metadata group nothing can end: to wait for it is no failure of the migration.
+      // Time spent waiting for the metadata group must not count as a stall of the migration.
       this.recordProgress();
       throw error;
     }
   }
 
-  // ---- what is to be done next
+  // ---- choosing the next step
 
-  /** True: something has moved on, and more is to be done at once. */
+  /**
+   * Executes the next step of the migration. Returns true if it made progress and the next step can
+   * follow immediately.
+   */
   private async advance(spec: MigrationSpec): Promise<boolean> {
     const handedOver = this.slotsIn(SlotOwnership.handedOver);
     if (handedOver.length > 0)
@@ -219,7 +238,10 @@ export class MigrationDriver {
     return this.beginBatch(spec);
   }
 
-  /** Slots of this migration in one of these states, in order. */
+  /**
+   * Returns the sorted slots of this migration that are in one of the given ownership states at the
+   * source.
+   */
   private slotsIn(...ownerships: readonly SlotOwnership[]): Slot[] {
     const { shard, id } = this.options;
     return [...shard.slotsInMigration]
@@ -279,7 +301,8 @@ export class MigrationDriver {
     const copied = this.copy.isComplete(slots);
     if (copied && this.copy.recordLowestLag(lag)) this.recordProgress();
     if (copied && this.copy.shouldFreeze(lag)) {
-      // While the rate was kept to it may have gone.
+      // The target may have failed while the driver was throttled, so contact it before freezing if
+      // it has been silent.
       return this.target.isReachable ? this.freeze(spec, slots) : this.beginImport(spec, slots);
     }
     const parts = await this.copy.nextParts(slots);
@@ -290,7 +313,10 @@ export class MigrationDriver {
     return true;
   }
 
-  /** Makes room at the target, or finds out how far it is. */
+  /**
+   * Sends `importBegin` to the target. The step is idempotent, so it also serves to fetch the
+   * target's progress.
+   */
   private async beginImport(
     spec: MigrationSpec,
     slots: readonly Slot[],
@@ -320,11 +346,14 @@ export class MigrationDriver {
     await this.proposeAtTarget(spec, [...before, ...steps, ...after], slots);
     this.bytes += bytes;
     this.records += parts.reduce((sum, { records }) => sum + records.length, 0);
-    // Frozen slots are not held up by it: they are few, and somebody waits.
+    // Skip throttling during a freeze: little data remains, and clients are waiting for the slots.
     if (!this.freezes.isRunning) await this.waitForThrottle(bytes);
   }
 
-  /** What is ordered meanwhile counts at once. Time spent here is no silence. */
+  /**
+   * Sleeps as long as the rate limit requires. A change of the spec takes effect immediately, and
+   * the time spent here does not count as a stall.
+   */
   private async waitForThrottle(bytes: number): Promise<void> {
     const { clock } = this.options;
     const sinceMs = clock.monotonicMs();
@@ -342,7 +371,8 @@ export class MigrationDriver {
   // ---- freeze and handover
 
   private async freeze(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
-    // Without an answer, the slots count as frozen from here on.
+    // Start the timer before proposing, because the freeze may take effect even if the reply is
+    // lost.
     this.freezes.restart();
     await this.proposeAtSource(spec, 'freeze', bareTerms(slots));
     this.freezes.restart();
@@ -353,7 +383,7 @@ export class MigrationDriver {
     const { shard } = this.options;
     this.freezes.startIfIdle();
     if (await this.thawIfOverdue(spec.freezeMsMax)) return false;
-    // Somebody else froze them: how far is the target?
+    // If a previous leader froze the slots, first fetch the target's progress.
     if (!this.target.hasReportsFor(slots)) return this.beginImport(spec, slots);
     if (!slots.every((slot) => this.isSealedAtTarget(slot))) {
       const parts = await this.copy.nextParts(slots);
@@ -367,7 +397,7 @@ export class MigrationDriver {
       await this.sendChunk(spec, parts, slots, { after: [seal] });
       const wrong = this.target.findPermanentRejection(slots);
       if (wrong === undefined) return true;
-      // The metadata group may be slow to take it: the migration does not wait for that.
+      // Thaw before reporting the failure, so that clients do not wait for a slow metadata group.
       await this.thawIfOverdue(0);
       if (spec.canFail) await this.fail(wrong);
       return false;
@@ -382,7 +412,10 @@ export class MigrationDriver {
     return true;
   }
 
-  /** It has all that the source had when it froze, and knows of this very freeze. */
+  /**
+   * Returns true if the target has all changes of the slot, and was sealed for the current freeze
+   * and not an earlier one.
+   */
   private isSealedAtTarget(slot: Slot): boolean {
     const report = this.target.getSlotState(slot);
     const { change, migration } = this.options.shard.slotState(slot);
@@ -400,7 +433,10 @@ export class MigrationDriver {
     if (spec.canFail) await this.fail(reason);
   }
 
-  /** After a longer freeze the source serves the slots again, and the copy continues (D32). */
+  /**
+   * Thaws the frozen slots if the freeze has lasted longer than `freezeMsMax`. The source serves
+   * them again, and copying continues (D32). Returns true if slots were thawed.
+   */
   private async thawIfOverdue(freezeMsMax: number): Promise<boolean> {
     const { shard, id, log } = this.options;
     const frozen = this.slotsIn(SlotOwnership.frozen);
@@ -420,11 +456,15 @@ export class MigrationDriver {
 
   // ---- after the handover
 
-  /** Only the target can serve now: it is told so until it does; then the source lets go (rule D32). */
+  /**
+   * Completes a handover. Only the target can serve the slots now, so activation is retried until
+   * it succeeds. The driver then updates the slot map and deletes the source's copy (D32).
+   */
   private async activateAndCollect(spec: MigrationSpec, slots: readonly Slot[]): Promise<boolean> {
     const { shard, id, clock } = this.options;
     const states = slots.map((slot) => ({ slot, ...shard.slotState(slot) }));
-    // Another node, which heard it of the target, told the map, which may be gone by now.
+    // If the slot map already has the new epoch, the target was activated earlier. Do not contact
+    // it again, because that shard may have been removed since.
     if (states.every(({ slot, epoch }) => spec.getMapEpoch(slot) >= epoch)) {
       await this.proposeAtSource(spec, 'collect', bareTerms(slots));
       return true;
@@ -460,7 +500,10 @@ export class MigrationDriver {
     return true;
   }
 
-  /** Pauses between two batches of slots: busy clients get as much time for themselves. */
+  /**
+   * Pauses between batches while the shard is busy, so that clients get as much time as the
+   * migration took.
+   */
   private async yieldToClients(): Promise<void> {
     const { clock, shard } = this.options;
     const untilMs = clock.monotonicMs() + this.clientBackoff.backoffMs(shard.operations);
@@ -468,9 +511,12 @@ export class MigrationDriver {
       await this.sleep(untilMs - clock.monotonicMs());
   }
 
-  // ---- the end of it before its time
+  // ---- cancellation and failure
 
-  /** First the source, whose log decides; then what the target has of it goes (R73). */
+  /**
+   * Aborts the migration. The export ends first, because the source's log decides ownership; only
+   * then does the target delete its partial copy (R73).
+   */
   private async abort(spec: MigrationSpec): Promise<boolean> {
     const { shard, id, clock } = this.options;
     const here = [...slotsOf(spec.slots)];
@@ -481,7 +527,8 @@ export class MigrationDriver {
     for (const some of splitIntoSteps(unfinished))
       await this.proposeAtSource(spec, 'endExport', bareTerms(some));
     this.freezes.cancel();
-    // A handover that was under way in the log came first: it counts.
+    // A handover that reached the log before `endExport` has taken effect, so it must be completed
+    // first.
     if (this.slotsIn(SlotOwnership.handedOver).length > 0) return true;
     const leftAtSource = here.filter((slot) => {
       const { ownership, ended, migration } = shard.slotState(slot);
@@ -499,8 +546,9 @@ export class MigrationDriver {
   }
 
   /**
-   * Every change to a slot on its way goes into the source's change index, and stays there until the slot
-   * has left or the migration has ended: a pause that is forgotten would fill the disk.
+   * Fails a paused migration once too many changes have accumulated. The source keeps every change
+   * to an exporting slot in its change index until the migration ends, so a forgotten pause would
+   * fill the disk.
    */
   private async failIfPausedTooLong(spec: MigrationSpec, slots: readonly Slot[]): Promise<void> {
     const changes = slots.reduce((sum, slot) => {
@@ -533,7 +581,8 @@ export class MigrationDriver {
     steps: readonly MigrationStep[],
     slots: readonly Slot[],
   ): Promise<void> {
-    // Once handed over no slot can be given back: then the limit says nothing of how long to wait.
+    // While slots are frozen, wait no longer than the rest of the freeze limit. After the handover
+    // they cannot be thawed, so that limit no longer applies.
     const isFrozen = this.freezes.isRunning && this.slotsIn(SlotOwnership.frozen).length > 0;
     const leftMs = isFrozen ? freezeMsMax - this.freezes.elapsedMs : targetTimeoutMs;
     const timeoutMs = Math.min(targetTimeoutMs, Math.max(1, leftMs));

@@ -1,6 +1,7 @@
 /**
- * The migrations that this node drives: those whose source shards it leads. What is wanted of each is in
- * the topology; what is under way is in the slots' states, which count where the topology knows nothing.
+ * Runs a driver for each migration whose source shard this node leads. The topology supplies the
+ * desired state. The slot states supply the actual progress, and reveal leftovers of migrations
+ * that the topology no longer lists as open.
  */
 import { groupId, type GroupId } from '../../../raft/index.js';
 import type { MetaCommand } from '../../meta/commands.js';
@@ -19,7 +20,7 @@ export interface MigrationDriversOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly topology: () => Topology;
-  /** Shards of this node. */
+  /** Returns the shards that have a replica on this node. */
   readonly shards: () => Iterable<SourceShard>;
   readonly stepAtTarget: StepAtTarget;
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
@@ -27,7 +28,10 @@ export interface MigrationDriversOptions {
 }
 
 const reconcileIntervalMs = 200;
-/** Each takes its key and some 30 bytes in the engine, for each record that it touched. */
+/**
+ * The number of changes that a paused migration may accumulate. Each changed record costs its key
+ * plus about 30 bytes in the engine.
+ */
 const pausedChangesMax = 10_000_000;
 
 export class MigrationDrivers {
@@ -43,7 +47,10 @@ export class MigrationDrivers {
     });
   }
 
-  /** The topology has changed. */
+  /**
+   * Starts missing drivers and wakes the running ones. Called periodically and after each topology
+   * change.
+   */
   reconcile(): void {
     if (this.closed) return;
     const { topology, shards } = this.options;
@@ -59,7 +66,7 @@ export class MigrationDrivers {
     }
   }
 
-  /** Lists the figures of the migrations that this node drives from a shard. */
+  /** Lists the stats of the migrations that this node drives out of the given shard. */
   *listStats(shard: GroupId): Generator<readonly [id: number, MigrationStats]> {
     for (const [id, driver] of this.drivers)
       if (driver.sourceId === shard) yield [id, driver.stats];
@@ -92,7 +99,8 @@ export class MigrationDrivers {
     driver
       .run()
       .catch((error: unknown) => {
-        // What is under way while the node stops finds log and engine closed.
+        // Errors are expected during shutdown, because the Raft log and the engine are already
+        // closed.
         if (!this.closed) onFatal(error instanceof Error ? error : new Error(String(error)));
       })
       .finally(() => {
@@ -101,7 +109,7 @@ export class MigrationDrivers {
   }
 
   private buildSpec(id: number, shard: SourceShard): MigrationSpec | undefined {
-    // A replica that was removed leads nothing any more, whatever it says.
+    // Stop driving if the local replica has been removed, even if it still claims to be the leader.
     if (![...this.options.shards()].includes(shard)) return undefined;
     const topology = this.options.topology();
     const record = topology.migrations.find((each) => each.id === id);
@@ -125,7 +133,8 @@ export class MigrationDrivers {
     if (first === undefined) return undefined;
     const target: GroupId = groupId(shard.slotState(first).migration?.peer ?? 0);
     const slots = exportedSlots.map((slot) => ({ first: slot, last: slot }));
-    // Not heard of yet: a newer topology says more.
+    // If the migration is newer than this node's topology, pause until the topology catches up.
+    // Otherwise it has ended, and only cleanup remains.
     const goal = record === undefined && id >= topology.next.migration ? 'pause' : 'settle';
     return { ...limits, target, slots, goal, canFail: false };
   }
@@ -141,7 +150,10 @@ function goalForState({ state }: MigrationRecord): MigrationSpec['goal'] {
   return state === 'cancelling' || state === 'failing' ? 'drop' : 'pause';
 }
 
-/** The migration that takes the slot from here; undefined: none does, or it only comes. */
+/**
+ * Returns the id of the migration that is exporting the slot from this shard, or undefined if there
+ * is none.
+ */
 function findExportingMigration(shard: SourceShard, slot: Slot): number | undefined {
   const { ownership, migration } = shard.slotState(slot);
   return isExport(ownership) ? migration?.id : undefined;

@@ -1,11 +1,14 @@
-/** Measures how long slots of a migration are frozen: the current ones, and those of the last handovers. */
+/**
+ * Measures how long a migration's slots have been frozen, and keeps the durations of recent
+ * freezes.
+ */
 import type { Clock } from '../../observe/clock.js';
 
 const freezeHistoryMax = 1000;
 
 export class FreezeTimer {
   private readonly clock: Clock;
-  /** Start of the freeze, monotonic; undefined: no slot is frozen. */
+  /** The monotonic start time of the current freeze, or undefined if no slot is frozen. */
   private sinceMs: number | undefined;
   private readonly history: number[] = [];
   private lastFreezeMs = 0;
@@ -14,22 +17,22 @@ export class FreezeTimer {
     this.clock = clock;
   }
 
-  /** From now on, and no earlier. */
+  /** Starts timing a freeze from now, discarding any earlier start time. */
   restart(): void {
     this.sinceMs = this.clock.monotonicMs();
   }
 
-  /** Notes that slots are frozen; if they were not, the freeze counts from now. */
+  /** Starts timing a freeze unless the timer is already running. */
   startIfIdle(): void {
     this.sinceMs ??= this.clock.monotonicMs();
   }
 
-  /** Notes that no slot is frozen; the frozen ones were not handed over. */
+  /** Stops the timer without recording a duration, because the slots were not handed over. */
   cancel(): void {
     this.sinceMs = undefined;
   }
 
-  /** Those that stood still are served again, by the target. */
+  /** Stops the timer and records the duration. Called once the target serves the slots. */
   finish(): void {
     if (this.sinceMs === undefined) return;
     this.lastFreezeMs = Math.round(this.elapsedMs);
@@ -42,17 +45,20 @@ export class FreezeTimer {
     return this.sinceMs !== undefined;
   }
 
-  /** 0 if no slot is frozen. */
+  /** The duration of the current freeze, or 0 if no slot is frozen. */
   get elapsedMs(): number {
     return this.sinceMs === undefined ? 0 : this.clock.monotonicMs() - this.sinceMs;
   }
 
-  /** Freeze times of the last handovers in ms, oldest first. */
+  /** The freeze durations of the most recent handovers, oldest first. */
   get completedMs(): readonly number[] {
     return this.history;
   }
 
-  /** Freeze time of the last handover, until it is reported; 0 if it began under another driver. */
+  /**
+   * The duration of the last freeze until it has been reported to the metadata group. It is 0 if
+   * another driver began that freeze.
+   */
   get unreportedMs(): number {
     return this.lastFreezeMs;
   }

@@ -1,4 +1,7 @@
-/** What the driver of a migration works with, is told, and tells. */
+/**
+ * Defines the inputs and outputs of a migration driver: the source shard, the desired state and the
+ * progress stats.
+ */
 import type { GroupId } from '../../../raft/index.js';
 import type { Slot } from '../../slots/slot.js';
 import type { SlotSpan } from '../../slots/slot-spans.js';
@@ -20,7 +23,10 @@ export type SourceShard = Pick<
   | 'step'
 >;
 
-/** What the source needs of the target: steps in its log, and the slots' states behind them. */
+/**
+ * Proposes steps to the target shard's Raft log, and returns the target's states of `slots` after
+ * they are applied.
+ */
 export type StepAtTarget = (
   target: GroupId,
   steps: readonly MigrationStep[],
@@ -29,40 +35,54 @@ export type StepAtTarget = (
   source: { readonly logTimeMs: number; readonly hasExpiring: boolean },
 ) => Promise<ReadonlyMap<Slot, SlotState>>;
 
-/** What is wanted of a migration: as the topology says, or what follows from its silence. */
+/**
+ * The desired state of a migration, derived from its record in the topology or from the absence of
+ * that record.
+ */
 export interface MigrationSpec {
   readonly target: GroupId;
-  /** All that are to go. */
+  /** All slots that the migration is meant to move. */
   readonly slots: readonly SlotSpan[];
   /**
-   * `drop`: end it on both sides, and say so; what was handed over stays so. `settle`: the metadata group
-   * knows of its end; only what is left of it here is to be finished or dropped.
+   * `go` copies and `pause` waits. `drop` aborts the migration on both shards and reports its end.
+   * `settle` cleans up after a migration that the metadata group has already ended. Slots that were
+   * handed over always stay at the target.
    */
   readonly goal: 'go' | 'pause' | 'drop' | 'settle';
-  /** Open and not ending, as far as is known: only then it can fail. */
+  /**
+   * True if the migration is open and not already cancelling or failing. Only then may the driver
+   * report a failure.
+   */
   readonly canFail: boolean;
   readonly bytesPerSecond: number;
-  /** Epoch of a slot in the map, which learns of a new owner once that serves the slot. */
+  /**
+   * Returns a slot's epoch in the slot map. The map gets the new epoch only after the new owner
+   * serves the slot.
+   */
   readonly getMapEpoch: (slot: Slot) => number;
   readonly freezeMsMax: number;
   readonly giveUpMs: number;
-  /** Changes to slots on their way that are kept while it is paused; it fails beyond. */
+  /** The migration fails if more than this many changes accumulate while it is paused. */
   readonly pausedChangesMax: number;
 }
 
-/** How far it is; for people. */
+/** The progress of a migration, for display to operators. */
 export interface MigrationStats {
-  /** What it has not handed over yet. */
+  /**
+   * The number of slots not yet handed over. `keysLeft` and `bytesLeft` refer to the same slots.
+   */
   readonly slotsLeft: number;
   readonly keysLeft: number;
   readonly bytesLeft: number;
-  /** Bytes and records sent since this node drives it. */
+  /**
+   * The bytes sent since this node began to drive the migration. `records` covers the same period.
+   */
   readonly bytes: number;
   readonly records: number;
-  /** Changes that the target does not have yet, of the slots at hand. */
+  /** The number of changes in the current batch of slots that the target has not received yet. */
   readonly lag: number;
-  /** Freeze times of the last handovers in ms, oldest first. */
+  /** The freeze durations of the most recent handovers in milliseconds, oldest first. */
   readonly freezes: readonly number[];
-  /** Reason why the migration makes no progress; empty if it does. */
+  /** Explains why the migration is stalled. The string is empty while it makes progress. */
   readonly stallReason: string;
 }

@@ -1,7 +1,8 @@
 /**
- * Brings keys into pins and back into their hash slots, on the node that leads the shard which has both.
- * What is wanted is in the topology; how far it is, in the shard's state: the next leader continues at any
- * step. Driven from here are only steps of this one shard; a pin's way to another is a migration.
+ * Moves keys from a hash slot into a pin and back, on the leader of the shard that owns both. The
+ * topology supplies the desired state and the shard's slot states supply the progress, so a new
+ * leader can resume at any step. All steps stay within one shard; moving a pin to another shard is
+ * an ordinary migration.
  */
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands.js';
@@ -19,20 +20,23 @@ export interface PinDriversOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly topology: () => Topology;
-  /** Shards of this node. */
+  /** Returns the shards that have a replica on this node. */
   readonly shards: () => Iterable<PinnedShard>;
   readonly proposeMetaCommand: (command: MetaCommand) => Promise<void>;
   readonly onFatal: (error: Error) => void;
 }
 
 const reconcileIntervalMs = 200;
-/** Limits of one entry: a larger one would hold the log for too long. */
+/**
+ * The size limits of one log entry that moves keys. A larger entry would block the Raft log for too
+ * long.
+ */
 const entryLimits = { bytesMax: 256 * 1024, lengthMax: 512 };
 
 export class PinDrivers {
   private readonly options: PinDriversOptions;
   private readonly activePins = new Set<Slot>();
-  /** What stood in the way of a pin last, so that it is logged once. */
+  /** The last error of each pin, kept so that a recurring error is logged only once. */
   private readonly stallReasons = new Map<Slot, string>();
   private readonly stopTimer: Cancel;
   private closed = false;
@@ -44,13 +48,16 @@ export class PinDrivers {
     });
   }
 
-  /** The topology has changed. */
+  /**
+   * Starts work on each pin in transition whose shard this node leads. Called periodically and
+   * after each topology change.
+   */
   reconcile(): void {
     if (this.closed) return;
     const topology = this.options.topology();
     for (const pin of topology.pins) {
       if (!isPinInTransition(pin) || this.activePins.has(pin.slot)) continue;
-      // On its way to the shard of its hash slot it is a migration's.
+      // Skip a pin that has yet to migrate back to the shard of its hash slot.
       if (findSlotOwner(topology, hashSlotOfPin(pin)) !== pin.shard) continue;
       for (const shard of this.options.shards())
         if (shard.id === pin.shard && shard.isLeader) this.start(pin, shard);
@@ -71,9 +78,10 @@ export class PinDrivers {
         this.stallReasons.delete(slot);
       })
       .catch((error: unknown) => {
-        // Begun anew with the next look; what was done stays done.
+        // The next reconciliation retries after a KvError, and completed steps are not lost.
         if (error instanceof KvError) this.recordStall(slot, error.message);
-        // What is under way while the node stops finds log and engine closed.
+        // Errors are expected during shutdown, because the Raft log and the engine are already
+        // closed.
         else if (!this.closed)
           this.options.onFatal(error instanceof Error ? error : new Error(String(error)));
       })
@@ -89,8 +97,9 @@ export class PinDrivers {
   }
 
   /**
-   * The first step is said again each time: what this leader logs is applied behind all that the log held
-   * when it was elected, so that the states are known then.
+   * Moves the matching keys into a new pin and reports completion. Every attempt proposes the
+   * idempotent `pin` step first. Once that is applied, so are the entries of earlier leaders, and
+   * the slot states are current.
    */
   private async fillPin(pin: PinRecord, shard: PinnedShard): Promise<void> {
     const { slot, migration: id } = pin;
@@ -112,12 +121,13 @@ export class PinDrivers {
     const hashSlotState = shard.slotState(hashSlot);
     const isBack =
       isServing(hashSlotState) && hashSlotState.pins.every((each) => each.slot !== slot);
-    // Nothing has come back to a hash slot that does not know the pin yet.
+    // Check `lastPin` too: a hash slot that has never seen this pin also does not list it, but has
+    // not received its keys.
     if (isBack && hashSlotState.lastPin >= slot)
       await this.options.proposeMetaCommand({ kind: 'pinGone', slot });
   }
 
-  /** What is left, piece by piece, out of the slot that the keys are to leave. */
+  /** Moves the pin's remaining keys out of slot `from`, one log entry at a time. */
   private async moveKeys(pin: PinRecord, shard: PinnedShard, from: Slot): Promise<void> {
     const { slot } = pin;
     const hashSlot = hashSlotOfPin(pin);
@@ -127,8 +137,9 @@ export class PinDrivers {
       const { ownership, migration, instance } = shard.slotState(slot);
       const isFinished = ownership !== wanted || migration === undefined || migration.copied;
       if (isFinished || !shard.isLeader || this.closed) return;
-      // The slot may change meanwhile, or another leader be faster: a piece counts only where the one
-      // before has ended, in this very instance, and names keys whose records are taken at apply.
+      // The slot may change, or another leader may move keys, before this step is applied. That is
+      // safe: the step applies only at the expected cursor and instance, and it names only keys,
+      // whose records are read at apply time.
       const part = await shard.carriedPart(from, toPinRule(pin), migration.cursor, entryLimits);
       await shard.pinStep({ kind: 'carry', pin: slot, home: hashSlot, isBack, instance, ...part });
     }

@@ -1,4 +1,7 @@
-/** The target of a migration as its driver sees it: what it last said of the slots, and when. */
+/**
+ * The migration driver's proxy for the target shard. It sends steps, and caches the slot states
+ * from the target's latest replies.
+ */
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
@@ -11,11 +14,11 @@ import {
 } from '../../shard/migration/slot-state.js';
 import type { SourceShard, StepAtTarget } from './order.js';
 
-/** A target that was heard of within this time is there. */
+/** The target counts as reachable for this long after its last reply. */
 const reachableForMs = 1000;
 
 export interface MigrationTargetOptions {
-  /** Id of the migration. */
+  /** The id of the migration. */
   readonly id: number;
   readonly clock: Clock;
   readonly shard: Pick<SourceShard, 'nowMs' | 'slotState'>;
@@ -31,7 +34,10 @@ export class MigrationTarget {
     this.options = options;
   }
 
-  /** Steps in its log, and the slots' states behind them. Rejects with KvError. */
+  /**
+   * Proposes steps at the target shard, and caches the resulting states of `slots`. Rejects with
+   * KvError.
+   */
   async step(
     target: GroupId,
     steps: readonly MigrationStep[],
@@ -49,12 +55,17 @@ export class MigrationTarget {
     this.lastReplyMs = clock.monotonicMs();
   }
 
-  /** Undefined: it has not said anything of the slot yet. */
+  /**
+   * Returns the slot's last reported state at the target, or undefined if the target has not
+   * reported it yet.
+   */
   getSlotState(slot: Slot): SlotState | undefined {
     return this.reports.get(slot);
   }
 
-  /** Its part in this very migration. */
+  /**
+   * Returns the target's import progress for the slot, if that import belongs to this migration.
+   */
   getSlotMigration(slot: Slot): SlotMigration | undefined {
     const migration = this.reports.get(slot)?.migration;
     return migration?.id === this.options.id ? migration : undefined;
@@ -65,14 +76,16 @@ export class MigrationTarget {
   }
 
   /**
-   * Why it will never take one of the slots under this migration. Throws KvError when it will, but not yet.
+   * Returns the reason why the target will never accept one of the slots in this migration, or
+   * undefined. Throws a retryable KvError if the obstacle is temporary.
    */
   findPermanentRejection(slots: readonly Slot[]): string | undefined {
     for (const slot of slots) {
       const report = this.reports.get(slot);
       if (report === undefined || this.getSlotMigration(slot) !== undefined) continue;
       if (report.ownership === SlotOwnership.handedOver) {
-        // It lets go of it in a moment: to be asked again.
+        // The target is about to delete its copy from an earlier migration, so discard the report
+        // and ask again.
         this.reports.delete(slot);
         throw retryableError(`the target has not yet deleted its old copy of slot ${slot}`);
       }
@@ -88,7 +101,7 @@ export class MigrationTarget {
     return this.options.clock.monotonicMs() - this.lastReplyMs < reachableForMs;
   }
 
-  /** Nothing is taken for granted before it was heard of again. */
+  /** Treats the target as unreachable until its next reply. */
   markUnreachable(): void {
     this.lastReplyMs = Number.NEGATIVE_INFINITY;
   }
@@ -97,7 +110,10 @@ export class MigrationTarget {
     this.reports.clear();
   }
 
-  /** Waits no longer for a late answer, whatever its cause: slots may be frozen meanwhile. */
+  /**
+   * Rejects if `work` takes longer than `ms`. The wait must be bounded, because slots may be frozen
+   * meanwhile.
+   */
   private withTimeout<T>(ms: number, work: Promise<T>): Promise<T> {
     return new Promise((resolve, reject) => {
       const cancel = this.options.clock.after(ms, () => {
@@ -108,7 +124,7 @@ export class MigrationTarget {
   }
 }
 
-/** Tried again a little later. */
+/** Creates an error that makes the migration driver retry after a short delay. */
 export function retryableError(message: string): KvError {
   return new KvError(message, { code: 'KV_UNAVAILABLE', outcome: 'notApplied' });
 }

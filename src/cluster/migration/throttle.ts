@@ -1,14 +1,17 @@
-/** The pace of a migration: its rate, which may change at any time, and rests for the sake of clients. */
+/**
+ * Paces a migration, with a rate limiter whose rate may change at any time, and a backoff that
+ * leaves time for client requests.
+ */
 import type { Clock } from '../../observe/clock.js';
 
-/** Allowed lead over the rate without a wait: shorter waits cost more than they are worth. */
+/** Waits up to this length are skipped, because they cost more than they are worth. */
 const waitMsMin = 20;
-/** Time that was not used is not made up for beyond this. */
+/** The most idle time that the throttle credits towards a later burst. */
 const idleCreditMsMax = 100;
 
 export class Throttle {
   private readonly clock: Clock;
-  /** Bytes sent ahead of the rate, as of `atMs`; below 0: behind it. */
+  /** The bytes sent in excess of the rate as of `updatedMs`. A negative value is unused credit. */
   private bytesAhead = 0;
   private updatedMs: number;
 
@@ -21,7 +24,10 @@ export class Throttle {
     this.bytesAhead += bytes;
   }
 
-  /** Until the next piece may go, if the rate stays so; 0: it may. Asked again, it counts from then on. */
+  /**
+   * Returns how long to wait before sending the next chunk at the given rate, or 0 to send now.
+   * Call it again after waiting or after a rate change.
+   */
   waitMs(bytesPerSecond: number): number {
     const nowMs = this.clock.monotonicMs();
     const perMs = bytesPerSecond / 1000;
@@ -35,11 +41,14 @@ export class Throttle {
   }
 }
 
-/** Operations per second from which on a shard counts as busy. */
+/** A shard counts as busy at or above this rate of client operations. */
 const busyOperationsPerSecond = 100;
 const backoffMsMax = 1000;
 
-/** Where clients are busy, as long again as a piece of work took is theirs alone. */
+/**
+ * Computes the pause after a migration batch. On a busy shard, clients get as much undisturbed time
+ * as the batch took.
+ */
 export class ClientBackoff {
   private readonly clock: Clock;
   private startedMs = 0;
@@ -50,19 +59,22 @@ export class ClientBackoff {
     this.clock = clock;
   }
 
-  /** `operations`: that clients had asked for by now. */
+  /** Marks the start of a batch. `operations` is the shard's running count of client operations. */
   begin(operations: number): void {
     this.startedMs = this.clock.monotonicMs();
     this.idleMs = 0;
     this.operations = operations;
   }
 
-  /** Time since the beginning in which nothing was done anyway. */
+  /**
+   * Records time in the current batch during which the migration was idle, which shortens the
+   * pause.
+   */
   addIdleTime(ms: number): void {
     this.idleMs += ms;
   }
 
-  /** Milliseconds to rest when the piece is done. */
+  /** Returns how long to pause after the current batch, or 0 if the shard is not busy. */
   backoffMs(operations: number): number {
     const tookMs = this.clock.monotonicMs() - this.startedMs;
     const isBusy = (operations - this.operations) * 1000 >= tookMs * busyOperationsPerSecond;

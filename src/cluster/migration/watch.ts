@@ -1,17 +1,20 @@
 /**
- * Migrations that get nowhere, as far as the metadata group sees it: not a slot was handed over, nor did
- * the state change, for a long time. Sources give up by themselves, unless they have no leader, or stand
- * still for an unforeseen reason: so that is logged, once each time.
+ * Detects stalled migrations on the metadata leader: those with no handover and no state change for
+ * a long time. A source shard normally fails a stalled migration by itself, but cannot do so if it
+ * has no leader or hangs. The controller logs each such stall once.
  */
 import { getSetting } from '../../meta/settings.js';
 import type { MigrationRecord, Topology } from '../../meta/topology.js';
 
-/** One slot may take longer than `migrationGiveUpMs` as long as bytes flow; so many times that is said. */
+/**
+ * A stall is reported after this multiple of `migrationGiveUpMs`, because copying one large slot
+ * may legitimately take longer than that setting.
+ */
 const stallFactor = 10;
 
 interface ObservedMigration {
   readonly migration: MigrationRecord;
-  /** Monotonic. */
+  /** The monotonic time at which the migration last made progress. */
   readonly sinceMs: number;
   isReported: boolean;
 }
@@ -19,7 +22,10 @@ interface ObservedMigration {
 export class MigrationStallDetector {
   private readonly observed = new Map<number, ObservedMigration>();
 
-  /** `nowMs`: monotonic. Sentences about those that have got nowhere for too long, and were not told. */
+  /**
+   * Returns a warning for each stalled migration that has not been reported yet. `nowMs` is
+   * monotonic time.
+   */
   detectStalls({ migrations, settings }: Topology, nowMs: number): readonly string[] {
     const active = migrations.filter(
       ({ state }) => state === 'running' || state === 'cancelling' || state === 'failing',
@@ -40,7 +46,10 @@ export class MigrationStallDetector {
     return warnings;
   }
 
-  /** Somebody else leads, or this node stood still: nothing counts of what it did not see. */
+  /**
+   * Discards all observations. Called when this node loses leadership or stalls, because it may
+   * have missed progress.
+   */
   reset(): void {
     this.observed.clear();
   }
