@@ -1,4 +1,7 @@
-/** The Admin service: what a node says of itself, and the little an operator can ask of it. */
+/**
+ * Implements the Admin gRPC service: node status, topology queries and the operator's cluster
+ * commands.
+ */
 import type { Permissions } from '../auth/permissions.js';
 import { invalid } from '../errors.js';
 import { identityOf } from '../router/cluster-guard.js';
@@ -36,9 +39,15 @@ export interface AdminServiceOptions {
   readonly groups: () => readonly AdminGroup[];
   readonly leaderCalls: LeaderCalls;
   readonly topology: () => Topology;
-  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  /**
+   * Returns the patches that lead from an earlier topology to the current one, or undefined if they
+   * are no longer available.
+   */
   readonly patchesSince: (version: number, digest: number) => string[] | undefined;
-  /** Rejects with KvError, KV_NOT_LEADER among them: only the metadata group's leader does it. */
+  /**
+   * Bootstraps the cluster through the metadata leader. Rejects with KvError, including
+   * KV_NOT_LEADER.
+   */
   readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
   readonly join: (
     request: JoinRequest,
@@ -49,13 +58,13 @@ export interface AdminServiceOptions {
     forwarded: boolean,
   ) => Promise<ChangeClusterReply>;
   readonly rights: () => Permissions;
-  /** Everything of the node's status but the groups. */
+  /** Returns the node-level fields of the Status reply, without the Raft groups. */
   readonly node: () => Omit<StatusReply, 'groups'>;
 }
 
 export function adminMethods(options: AdminServiceOptions): AdminMethods {
   const { groups, node, leaderCalls } = options;
-  // The decoder of each method made its request of the very type that stands here.
+  // The casts are safe, because each request was decoded with its own method's codec.
   return {
     Status: () => Promise.resolve({ ...node(), groups: groups().map((group) => group.status()) }),
     InitCluster: async (request, forwarded) =>
@@ -83,7 +92,7 @@ export function adminMethods(options: AdminServiceOptions): AdminMethods {
   };
 }
 
-/** Throws KvError for options that make no sense. */
+/** Builds the reply to PlanRebalance. Throws KvError if the options are invalid. */
 function rebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
@@ -130,7 +139,10 @@ function knownReply(topology: Topology): TopologyReply {
   return { clusterId, version, level, ...nothing, document: '', identity };
 }
 
-/** Answers GetTopology with as little as the caller needs. */
+/**
+ * Builds the smallest GetTopology reply that brings the caller up to date: only the version, a list
+ * of patches, or the full topology.
+ */
 export function newsReply(
   source: Pick<AdminServiceOptions, 'topology' | 'patchesSince'>,
   { knownVersion = 0, knownDigest = 0 }: GetTopologyRequest,
@@ -143,7 +155,9 @@ export function newsReply(
   return patches === undefined ? topologyReply(topology) : { ...knownReply(topology), patches };
 }
 
-/** A topology as it is told to others. */
+/**
+ * Converts a topology to the full reply message, including the JSON document that other nodes use.
+ */
 export function topologyReply(topology: Topology): TopologyReply {
   const { operations, settings } = topology;
   return {
@@ -163,7 +177,7 @@ export function topologyReply(topology: Topology): TopologyReply {
   };
 }
 
-/** What clients find their way by. */
+/** Converts a topology to a reply that has only the fields that clients need for routing. */
 export function routingReply(topology: Topology): TopologyReply {
   const { clusterId, version, level, nodes, shards, slots, metadata } = topology;
   return {

@@ -1,4 +1,7 @@
-/** The service Backup: moments of the shards that this node leads, read by `quorate backup create`. */
+/**
+ * Implements the Backup gRPC service. It opens point-in-time views of the shards that this node
+ * leads, which `quorate backup create` then reads.
+ */
 import type {
   OpenViewReply,
   OpenViewRequest,
@@ -18,22 +21,30 @@ import type { Shard } from '../shard/shard.js';
 import { anySlot, type Slot } from '../slots/slot.js';
 import type { AdminMethods } from './endpoints/grpc-server.js';
 
-/** A view that is left alone for so long ends, ms: it keeps old files on the disk. */
+/**
+ * A view is closed after being idle for this long, because its engine snapshot keeps obsolete files
+ * on disk.
+ */
 const idleMsMax = 3_600_000;
 const lookEveryMs = 10_000;
-/** Views of one shard. One more ends the one that was left alone for the longest time. */
+/**
+ * The maximum number of open views per shard. Opening another closes the least recently used one.
+ */
 const viewsMax = 3;
-/** Slots of one reply follow each other until it has so many bytes. */
+/** A Read reply includes further slots until it reaches this size. */
 const replyBytes = MiB;
 
 export interface BackupServiceOptions {
   readonly clock: Clock;
-  /** Undefined: this node has no replica of it. */
+  /** Returns the local replica of a shard, or undefined if this node has none. */
   readonly shard: (id: number) => Shard | undefined;
   readonly isDiskFull: () => boolean;
 }
 
-/** Besides those that serve: it will serve again, or has what a pin or hash slot does not have yet. */
+/**
+ * The non-serving slot states in which a shard still owns the slot's data: a frozen slot may be
+ * thawed, and a filling or draining pin holds keys that its hash slot does not have.
+ */
 const owners: ReadonlySet<SlotOwnership> = new Set([
   SlotOwnership.frozen,
   SlotOwnership.filling,
@@ -49,11 +60,14 @@ interface OpenView {
 }
 
 export class BackupService {
-  /** The one that was used last comes last. */
+  /** The open views by id, in least-recently-used order. */
   private readonly views = new Map<string, OpenView>();
   private readonly options: BackupServiceOptions;
   private readonly stop: Cancel;
-  /** In the name of each view, so that none of an earlier process is taken for it. */
+  /**
+   * The start time is part of every view id, so that an id from an earlier process is never
+   * mistaken for a current one.
+   */
   private readonly startedMs: number;
   private opened = 0;
 
@@ -65,7 +79,10 @@ export class BackupService {
     });
   }
 
-  /** The decoder of each method made its request of the very type that stands here. */
+  /**
+   * The RPC handlers. The casts are safe, because each request was decoded with its own method's
+   * codec.
+   */
   get methods(): AdminMethods {
     return {
       Open: (request) => this.open(request as OpenViewRequest),
@@ -116,7 +133,7 @@ export class BackupService {
       bytes += part.records.byteLength;
       if (!part.end || bytes >= replyBytes) break;
       await pause();
-      // This throws if the view has ended during the pause.
+      // Look the view up again, which throws if it was closed during the pause.
       this.use(viewId);
     }
     return { parts };

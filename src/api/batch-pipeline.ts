@@ -1,4 +1,7 @@
-/** Pipeline: batches on one stream, each answered as soon as it is done. */
+/**
+ * Implements the Pipeline RPC, a bidirectional stream of batches. Batches execute concurrently, and
+ * each reply is sent as soon as it is ready.
+ */
 import type {
   BatchReply,
   BatchRequest,
@@ -16,10 +19,16 @@ import { errorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, deadlineOf } from './endpoints/unary-call.js';
 import type { CallContext, CallTerms, UnaryDone } from '../router/unary.js';
 
-/** Batches in work on one stream; further ones wait unread. */
+/**
+ * The maximum number of batches in flight per stream. Further requests stay unread, which applies
+ * backpressure.
+ */
 const depthMax = 256;
 
-/** Calls exactly one of `done` and, for a request that is wrong as a whole, `refuse`. */
+/**
+ * Executes a batch and calls exactly one callback: `done` with the reply, or `reject` if the
+ * request as a whole is invalid.
+ */
 export type RunBatch = (
   request: BatchRequest,
   call: CallContext,
@@ -42,7 +51,10 @@ export class BatchPipeline {
     this.room = new ReplyRoom(terms.limits);
   }
 
-  /** Rejects as soon as the client leaves a reply unread for too long, also while it sends nothing more. */
+  /**
+   * Serves the stream until the requests end. Rejects as soon as the client leaves a reply unread
+   * for too long, even while waiting for the next request.
+   */
   async serve(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
     const broken = new Promise<never>((_, reject) => {
       this.onBroken = reject;
@@ -56,7 +68,7 @@ export class BatchPipeline {
       const mayBeLarge = request.operations?.some(bringsValue) === true;
       while (underWay.size > 0 && (underWay.size >= depthMax || !room.has(mayBeLarge)))
         await Promise.race(underWay);
-      // The client may have gone away, or stopped reading: no point in more work then.
+      // Start no more work if the client has disconnected or stopped reading.
       if (this.sink.ended) break;
       const work = this.answer(request, mayBeLarge)
         .catch(this.onBroken)
@@ -134,7 +146,7 @@ function allFailed(request: BatchRequest, error: KvError): BatchReply {
   return { results: (request.operations ?? []).map(() => ({ error: detail })) };
 }
 
-/** One batch of a stream as a call with a deadline of its own. */
+/** The request context of one batch in a Pipeline stream, with its own deadline. */
 class PipelineCall implements CallContext, Expiring {
   readonly forwarded = false;
   access: UserPermissions | undefined;

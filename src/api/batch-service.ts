@@ -1,10 +1,11 @@
 /**
- * Batch and Pipeline: many operations in one message, each on its own. The writes of a shard go
- * into one command and the reads into one read; a shard that is led elsewhere gets its share as a
+ * Implements the Batch and Pipeline RPCs by scatter-gather. A batch holds many independent
+ * operations, and is split into sub-batches by shard. The writes for one shard become one Raft
+ * command, and its reads become one read request. A sub-batch for a remote shard is forwarded as a
  * batch of its own.
  *
- * Operations of one batch are carried out in no particular order: a read may or may not see a write
- * of the same batch.
+ * The operations of a batch execute in no particular order. For example, a get may or may not see a
+ * put in the same batch.
  */
 import { invalid, messageOf } from '../errors.js';
 import {
@@ -50,14 +51,14 @@ interface Read {
   readonly level: Level;
 }
 
-/** An operation with its place in the request. */
+/** An operation together with its index in the request and its routing slot. */
 interface Placed<T> {
   readonly at: number;
   readonly what: T;
   readonly key: Uint8Array;
-  /** By hash. */
+  /** The hash slot of the key. */
   readonly home: Slot;
-  /** Where it is looked for: a pin, if it belongs to one as far as is known. */
+  /** The slot to route to: the key's pin if this node knows of one, otherwise the hash slot. */
   slot: Slot;
 }
 
@@ -72,7 +73,7 @@ export class BatchService {
     this.options = options;
   }
 
-  /** The unary call: bytes in, bytes out. */
+  /** Handles the unary Batch RPC, from encoded request to encoded reply. */
   readonly unary: UnaryMethod = (bytes, call, done) => {
     let request: BatchRequest;
     try {
@@ -98,12 +99,18 @@ export class BatchService {
     );
   };
 
-  /** Answers each batch as soon as it is done; they may overtake one another. */
+  /**
+   * Handles the Pipeline RPC. Each batch is answered as soon as it is done, so replies may be out
+   * of order.
+   */
   pipeline(requests: AsyncIterable<BatchRequest>, sink: PipelineSink): Promise<void> {
     return new BatchPipeline(this.options, this.run.bind(this), sink).serve(requests);
   }
 
-  /** Calls exactly one of `done` and, for a request that is wrong as a whole, `refuse`. */
+  /**
+   * Validates and executes a batch. Calls exactly one callback: `done` with the reply, or `reject`
+   * if the request as a whole is invalid.
+   */
   private run(
     request: BatchRequest,
     call: CallContext,
@@ -123,8 +130,9 @@ export class BatchService {
 }
 
 /**
- * The call as one share of a batch sees it. What a share knows of its own effect must not speak for the
- * others: one that surely had none would make a promise for one that may have had (rule D04).
+ * The request context of one sub-batch. Each sub-batch tracks `mayHaveApplied` separately, so that
+ * one which certainly failed cannot report `notApplied` for another that may have taken effect
+ * (D04).
  */
 class ShareCall implements CallContext {
   readonly room: ValueRoom;
@@ -161,19 +169,28 @@ class ShareCall implements CallContext {
   }
 }
 
-/** One batch under way: fills in results until none is missing. */
+/**
+ * Executes one batch: dispatches its sub-batches, collects their results, and replies once every
+ * operation has a result.
+ */
 class BatchRun {
   private readonly results: (OperationResultMessage | undefined)[];
   private missing: number;
-  /** Errors of operations that may succeed at another node, or later. */
+  /** The retryable errors so far, from operations that may succeed later or on another node. */
   private readonly passing: KvError[] = [];
   private refuse: UnaryDone = () => undefined;
   private logTimeMs = 0;
   private sharesThatMayHaveApplied = 0;
-  /** For the values that its shares read, and for those that its writes bring: these cannot be read again. */
+  /**
+   * The byte budget for the values that reads return. Writes have a separate budget, because the
+   * previous values that they return cannot be read again.
+   */
   private readonly room: ValueRoom;
   private readonly writeRoom: ValueRoom;
-  /** What the token of the batch as a whole names, and what the one of its reply will. */
+  /**
+   * The slot positions from the batch's session token. `seen` collects the positions for the token
+   * in the reply.
+   */
   private positions: Positions = new Map();
   private readonly seen = new Map<Slot, SlotPosition>();
   private readonly dispatch: Dispatch;
@@ -253,7 +270,7 @@ class BatchRun {
     else group.push(read);
   }
 
-  /** The operations by owner. */
+  /** Splits operations into sub-batches by the shard that owns their slot. */
   private sharesOf<T>(placed: readonly Placed<T>[]): readonly (readonly Placed<T>[])[] {
     const shares = new Map<unknown, Placed<T>[]>();
     for (const each of placed) {
@@ -281,11 +298,14 @@ class BatchRun {
     });
   }
 
-  /** Only what needs room is refused: deletes that came with it make room (rule R46). */
+  /**
+   * Handles a full disk by failing only the writes that need space, and retrying the deletes, which
+   * free space (R46).
+   */
   private writeWhatShrinks(share: readonly Placed<Write>[], error: KvError): void {
     const grows = ({ what }: Placed<Write>): boolean => growsData(what.operation);
     const refused = share.filter(grows);
-    // Without any that grow the disk of another node is full in a way that deletes do not help.
+    // If no write needs space, a remote node rejected even the deletes, so retrying would not help.
     if (refused.length === 0) this.failShare(share, error);
     else {
       this.write(share.filter((each) => !grows(each)));
@@ -318,8 +338,9 @@ class BatchRun {
   }
 
   /**
-   * Whether the operation continues by itself: its slot has moved, or is about to. Not all of a share do that, or
-   * the whole would have been refused.
+   * If the operation failed because its slot has moved or is moving, updates its route, adds it to
+   * `misrouted` and returns true. This handles single operations; a sub-batch that is misrouted as
+   * a whole fails with one error.
    */
   private isSentOn<T>(placed: Placed<T>, error: KvError, misrouted: Placed<T>[]): boolean {
     if (!isPassing(error)) return false;
@@ -328,7 +349,10 @@ class BatchRun {
     return true;
   }
 
-  /** All of one level; with session tokens the answer serves the furthest of them. */
+  /**
+   * Executes a sub-batch of reads that share a consistency level. Their session tokens are merged,
+   * so that the read satisfies all of them.
+   */
   private read(share: readonly Placed<Read>[]): void {
     const [first] = share;
     if (first === undefined) return;
@@ -337,7 +361,7 @@ class BatchRun {
       level: joined(share.map(({ what }) => what.level)),
     });
     this.dispatch.read(request, (error, result) => {
-      // Whose token was it?
+      // Retry the reads one by one, so that only the read with the mismatched session token fails.
       if (error?.code === 'KV_TOKEN_MISMATCH' && share.length > 1)
         for (const each of share) this.read([each]);
       else if (error !== undefined)
@@ -362,7 +386,10 @@ class BatchRun {
     for (const each of bySlot(misrouted)) this.read(each);
   }
 
-  /** Notes what was seen for the token of the batch; gives an operation that asked its own. */
+  /**
+   * Records an operation's slot positions for the batch's session token. Returns a header with a
+   * token of its own if the operation requested one.
+   */
   private headerAt(at: number, seen: () => readonly SlotPosition[]): ReplyHeader | undefined {
     const header = bodyOf(this.operations[at] ?? {})?.request.header;
     const ofBatch = this.request.header?.returnToken === true;
@@ -373,7 +400,7 @@ class BatchRun {
     return token.token === undefined ? undefined : token;
   }
 
-  /** What all operations of a share have in common. */
+  /** Builds the request fields that all operations of a sub-batch share. */
   private asked(
     share: readonly Placed<unknown>[],
     room: ValueRoom,
@@ -398,7 +425,10 @@ class BatchRun {
     return bodyOf(this.operations[at] ?? {})?.request.header?.returnToken === true;
   }
 
-  /** A share of several slots that is not where it was looked for may belong in several places by now. */
+  /**
+   * Handles the failure of a whole sub-batch. After a routing error its slots may have different
+   * owners, so it is split by slot and retried.
+   */
   private failOrPart<T>(
     share: readonly Placed<T>[],
     error: KvError,
@@ -417,7 +447,10 @@ class BatchRun {
     return this.dispatch.explain(error, { home, slot: () => slot });
   }
 
-  /** Where it goes next: by what was said of it, or by what is known by now. */
+  /**
+   * Updates an operation's slot from the routing hint in an error, or else from the current
+   * topology.
+   */
   private aim(placed: Placed<unknown>, said: Parameters<Dispatch['hinted']>[1]): void {
     placed.slot = this.dispatch.hinted(placed.home, said) ?? this.dispatch.slotOf(placed.key);
   }
@@ -432,7 +465,8 @@ class BatchRun {
     this.missing -= 1;
     if (this.missing > 0) return;
     const [error] = this.passing;
-    // Who passed it on knows better where else to go, or waits (rule D41).
+    // If every operation of a forwarded batch failed with a retryable error, fail the whole RPC, so
+    // that the forwarding node reroutes or waits (D41).
     if (this.call.forwarded && this.passing.length === this.operations.length) {
       this.refuse(error, undefined);
       return;
@@ -456,7 +490,9 @@ function bySlot<T>(share: readonly Placed<T>[]): readonly (readonly Placed<T>[])
   return [...slots.values()];
 }
 
-/** Levels of one kind and bound as one. */
+/**
+ * Merges read levels of the same kind and staleness bound into one level that satisfies them all.
+ */
 function joined(levels: readonly Level[]): Level {
   const [first = { kind: 'linearizable' }] = levels;
   if (first.kind !== 'atLeast') return first;

@@ -1,6 +1,7 @@
 /**
- * The KV service: decode, check, route, carry out or pass on, encode. One implementation behind
- * both endpoints. Callbacks and no Promise, because every put and get comes through here.
+ * Implements the unary KV RPCs: Get, Put, Delete, Increment and Txn. Each handler decodes and
+ * validates the request, dispatches it to the owning shard, and encodes the reply. The handlers use
+ * callbacks instead of promises, because they are on the hot path.
  */
 import { type Call } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
@@ -31,7 +32,10 @@ import type { WriteOutcome } from '../router/outcomes.js';
 import { askedBy } from './request-header.js';
 import { refusalError } from '../router/rejections.js';
 
-/** Decoding fails on the client's bytes, not on ours: say so. */
+/**
+ * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
+ * internal one.
+ */
 function decoded<T extends object>(
   { request }: Pick<Call<T, object>, 'request'>,
   bytes: Uint8Array,
@@ -43,7 +47,7 @@ function decoded<T extends object>(
   }
 }
 
-/** A throw on the way in is an error of the request. */
+/** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
 function guard(method: UnaryMethod): UnaryMethod {
   return (bytes, call, done) => {
     try {
@@ -54,16 +58,19 @@ function guard(method: UnaryMethod): UnaryMethod {
   };
 }
 
-/** What one unary write needs, taken out of its request. */
+/** A decoded unary write, ready to be dispatched. */
 interface WriteCall {
   readonly header: RequestHeader | null | undefined;
   readonly write: Write;
-  /** One of them. */
+  /** The key used for routing. For a transaction, this is any one of its keys. */
   readonly key: Uint8Array;
   readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
 }
 
-/** The calls of single writes: their replies are the results of a batch. */
+/**
+ * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
+ * results in a batch.
+ */
 const writeCalls: Readonly<Record<WriteKind, Call<WriteBody['request'], object>>> = rpc;
 
 export class KvService {
@@ -92,7 +99,7 @@ export class KvService {
     const { redirect, mapVersion, wantPositions } = askedBy(request.header, call);
     this.dispatch.read(
       {
-        // Field by field: a spread here takes 8 % of a read's CPU time.
+        // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
         call,
         redirect,
         mapVersion,
@@ -121,7 +128,7 @@ export class KvService {
     );
   }
 
-  /** A put, delete or increment as a call of its own. */
+  /** Creates the handler of the Put, Delete or Increment RPC. */
   private single(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeCalls[kind];
     const encode: WriteCall['reply'] = (result, header) =>
@@ -141,7 +148,7 @@ export class KvService {
     if (call.access !== undefined) checkTransaction(call.access, request);
     const keys = transactionKeys(operation);
     const [key] = keys;
-    // Whether some of them are pinned is for the shard to say.
+    // Check only the hash slots here. The shard checks whether some of the keys are pinned.
     if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
       throw refusalError('tooManySlots');
     const bytesMax = replyBytesMaxOf(request.header, this.limits);
@@ -169,7 +176,8 @@ export class KvService {
 
   private write(call: CallContext, called: WriteCall, done: UnaryDone): void {
     const { header, write, key, reply } = called;
-    // Names no condition of a write, but it must be of this cluster.
+    // A write ignores the positions in a session token, but must still reject a token from another
+    // cluster.
     positionsOf(header, this.dispatch.clusterId);
     const destination = this.dispatch.destinationOf(key);
     const { redirect, mapVersion, wantPositions } = askedBy(header, call);
@@ -200,7 +208,10 @@ export class KvService {
   }
 }
 
-/** The result of a write is of the write's own kind: anything else is a bug. */
+/**
+ * Narrows a write's result to the expected kind. A different kind is a bug, and is reported as an
+ * internal error.
+ */
 function expectKind<K extends WriteOutcome['kind']>(
   result: WriteOutcome,
   kind: K,

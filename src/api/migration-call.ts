@@ -1,6 +1,6 @@
 /**
- * The call that brings steps of a migration, for the endpoint of the unary KV calls: behind the other one no
- * message is larger than a client's request, and a piece with a whole change may be.
+ * Serves the StepMigration RPC on the unary endpoint. grpc-js limits every message to the size of a
+ * client request, and a migration chunk that carries a maximum-size change can exceed that.
  */
 import type { StepMigrationReply } from '../../proto/messages.js';
 import type { AdminMethods } from './endpoints/grpc-server.js';
@@ -25,7 +25,7 @@ export function stepMigrationMethod({ StepMigration: step }: AdminMethods): Unar
 
   async function carryOut(bytes: Uint8Array, forwarded: boolean): Promise<Uint8Array> {
     const reply = await step?.(requests.decode(bytes), forwarded);
-    // The codec encodes what the method of this very name answers.
+    // The cast is safe, because the StepMigration handler always returns this reply type.
     return replies.encode(reply as StepMigrationReply);
   }
 }

@@ -1,4 +1,7 @@
-/** How large the reply to a batch or a transaction may be, and what becomes of values that do not fit. */
+/**
+ * Limits the size of batch and transaction replies, by replacing the values that do not fit with
+ * errors.
+ */
 import type { OperationResultMessage, RequestHeader } from '../../proto/messages.js';
 import type { ApiLimits } from '../config/limits.js';
 import { leftOut } from '../router/outcomes.js';
@@ -6,12 +9,12 @@ import type { ValueOwner } from '../shard/apply/command.js';
 import { errorDetail } from '../wire/status.js';
 import { resultOf, recordOf } from '../wire/operations.js';
 
-/** What an error takes in a reply, at most. */
+/** An upper bound on the encoded size of one error in a reply. */
 const errorBytesMax = 250;
 
 /**
- * What the sender of a request takes in one message. Clients of gRPC take 4 MiB unless they are told otherwise;
- * one that goes by the slot map is a QuorateClient, or is written like one, and takes more.
+ * Returns the largest reply that the client accepts. gRPC clients accept 4 MiB by default. A client
+ * that sends a map version is a QuorateClient or behaves like one, and accepts more.
  */
 export function replyBytesMaxOf(
   header: RequestHeader | null | undefined,
@@ -20,15 +23,16 @@ export function replyBytesMaxOf(
   return (header?.mapVersion ?? 0) > 0 ? largeReplyBytesMax : replyBytesMax;
 }
 
-/** Bytes of the value that a result brings. */
+/** Returns the size of the value in an operation's result, or 0 if it has none. */
 export function valueBytesOf(result: OperationResultMessage): number {
   const body = resultOf(result);
   return (body && recordOf(body))?.value.length ?? 0;
 }
 
 /**
- * The results in a message of at most `bytesMax`, if that can be: errors stand where values do not fit, from the
- * last one on, and of reads first, since these can be repeated. `bytes`: of the message with all values.
+ * Replaces values with errors until the reply fits into `bytesMax`, as far as possible. Reads are
+ * replaced first, because they can be repeated, starting from the last. `bytes` is the size of the
+ * reply with all values.
  */
 export function fitted(
   results: readonly OperationResultMessage[],

@@ -1,9 +1,9 @@
-/** The header that all KV requests have. */
+/** Interprets the header that all KV requests share. */
 import type { RequestHeader } from '../../proto/messages.js';
 import type { Asked } from '../router/dispatch.js';
 import type { CallContext } from '../router/unary.js';
 
-/** What a request says beside its operations. */
+/** Extracts the routing and session token options from a request's header. */
 export function askedBy(header: RequestHeader | null | undefined, call: CallContext): Asked {
   return {
     call,

@@ -1,6 +1,7 @@
 /**
- * Scan: pages of keys in order, each page one consistent view, read at the level the client asked
- * for. The stream goes only as fast as its client reads.
+ * Implements the Scan and ScanPage RPCs, which return keys in pages. Each page comes from one
+ * engine snapshot, at the consistency level that the client requested. The streaming RPC reads
+ * pages only as fast as the client consumes them.
  */
 import type { UserPermissions } from '../auth/access.js';
 import { invalid, messageOf } from '../errors.js';
@@ -41,7 +42,10 @@ export class ScanService {
     this.options = options;
   }
 
-  /** One page as a unary call: what clients ask, and a node of another that has the shard. */
+  /**
+   * Handles the ScanPage RPC, which clients call directly and other nodes use to forward a page
+   * read.
+   */
   readonly unaryPage: UnaryMethod = (bytes, call, done) => {
     try {
       const request = decoded(bytes);
@@ -65,12 +69,18 @@ export class ScanService {
     return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
   }
 
-  /** Whom to ask next: a pin's shard, if the keys that follow are pinned. */
+  /**
+   * Returns the slot at which the scan continues after `cursor`. That is a pin if the next keys are
+   * pinned.
+   */
   private slotBehind(cursor: Uint8Array): Slot {
     return this.options.dispatch.slotBehind({ cursor, slot: undefined, afterKey: undefined });
   }
 
-  /** Sends pages until the keys, the limit or the client's patience end. Rejects with KvError. */
+  /**
+   * Streams pages until the keys are exhausted, the limit is reached, or the client disconnects.
+   * Rejects with KvError.
+   */
   async scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void> {
     let page = this.firstPage(request);
     let left = request.limit ?? 0;
@@ -142,7 +152,7 @@ export class ScanService {
   }
 }
 
-/** Throws KvError unless the user may read all keys that the scan can find. */
+/** Throws KvError unless the user has read permission for every key with the scan's prefix. */
 function checkPrefix({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
   access?.requireKey('read', prefix ?? new Uint8Array());
 }
@@ -161,7 +171,7 @@ function slotOfRequest(value: number | null | undefined): Slot | undefined {
   throw invalid(`slot must be an integer from 0 to ${slotCount - 1}, got ${value}`);
 }
 
-/** The wait for one page, with a deadline of its own. */
+/** The request context for one page of a streaming scan, with its own deadline. */
 class PageCall implements CallContext, Expiring {
   readonly forwarded = false;
   mayHaveApplied = false;

@@ -1,11 +1,12 @@
 /**
- * How a node hears of topologies that it does not apply itself. One whose replica of the metadata
- * group does not hear from the group, or that has none, watches a node that has one. And every node
- * asks around when somebody names a version that is newer than its own, and now and then unasked: the
- * metadata group that it hears from may have been recovered without it (rule D07).
+ * Delivers topology updates to a node from other nodes, in two ways:
+ * - A node without a connected metadata replica watches a node that has one.
+ * - Every node polls a few others when a request mentions a newer map version. It also polls
+ *   periodically, because the metadata group may have been recovered by force without this node
+ *   (D07).
  *
- * Both ways bring patches where the other node has them, and otherwise the whole topology.
- * Whatever comes in by these ways goes through `onTopology`, which takes nothing older.
+ * Both ways transfer patches if the other node has them, and otherwise the full topology. Every
+ * update goes through `onTopology`, which ignores older versions.
  */
 import { watchTopology } from '../../proto/topology-watch.js';
 import type { WatchEvent } from '../../proto/messages.js';
@@ -17,18 +18,27 @@ import type { Log } from '../observe/log.js';
 import { clusterHeader, identityOf } from '../router/cluster-guard.js';
 import type { NodeLink } from '../router/node-link.js';
 
-/** Between two looks at whether a node is to be watched. */
+/** The interval between checks of whether to start, stop or rotate the watch. */
 const lookEveryMs = 500;
-/** Then another node is watched: this one may be cut off from the others, and not know it. */
+/**
+ * How long one node is watched before switching to the next, because the watched node may be
+ * partitioned without knowing it.
+ */
 const turnMs = 15_000;
-/** While nothing is known: who is watched may know nothing either, or take 5 s to say so. */
+/**
+ * The shorter rotation interval used while no topology is known. The watched node may have none
+ * either, or take 5 s to say so.
+ */
 const firstTurnMs = 6000;
-/** Pause between two rounds of questions; doubles each time that no node had a newer version. */
+/**
+ * The minimum delay between polls triggered by a newer map version. It doubles after each poll that
+ * finds nothing newer.
+ */
 const askMsMin = 250;
 const askMsMax = 30_000;
-/** Between two rounds unasked; the first one comes soon after the start. */
+/** The interval between periodic polls. The first one runs soon after startup. */
 const unaskedEveryMs = 10_000;
-/** Nodes asked in one round. */
+/** The maximum number of nodes contacted in one poll. */
 const askedMax = 3;
 
 export interface TopologyFeedOptions {
@@ -36,23 +46,28 @@ export interface TopologyFeedOptions {
   readonly log: Log;
   readonly node: number;
   readonly clusterId: string;
-  /** Id of this node's data directory, as in the topology. */
+  /** The id of this node's data directory, in the topology's hexadecimal form. */
   readonly directoryId: string;
-  /** Client addresses of the other first nodes: the ones to ask while no topology is known. */
+  /**
+   * The client addresses of the other initial nodes, which are contacted while no topology is
+   * known.
+   */
   readonly firstAddresses: readonly string[];
   readonly view: ClusterView;
   readonly link: Pick<NodeLink, 'topology'>;
-  /** True if this node has a replica of the metadata group, and need not watch another node. */
+  /**
+   * Returns true if this node's own metadata replica receives updates, so that no watch is needed.
+   */
   readonly isInformed: () => boolean;
   readonly onTopology: (topology: Topology) => void;
-  /** How another node is watched, if not over a connection of HTTP/2. */
+  /** Replaces the HTTP/2 implementation of the watch, for the simulator and tests. */
   readonly watch?: typeof watchTopology;
 }
 
 export class TopologyFeed {
   private readonly options: TopologyFeedOptions;
   private turn = 0;
-  /** Undefined while no node is watched. */
+  /** Cancels the current watch. It is undefined while no node is watched. */
   private stopWatch: Cancel | undefined;
   private watchedSinceMs = 0;
   private readonly stopLooking: Cancel;
@@ -61,9 +76,15 @@ export class TopologyFeed {
   private nextAskMs = 0;
   private nextUnaskedMs = 0;
   private closed = false;
-  /** The last topology that a patch did not fit. Its successor is requested whole. */
+  /**
+   * The last topology that a patch failed to apply to. While it is current, the feed requests the
+   * full topology instead of patches.
+   */
   private unfit: Topology | undefined;
-  /** Said already, by whom it came from; of a watch until it works again. */
+  /**
+   * The problems already logged, by source, so that each is logged once. A watch's entry is cleared
+   * when it works again.
+   */
   private readonly troubles = new Map<string, string>();
 
   constructor(options: TopologyFeedOptions) {
@@ -74,8 +95,8 @@ export class TopologyFeed {
   }
 
   /**
-   * Somebody named this version of the map. Nothing is believed but what a node of the cluster hands
-   * out: a version that no node has costs a few questions, ever more seldom.
+   * Called when a request or reply mentions a map version. A newer version only triggers a poll and
+   * is not trusted by itself, so a bogus version costs just a few polls with exponential backoff.
    */
   onMapVersion(version: number): void {
     const { view, clock } = this.options;
@@ -119,7 +140,8 @@ export class TopologyFeed {
       this.troubles.set(endpoint, reason);
       log('warn', { endpoint, reason }, 'the watch of the topology ended: trying another node');
     };
-    // Patches follow what this watch has told, even if the view learns more by another way.
+    // Track the topology of this watch separately, because its patches build on what it sent, even
+    // if the view is updated from elsewhere.
     let told = view.topology;
     this.stopWatch = watch({
       endpoint,
@@ -146,7 +168,10 @@ export class TopologyFeed {
     });
   }
 
-  /** Nodes with the metadata group only: those without it might watch one another in a ring. */
+  /**
+   * Returns the next address to watch. Only nodes with a metadata replica qualify, because the
+   * others could end up watching each other in a cycle.
+   */
   private nextSource(): string | undefined {
     const { view, firstAddresses } = this.options;
     const sources =
@@ -156,12 +181,18 @@ export class TopologyFeed {
     return sources[this.turn++ % Math.max(1, sources.length)];
   }
 
-  /** Returns 0 to get the whole topology. */
+  /**
+   * Returns the digest to send with a request, or 0 to request the full topology instead of
+   * patches.
+   */
   private digestToName(known: Topology): number {
     return known.version === 0 || known === this.unfit ? 0 : digestTopology(known);
   }
 
-  /** Returns what an event makes of `known`. Throws for a document or patch that is damaged or does not fit. */
+  /**
+   * Returns the topology that results from applying a watch event to `known`. Throws if the
+   * document or a patch is corrupt or does not apply.
+   */
   private read(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
     if (topology) return parseTopology(topology.document);
     try {
@@ -175,16 +206,17 @@ export class TopologyFeed {
   private take(document: Topology): void {
     const { view, clusterId, onTopology } = this.options;
     if (document.version <= view.version) return;
-    // An address that was a node's may be one of another cluster by now.
+    // Ignore another cluster's topology: that cluster may have taken over a former node's address.
     if (document.clusterId !== clusterId) return;
-    // Or of a younger one with the same name.
+    // Also ignore a cluster that has the same name but was initialized separately.
     if (view.version > 0 && document.birth !== view.topology.birth) return;
     if (view.version > 0 || this.isOwnDirectory(document)) onTopology(document);
   }
 
   /**
-   * A node whose disk was wiped has forgotten its votes and its data. It must not learn by this way which
-   * replicas were its own, and begin them anew (rule D01, R24).
+   * Returns true if the topology lists this node with its current data directory. A node whose disk
+   * was wiped has lost its votes and data, so it must not learn its old replica ids and recreate
+   * those replicas (D01, R24).
    */
   private isOwnDirectory(topology: Topology): boolean {
     const { node, directoryId, log } = this.options;
@@ -204,7 +236,7 @@ export class TopologyFeed {
     void this.ask();
   }
 
-  /** Asks ever more seldom while no node has a newer version. */
+  /** Polls for a newer topology, and backs off exponentially while no node has one. */
   private async askForNewer(): Promise<void> {
     const { clock } = this.options;
     this.asking = true;
@@ -214,7 +246,7 @@ export class TopologyFeed {
     this.nextAskMs = clock.monotonicMs() + this.askMs;
   }
 
-  /** True: one of a few others knew more. */
+  /** Asks a few other nodes for a newer topology. Returns true if the view was updated. */
   private async ask(): Promise<boolean> {
     const { view, link } = this.options;
     const known = view.topology;
@@ -226,14 +258,17 @@ export class TopologyFeed {
         if (version > view.version)
           this.take(this.read(known, patches.length > 0 ? { patches } : { topology }));
       } catch {
-        // That node does not answer, or says no more than we can read: the next one is asked.
+        // The node is unreachable or its reply is unusable, so try the next one.
       }
       if (view.version > before || this.closed) break;
     }
     return view.version > before;
   }
 
-  /** A few of them, others each time; the metadata group's first. */
+  /**
+   * Returns the addresses for one poll. The list starts with the metadata nodes, and successive
+   * polls rotate through it.
+   */
   private others(): readonly string[] {
     const { view, firstAddresses } = this.options;
     const { metadata, nodes } = view.topology;

@@ -1,6 +1,6 @@
 /**
- * The last changes of this node's topology, each encoded once for all watchers. A watcher that reads slowly, or
- * comes from another node, catches up by them.
+ * Keeps the most recent topology changes, each encoded once for all watchers. A watcher that is
+ * slow, or reconnects from another node, catches up with these deltas instead of a full topology.
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { TopologyChange, WatchEvent } from '../../proto/messages.js';
@@ -15,47 +15,57 @@ import {
 import { emptyTopology, type Topology } from '../meta/topology.js';
 import { routingReply } from './admin-service.js';
 
-/** Most changes that are kept. A node that applies all of them at once copies its lists so many times. */
+/**
+ * The maximum number of changes kept. A node that catches up copies the topology's lists once per
+ * change.
+ */
 export const stepsMax = 128;
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
-/** A change from one topology of this node to its next one, which may be several versions later. */
+/**
+ * The change between two consecutive topologies of this node, which may be several versions apart.
+ */
 export interface Step {
   readonly fromVersion: number;
   readonly fromDigest: number;
   readonly records: number;
-  /** The patch as JSON. */
+  /** The topology patch as JSON. */
   readonly patch: string;
-  /** Encoded WatchEvents that have only this change. */
+  /** The change as an encoded WatchEvent for nodes. `forClients` has only the routing fields. */
   readonly forNodes: Uint8Array;
   readonly forClients: Uint8Array;
 }
 
 export class TopologyHistory {
   private newest: Topology = emptyTopology;
-  /** Oldest first, without gaps; the last one leads to `newest`. */
+  /** The consecutive changes, oldest first. The last one leads to `newest`. */
   private steps: Step[] = [];
 
-  /** Takes this node's current topology. */
+  /** Records the change from the previous topology to this one. */
   follow(topology: Topology): void {
     const before = this.newest;
     if (topology === before) return;
     this.newest = topology;
-    // The first topology and a forced recovery of the metadata group change every shard.
+    // Start a new history after the first topology or a forced recovery of the metadata group,
+    // because both change every shard.
     if (before.version === 0 || before.generation !== topology.generation) {
       this.steps = [];
       return;
     }
     this.steps.push(stepBetween(before, topology));
-    // Beyond that many records, the whole topology is the shorter message.
+    // Keep no more records than the topology has, since the full topology would then be the smaller
+    // message.
     const recordsMax = countTopologyRecords(topology);
     let records = this.steps.reduce((sum, step) => sum + step.records, 0);
     while (this.steps.length > stepsMax || records > recordsMax)
       records -= this.steps.shift()?.records ?? 0;
   }
 
-  /** Lists the steps from an earlier topology to the current one; undefined: the whole must be sent. */
+  /**
+   * Returns the changes from an earlier topology to the current one, or undefined if the full
+   * topology must be sent.
+   */
   since(version: number, digest: number): readonly Step[] | undefined {
     const at = this.steps.findLastIndex(({ fromVersion }) => fromVersion === version);
     return this.steps[at]?.fromDigest === digest ? this.steps.slice(at) : undefined;
@@ -75,7 +85,9 @@ function stepBetween(before: Topology, after: Topology): Step {
   };
 }
 
-/** Selects the part of a patch that clients route by. */
+/**
+ * Converts a topology patch to the change message for clients, which has only routing information.
+ */
 function routingChange(
   before: Topology,
   after: Topology,

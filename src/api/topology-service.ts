@@ -1,10 +1,11 @@
 /**
- * Topology.Watch: the topology of this node and the leaders it knows, told to every watcher as far as
- * the watcher has not heard them. It is this node's own knowledge: no quorum is asked.
+ * Implements the Topology.Watch RPC, which streams topology and leader changes to clients and other
+ * nodes. The data is this node's local knowledge, and is not confirmed by a quorum.
  *
- * A watcher that reads slowly has one event under way and nothing queued: the next event is made when
- * it has room, of what is newest then. It brings changes if the watcher takes them and this node still has
- * all that the watcher lacks. Otherwise it brings the whole topology.
+ * Updates are coalesced: a watcher has at most one event in flight and no queue, and its next event
+ * is built from the newest state once the stream has capacity. An event carries deltas if the
+ * watcher accepts them and the history has all that it missed. Otherwise it carries the full
+ * topology.
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
@@ -17,7 +18,7 @@ import type { ReplySink } from './endpoints/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';
 
 const heartbeatMs = 2000;
-/** Between two looks at who leads. */
+/** The interval between checks for leader changes. */
 const lookEveryMs = 100;
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
@@ -31,23 +32,26 @@ export interface KnownLeader {
 export interface TopologyServiceOptions {
   readonly clock: Clock;
   readonly topology: () => Topology;
-  /** Leaders of the shards, where known. */
+  /** Returns the known leader of each shard. */
   readonly leaders: () => Iterable<KnownLeader>;
-  /** A watcher names this version, which may not exist. */
+  /** Called with the map version that a watcher claims to have, which may not exist. */
   readonly onMapVersion: (version: number) => void;
   readonly watchersMax: number;
 }
 
-/** What a watcher has been told. */
+/** One Watch stream, and the state that has been sent on it so far. */
 interface Watcher {
   readonly sink: ReplySink<Uint8Array>;
   readonly withDocument: boolean;
   readonly withChanges: boolean;
   version: number;
   digest: number;
-  /** Leaders that changed later are news. */
+  /**
+   * The value of the leader change counter at the last event. Leaders with a higher count have yet
+   * to be sent.
+   */
   change: number;
-  /** Ends its wait; undefined while it does not wait. */
+  /** Wakes the watcher's loop. It is undefined while the loop is not waiting. */
   wake: (() => void) | undefined;
 }
 
@@ -56,12 +60,15 @@ export class TopologyService {
   private readonly watchers = new Set<Watcher>();
   private readonly history = new TopologyHistory();
   private readonly leaders = new Map<number, KnownLeader & { readonly change: number }>();
-  /** Counts changes of leaders. */
+  /** A counter that increases with every observed leader change. */
   private change = 0;
   private sinceHeartbeatMs = 0;
-  /** Runs while there are watchers. */
+  /** Cancels the leader check timer, which runs only while there are watchers. */
   private stopLooking: Cancel | undefined;
-  /** Encoded once for all watchers: without and with the document. */
+  /**
+   * The current topology, encoded once for all watchers. Index 0 is without the JSON document, and
+   * index 1 with it.
+   */
   private encoded: { readonly version: number; readonly bytes: (Uint8Array | undefined)[] } = {
     version: 0,
     bytes: [],
@@ -73,18 +80,27 @@ export class TopologyService {
     this.history.follow(options.topology());
   }
 
-  /** Must be called at once after each change of the topology. */
+  /**
+   * Records a topology change and wakes the watchers. Must be called immediately after every
+   * change.
+   */
   onTopology(): void {
     this.history.follow(this.options.topology());
     this.wakeAll();
   }
 
-  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  /**
+   * Returns the patches that lead from an earlier topology to the current one, or undefined if they
+   * are no longer available.
+   */
   patchesSince(version: number, digest: number): string[] | undefined {
     return this.history.since(version, digest)?.map(({ patch }) => patch);
   }
 
-  /** Until the watcher leaves. Rejects with KvError when there are too many. */
+  /**
+   * Streams events until the watcher disconnects. Rejects with KvError if the node has too many
+   * watchers.
+   */
   async watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void> {
     const { watchersMax, onMapVersion, clock } = this.options;
     if (this.watchers.size >= watchersMax) throw tooMany(watchersMax);
@@ -107,10 +123,10 @@ export class TopologyService {
     });
     try {
       while (!sink.ended && !this.closed) {
-        // A user who is gone learns nothing more.
+        // Authenticate again before each event. This throws if the user has been removed.
         sink.access();
         await sink.flush(this.eventFor(watcher));
-        // What changed while it was sent is told at once.
+        // If something changed while the event was being sent, send the next one without waiting.
         if (this.hasNews(watcher)) continue;
         await new Promise<void>((resolve) => {
           watcher.wake = resolve;
@@ -126,7 +142,7 @@ export class TopologyService {
     }
   }
 
-  /** Watchers are let go: they find another node. */
+  /** Ends all watches, so that the watchers reconnect to another node. */
   close(): void {
     this.closed = true;
     this.wakeAll();
@@ -140,7 +156,7 @@ export class TopologyService {
     else for (const { sink, wake } of this.watchers) if (sink.ended) wake?.();
   }
 
-  /** True: there are changes. */
+  /** Updates the known shard leaders, and returns true if any has changed. */
   private findLeaders(): boolean {
     const before = this.change;
     for (const leader of this.options.leaders()) {
@@ -170,7 +186,8 @@ export class TopologyService {
     const digest = digestTopology(topology);
     watcher.version = version;
     watcher.digest = digest;
-    // Encoded messages one after the other are one with the fields of all.
+    // Concatenated protobuf messages decode as one merged message, so the cached encodings can be
+    // reused.
     return Buffer.concat([...news, eventCodec.encode({ ...rest, digest })]);
   }
 

@@ -1,7 +1,7 @@
 /**
- * Cuts the bytes of a connection into frames, however they arrive. A frame that lies within one chunk
- * is handed out as a view of it; one that does not is collected in a buffer of its announced size,
- * at most 16 KiB for each connection.
+ * Splits a connection's byte stream into HTTP/2 frames. A frame that lies within one chunk is
+ * passed on without copying. A frame that spans chunks is assembled in a buffer of its announced
+ * size, which is at most 16 KiB per connection.
  */
 import {
   ConnectionError,
@@ -18,7 +18,10 @@ export type OnFrame = (head: FrameHead, payload: Buffer) => void;
 export class FrameReader {
   private readonly onFrame: OnFrame;
   private prefaceRead = 0;
-  /** An incomplete frame: as large as its head, and once that is known as the whole frame. */
+  /**
+   * The buffer of an incomplete frame. It has the size of a frame header until the header is
+   * complete, and then the size of the whole frame.
+   */
   private partial: Buffer | undefined;
   private partialRead = 0;
 
@@ -27,13 +30,14 @@ export class FrameReader {
   }
 
   /**
-   * Payloads are views of `chunk`. Throws ConnectionError for bytes that are no HTTP/2 and for frames
-   * over the limit; after that the connection cannot be read any further.
+   * Parses a chunk and calls `onFrame` for each complete frame; payloads alias `chunk`. Throws
+   * ConnectionError for a bad preface or an oversized frame, after which the reader is unusable.
    */
   push(chunk: Buffer): void {
     let at = this.readPreface(chunk);
     at = this.complete(chunk, at);
-    // `subarray` would ask for these with each frame, and take twice as long.
+    // Build payloads with `Buffer.from`: `subarray` would look up these properties for every frame,
+    // and take twice as long.
     const { buffer, byteOffset } = chunk;
     while (chunk.length - at >= headBytes) {
       const head = readHead(chunk, at);
@@ -45,7 +49,7 @@ export class FrameReader {
     if (at < chunk.length) this.keep(chunk, at);
   }
 
-  /** Returns where the frames begin. */
+  /** Consumes the rest of the connection preface, and returns the offset at which frames begin. */
   private readPreface(chunk: Buffer): number {
     let at = 0;
     while (this.prefaceRead < preface.length && at < chunk.length) {
@@ -65,7 +69,10 @@ export class FrameReader {
     this.partialRead = chunk.copy(this.partial, 0, at);
   }
 
-  /** Adds to the incomplete frame, and hands it out when it is whole. Returns where the next begins. */
+  /**
+   * Appends bytes to the incomplete frame, and delivers the frame once it is complete. Returns the
+   * offset of the next frame.
+   */
   private complete(chunk: Buffer, from: number): number {
     let at = from;
     while (this.partial !== undefined && at < chunk.length) {

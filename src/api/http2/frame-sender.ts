@@ -1,7 +1,8 @@
 /**
- * The way out of a connection. What is said in one go (the answers to all writes of a command, say) leaves
- * in one write: frames of control first, then the responses in turns, as far as the peer's windows and its socket have
- * room. Everything else waits, in order, and is bounded.
+ * The output side of an HTTP/2 connection. It coalesces the frames queued by one burst of work,
+ * such as the replies to all writes of a Raft command, into one socket write. Control frames go
+ * first. Responses follow in round-robin order, as far as the flow-control windows and the socket
+ * allow, and the rest waits in a bounded queue.
  */
 import type { Duplex } from 'node:stream';
 import {
@@ -18,28 +19,33 @@ import { noTable } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
 import { copyOf } from '../../bytes.js';
 
-/** Bytes that one stream sends before the next one has its turn. */
+/** The number of bytes that one stream may send before the next stream gets its turn. */
 const turnBytesMax = 64 * 1024;
-/** Size of one write; the next follows when the socket has taken it. */
+/** The target size of one socket write. The next write follows when the socket has drained. */
 const writeBytesMax = 256 * 1024;
-/** A stream whose waiting body is at most this has room again. */
+/**
+ * The low-water mark: a stream may produce more data once its queued body has shrunk to this size.
+ */
 const fewBytes = 16 * 1024;
 
 const slabBytes = 64 * 1024;
 
 /**
- * Memory that frames are written into, piece by piece, for all connections of a port: a piece that was
- * handed to a socket is not written again.
+ * A bump allocator for outgoing frames, shared by all connections of a port. Memory that was handed
+ * to a socket is never reused.
  */
 export class Slab {
   private buffer = Buffer.allocUnsafeSlow(slabBytes);
   private used = 0;
   private from = 0;
   private full: Buffer[] = [];
-  /** Size of the current collection. */
+  /** The number of bytes allocated since the last `take`. */
   bytes = 0;
 
-  /** Calls `write` with a place for `length` bytes, at most `slabBytes`. */
+  /**
+   * Allocates `length` bytes, at most `slabBytes`, and returns the buffer and offset to write them
+   * at.
+   */
   add(length: number): { readonly out: Buffer; readonly at: number } {
     if (this.used + length > slabBytes) {
       if (this.used > this.from) this.full.push(this.buffer.subarray(this.from, this.used));
@@ -53,7 +59,7 @@ export class Slab {
     return { out: this.buffer, at };
   }
 
-  /** All pieces since the last `take`. */
+  /** Returns the buffers written since the previous call, and starts a new batch. */
   take(): Buffer[] {
     const pieces = this.full;
     if (this.used > this.from) pieces.push(this.buffer.subarray(this.from, this.used));
@@ -68,16 +74,18 @@ export interface FrameSenderOptions {
   readonly socket: Duplex;
   readonly slab: Slab;
   readonly controlFramesMax: number;
-  /** Calls `flush` when the running code is done. */
+  /** Schedules a call of `flush` for after the currently running code. */
   readonly flushSoon: () => void;
-  /** A stream's last frame was handed to the socket. */
+  /** Called when a stream's last frame has been written. */
   readonly onSent: (stream: ServerStream) => void;
-  /** The peer makes us hold too much. */
+  /** Called when too many control frames are queued because the peer does not read. */
   readonly onFull: (what: string) => void;
 }
 
 export class FrameSender {
-  /** What the peer allows the whole connection to send in DATA frames. */
+  /**
+   * The connection's flow-control window: the number of DATA bytes that the peer currently allows.
+   */
   window = windowDefault;
   private readonly options: FrameSenderOptions;
   private control: Uint8Array[] = [];
@@ -87,7 +95,7 @@ export class FrameSender {
 
   constructor(options: FrameSenderOptions) {
     this.options = options;
-    // By the connection: it may have waited for this to say goodbye.
+    // Flush through the connection, which may be waiting for the socket to drain before it closes.
     options.socket.on('drain', options.flushSoon);
   }
 
@@ -95,7 +103,7 @@ export class FrameSender {
     return this.control.length === 0 && this.queue.length === 0;
   }
 
-  /** A whole frame; goes before all responses that wait. */
+  /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
     if (this.control.length >= this.options.controlFramesMax) {
       this.options.onFull(`${this.control.length} frames that it does not read`);
@@ -105,7 +113,10 @@ export class FrameSender {
     this.options.flushSoon();
   }
 
-  /** A stream has something to send, or a window that may let it. */
+  /**
+   * Schedules a stream for sending. Called when it has new data or its flow-control window has
+   * grown.
+   */
   add(stream: ServerStream): void {
     if (stream.queued || stream.closed) return;
     stream.queued = true;
@@ -113,12 +124,12 @@ export class FrameSender {
     this.options.flushSoon();
   }
 
-  /** Bytes that the socket has taken. */
+  /** The total number of bytes that the socket has passed to the operating system. */
   get takenBytes(): number {
     return this.writtenBytes - this.options.socket.writableLength;
   }
 
-  /** The stream is closed; what it had to say is dropped. */
+  /** Discards the unsent response of a closed stream. */
   drop(stream: ServerStream): void {
     stream.body = [];
     stream.bodyBytes = 0;
@@ -133,7 +144,7 @@ export class FrameSender {
     this.control = [];
     const { queue } = this;
     this.queue = [];
-    // Behind those whose turn has not come.
+    // Streams that have had their turn are requeued behind those that have not.
     const again: ServerStream[] = [];
     let more = false;
     for (const stream of queue) {
@@ -143,7 +154,7 @@ export class FrameSender {
       if (isTurn) this.emit(stream);
       if (stream.closed || stream.queued || !hasMore(stream)) continue;
       const blocked = stream.head === undefined && stream.bodyBytes > 0;
-      // Blocked by its own window it comes back with a WINDOW_UPDATE of its own.
+      // A stream blocked by its own window leaves the queue. Its next WINDOW_UPDATE adds it again.
       if (blocked && stream.sendWindow <= 0) continue;
       stream.queued = true;
       (isTurn ? again : this.queue).push(stream);
@@ -156,7 +167,7 @@ export class FrameSender {
 
   private write(pieces: readonly Buffer[]): void {
     const { socket } = this.options;
-    // What waits for a slow peer must not keep the whole slab that it lies in.
+    // Copy data that has to wait for a slow peer, so that it does not keep the whole slab alive.
     const isSlow = socket.writableLength > 0;
     for (const { length } of pieces) this.writtenBytes += length;
     if (pieces.length > 1) socket.cork();
@@ -174,7 +185,7 @@ export class FrameSender {
     if (stream.bodyBytes > 0 || stream.tail === undefined) return;
     this.putBlock(stream.id, stream.tail, Flag.END_STREAM);
     stream.tail = undefined;
-    // The request may still be arriving: tell the client that this node no longer reads it.
+    // If the request is still arriving, tell the client to stop sending it.
     if (!stream.remoteEnded) put(slab, resetFrame(stream.id, ErrorCode.NO_ERROR));
     onSent(stream);
   }
@@ -195,7 +206,9 @@ export class FrameSender {
     if (before > fewBytes && stream.bodyBytes <= fewBytes) stream.onRoom?.();
   }
 
-  /** HEADERS, and CONTINUATION as long as it takes. */
+  /**
+   * Writes a header block as a HEADERS frame, followed by as many CONTINUATION frames as needed.
+   */
   private putBlock(streamId: number, block: Uint8Array, endStream: number): void {
     const whole = this.firstBlock ? Buffer.concat([noTable, block]) : block;
     this.firstBlock = false;
@@ -222,7 +235,7 @@ function put(slab: Slab, frame: Uint8Array): void {
   out.set(frame, at);
 }
 
-/** Moves `bytes` from the front of the waiting body to `out`. */
+/** Moves `bytes` bytes from the front of the stream's queued body into `out`. */
 function takeBody(stream: ServerStream, out: Buffer, from: number, bytes: number): void {
   const end = from + bytes;
   let at = from;

@@ -1,6 +1,6 @@
 /**
- * HTTP/2 frames (RFC 9113, section 4 and 6) as bytes: numbers of the protocol, and the frames that a
- * server of this folder sends.
+ * HTTP/2 protocol constants, and encoders for the frames that this server sends (RFC 9113, sections
+ * 4 and 6).
  */
 export const FrameType = {
   DATA: 0x0,
@@ -51,9 +51,15 @@ export const Setting = {
 export const preface = Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n', 'latin1');
 export const headBytes = 9;
 export const settingBytes = 6;
-/** Before any SETTINGS; also what this server takes and sends at most. */
+/**
+ * The protocol's default maximum frame payload, which is also the largest that this server accepts
+ * or sends.
+ */
 export const frameBytesMax = 16_384;
-/** Window of a stream and of the connection, before any SETTINGS or WINDOW_UPDATE. */
+/**
+ * The initial flow-control window of a stream and of the connection, before any SETTINGS or
+ * WINDOW_UPDATE.
+ */
 export const windowDefault = 65_535;
 export const windowMax = 0x7fff_ffff;
 export const streamIdMax = 0x7fff_ffff;
@@ -65,7 +71,7 @@ export interface FrameHead {
   readonly streamId: number;
 }
 
-/** Breaks the rules in a way that ends the whole connection, with GOAWAY. */
+/** An HTTP/2 connection error, which closes the whole connection with a GOAWAY frame. */
 export class ConnectionError extends Error {
   override readonly name = 'ConnectionError';
   readonly code: number;
@@ -77,7 +83,7 @@ export class ConnectionError extends Error {
 }
 
 export function writeHead(out: Buffer, at: number, head: FrameHead): void {
-  // length is 24 bits; the highest bit of the id is reserved and 0.
+  // The length field has 24 bits. The top bit of the stream id is reserved and stays 0.
   out.writeUIntBE(head.length, at, 3);
   out[at + 3] = head.type;
   out[at + 4] = head.flags;

@@ -1,6 +1,7 @@
 /**
- * Header blocks -> fields (RFC 7541). Every block of a connection goes through its one decoder, also
- * of streams that are not served: the dynamic table is shared by all of them.
+ * The HPACK decoder (RFC 7541), which turns header blocks into fields. All blocks of a connection
+ * must pass through its one decoder, even those of rejected streams, because they share the dynamic
+ * table.
  */
 import { ConnectionError, ErrorCode } from './frames.js';
 import { decodeHuffman } from './huffman.js';
@@ -13,15 +14,24 @@ import {
 } from './hpack-table.js';
 
 export interface HpackLimits {
-  /** What SETTINGS_HEADER_TABLE_SIZE allows the peer. */
+  /** The largest dynamic table that the peer may use (SETTINGS_HEADER_TABLE_SIZE). */
   readonly tableBytesMax: number;
-  /** Limit of all decoded fields of a block: a block of a few bytes may name a large entry many times. */
+  /**
+   * The limit on a block's decoded size. It guards against HPACK bombs, in which a few bytes
+   * reference a large table entry many times.
+   */
   readonly listBytesMax: number;
 }
 
-/** Largest shift of an integer's continuation: 28 bits, more than any limit here. */
+/**
+ * The largest shift in a variable-length integer. It allows 28 bits, which exceeds every limit of
+ * this decoder.
+ */
 const integerShiftMax = 21;
-/** Entries of the static table for `:path` and `content-length`. No secrets: the time of a comparison would tell of them. */
+/**
+ * The static table indexes of `:path` and `content-length`, whose values are cached. Never add a
+ * secret header here, because the cache comparison is not constant-time.
+ */
 const repeated: readonly number[] = [4, 28];
 const [knownMax, knownBytesMax] = [16, 128];
 
@@ -30,7 +40,10 @@ export class HpackDecoder {
   private readonly table: DynamicTable;
   private block: Buffer = Buffer.alloc(0);
   private at = 0;
-  /** The first literals of this connection, each with the bytes that its value came in, length included. */
+  /**
+   * A cache of the connection's first literal values. Each entry has the encoded bytes, including
+   * the length prefix, and the decoded field.
+   */
   private readonly known: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
 
   constructor(limits: HpackLimits) {
@@ -38,14 +51,15 @@ export class HpackDecoder {
     this.table = new DynamicTable(limits.tableBytesMax);
   }
 
-  /** Size of the dynamic table, as RFC 7541 counts it; for tests. */
+  /** The size of the dynamic table as RFC 7541 defines it. Only tests read this. */
   get tableBytes(): number {
     return this.table.bytes;
   }
 
   /**
-   * The fields of a block, in order; undefined when they are over the limit (the table has taken part all
-   * the same). Throws ConnectionError COMPRESSION_ERROR: after that nothing can be decoded.
+   * Decodes a header block into its fields. Returns undefined if they exceed the size limit; the
+   * dynamic table is updated even then. Throws a ConnectionError with COMPRESSION_ERROR for a
+   * malformed block, after which the decoder is unusable.
    */
   decode(block: Buffer): HeaderField[] | undefined {
     this.block = block;
@@ -61,7 +75,10 @@ export class HpackDecoder {
     return bytes <= this.limits.listBytesMax ? fields : undefined;
   }
 
-  /** Only at the beginning of a block (4.2). */
+  /**
+   * Reads dynamic table size updates, which are allowed only at the start of a block (RFC 7541,
+   * 4.2).
+   */
   private readTableSizes(): void {
     while (((this.block[this.at] ?? 0) & 0xe0) === 0x20) {
       const bytes = this.readInteger(5);
@@ -74,16 +91,16 @@ export class HpackDecoder {
 
   private readField(): HeaderField {
     const first = this.block[this.at] ?? 0;
-    // 6.1: an entry of a table.
+    // Indexed header field (RFC 7541, 6.1).
     if ((first & 0x80) !== 0) return this.entry(this.readInteger(7));
-    // 6.2.1: a literal, to be added to the table.
+    // Literal field with incremental indexing (RFC 7541, 6.2.1).
     if ((first & 0x40) !== 0) {
       const field = this.readLiteral(6);
       this.table.add(field);
       return field;
     }
     if ((first & 0x20) !== 0) throw broken('a table size within a block');
-    // 6.2.2 and 6.2.3: a literal that is not added, now or ever.
+    // Literal field without indexing, or never indexed (RFC 7541, 6.2.2 and 6.2.3).
     return this.readLiteral(4);
   }
 
@@ -94,7 +111,10 @@ export class HpackDecoder {
     return newField(name, this.readString());
   }
 
-  /** Clients that use nghttp2 send the path anew with every call. To recognise it is quicker than to decode and check it. */
+  /**
+   * Reads a literal value through the cache. Clients built on nghttp2 resend the path with every
+   * request, and matching its bytes is faster than decoding and validating it again.
+   */
   private readValue(name: string): HeaderField {
     const { block, at: from, known } = this;
     for (const { bytes, field } of known) {
@@ -118,7 +138,10 @@ export class HpackDecoder {
     return field;
   }
 
-  /** 5.1: in the low bits of a byte, and where these are all 1 in the bytes that follow. */
+  /**
+   * Reads a prefix integer (RFC 7541, 5.1). The value is in the low `prefixBits` bits, and
+   * continues in the following bytes if those bits are all ones.
+   */
   private readInteger(prefixBits: number): number {
     const full = (1 << prefixBits) - 1;
     let value = this.readByte() & full;

@@ -1,21 +1,25 @@
 /**
- * Fields -> header blocks, the least that RFC 7541 allows: literals that no table remembers, in plain
- * characters. So a block is a constant that every connection understands at every moment.
+ * A minimal, stateless HPACK encoder (RFC 7541) that uses neither the dynamic table nor Huffman
+ * coding. An encoded block is therefore valid on any connection at any time, and can be
+ * precomputed.
  */
 import { staticFields } from './hpack-table.js';
 
-/** The value of :status 200 in the static table. */
+/** The encoding of `:status: 200` as an index into the static table. */
 const status200 = 0x88;
-/** 6.2.2: a literal without indexing; its name by index, or 0 and the name follows. */
+/**
+ * The width of the name index in a literal without indexing (RFC 7541, 6.2.2). Index 0 means that a
+ * literal name follows.
+ */
 const nameBits = 4;
 
 /**
- * Says that this side keeps a dynamic table of size 0. Stands before the first block of a connection:
- * a peer that has lowered the table's size in its SETTINGS expects to be told so (RFC 7541, 4.2).
+ * A dynamic table size update to 0. It precedes a connection's first header block, because a peer
+ * that lowered the table size in its SETTINGS expects an update (RFC 7541, 4.2).
  */
 export const noTable: Uint8Array = Uint8Array.of(0x20);
 
-/** Names in lower case; values of characters up to U+00FF. */
+/** Encodes fields as a header block. Names must be lower case, and values must be Latin-1. */
 export function encodeBlock(fields: readonly (readonly [string, string])[]): Buffer {
   return Buffer.concat(
     fields.map(([name, value]) =>
@@ -33,13 +37,16 @@ function encodeName(name: string): Buffer {
     : Buffer.concat([encodeInteger(0, nameBits), encodeString(name)]);
 }
 
-/** The highest bit 0 says: no Huffman code. */
+/**
+ * Encodes a string literal. The top bit of the length is 0, which means that the string is not
+ * Huffman-coded.
+ */
 function encodeString(text: string): Buffer {
   const bytes = Buffer.from(text, 'latin1');
   return Buffer.concat([encodeInteger(bytes.length, 7), bytes]);
 }
 
-/** RFC 7541, 5.1; the bits before the prefix are 0. */
+/** Encodes a prefix integer (RFC 7541, 5.1), leaving the bits above the prefix 0. */
 function encodeInteger(value: number, prefixBits: number): Buffer {
   const full = (1 << prefixBits) - 1;
   if (value < full) return Buffer.of(value);

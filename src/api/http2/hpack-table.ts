@@ -1,28 +1,32 @@
-/** The tables that HPACK indexes (RFC 7541, 2.3): 61 fixed fields, then what the peer has put in. */
+/**
+ * The HPACK index tables (RFC 7541, 2.3): the static table of 61 fields, and the dynamic table that
+ * the peer fills.
+ */
 
 export interface HeaderField {
   readonly name: string;
   readonly value: string;
   /**
-   * As RFC 9113, 8.2.1 wants it, but for blanks at the ends of a value: clients of gRPC send what their
-   * user gives them, and all servers take it. Found out once, when the field is read, and not at each use.
+   * True if the field is valid under RFC 9113, 8.2.1. Whitespace around a value is tolerated,
+   * because gRPC clients pass user metadata through unchanged and other servers accept it. The flag
+   * is computed once, when the field is decoded.
    */
   readonly valid: boolean;
-  /** May stand behind the pseudo-fields of a request, or in its trailers. */
+  /** True if the field may appear after the pseudo-headers of a request, or in its trailers. */
   readonly isRegular: boolean;
 }
 
-/** What an entry counts beyond its characters (RFC 7541, 4.1). */
+/** The overhead that each table entry counts in addition to its name and value (RFC 7541, 4.1). */
 const entryOverheadBytes = 32;
 
-/** Lower case, of the characters of a token; a colon only in front. */
+/** A field name consists of lower-case token characters, with an optional leading colon. */
 const validName = /^:?[!#$%&'*+\-.^_`|~0-9a-z]+$/;
-/** No control characters but tabs. */
+/** A field value may contain no control characters except tabs. */
 const validValue = /^[\t !-~\x80-\xff]*$/;
-/** Value of a pseudo-field: no blank at either end. */
+/** A pseudo-header value must also not start or end with whitespace. */
 const validPseudoValue = /^(?:[!-~\x80-\xff](?:[\t !-~\x80-\xff]*[!-~\x80-\xff])?)?$/;
 const colon = 0x3a;
-/** Fields of HTTP/1.1 that describe one connection (RFC 9113, 8.2.2). */
+/** The connection-specific HTTP/1.1 headers that HTTP/2 forbids (RFC 9113, 8.2.2). */
 const connectionFields: ReadonlySet<string> = new Set([
   'connection',
   'proxy-connection',
@@ -41,7 +45,7 @@ if-unmodified-since|last-modified|link|location|max-forwards|proxy-authenticate|
 proxy-authorization|range|referer|refresh|retry-after|server|set-cookie|strict-transport-security|
 transfer-encoding|user-agent|vary|via|www-authenticate`;
 
-/** Entry 1 is at 0. */
+/** The HPACK static table. HPACK index 1 is at array index 0. */
 export const staticFields: readonly HeaderField[] = staticNames.split('|').map((entry) => {
   const text = entry.trim();
   const at = text.indexOf('=');
@@ -60,9 +64,9 @@ export function fieldBytes(field: HeaderField): number {
   return field.name.length + field.value.length + entryOverheadBytes;
 }
 
-/** The dynamic table: newest first by index, never over its limit. */
+/** The HPACK dynamic table, a size-limited FIFO of header fields that is indexed newest first. */
 export class DynamicTable {
-  /** Oldest first; those before `first` have been evicted. */
+  /** The entries, oldest first. Those before index `first` have been evicted. */
   private entries: HeaderField[] = [];
   private first = 0;
   private usedBytes = 0;
@@ -76,7 +80,7 @@ export class DynamicTable {
     return this.usedBytes;
   }
 
-  /** 0 is the newest. */
+  /** Returns the entry at `index`, where 0 is the newest. */
   at(index: number): HeaderField | undefined {
     const at = this.entries.length - 1 - index;
     return at < this.first ? undefined : this.entries[at];
@@ -87,7 +91,10 @@ export class DynamicTable {
     this.evict(0);
   }
 
-  /** A field larger than the table empties it, and that is no error (RFC 7541, 4.4). */
+  /**
+   * Adds a field and evicts old entries as needed. A field larger than the table empties it, which
+   * is not an error (RFC 7541, 4.4).
+   */
   add(field: HeaderField): void {
     const bytes = fieldBytes(field);
     this.evict(bytes);
@@ -96,7 +103,7 @@ export class DynamicTable {
     this.usedBytes += bytes;
   }
 
-  /** Until so many more bytes fit, or nothing is left. */
+  /** Evicts the oldest entries until `moreBytes` fit or the table is empty. */
   private evict(moreBytes: number): void {
     while (this.usedBytes + moreBytes > this.limitBytes) {
       const oldest = this.entries[this.first];
@@ -104,7 +111,8 @@ export class DynamicTable {
       this.first += 1;
       this.usedBytes -= fieldBytes(oldest);
     }
-    // Moved only when half of it is gone, so that each entry is moved about once.
+    // Compact the array only when half of it is evicted, so that eviction takes amortized constant
+    // time.
     if (this.first * 2 > this.entries.length) {
       this.entries = this.entries.slice(this.first);
       this.first = 0;

@@ -1,9 +1,9 @@
 /**
- * The Huffman code of HPACK (RFC 7541, appendix B), decoding only: four bits at a time through a
- * table made from the lengths of the codes. The code is canonical, so its lengths say it all.
+ * Decodes HPACK's Huffman code (RFC 7541, appendix B) with a state machine that consumes four bits
+ * at a time. The code is canonical, so the tables can be built from the code lengths alone.
  */
 
-/** Bits of the code of each byte, and at the end of EOS. */
+/** The code length in bits of each byte value, followed by that of the EOS symbol. */
 export const codeLengths: readonly number[] = [
   13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28,
   28, 28, 28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5,
@@ -20,15 +20,24 @@ const eos = 256;
 const none = -1;
 
 interface Tables {
-  /** By state * 16 + four bits: the next state, or `none` where EOS would be. */
+  /**
+   * The next state, indexed by `state * 16 + nibble`. It is `none` if the input contains EOS, which
+   * is an error.
+   */
   readonly next: Int16Array;
-  /** The byte that ends within these four bits, or `none`: no code is shorter than five bits. */
+  /**
+   * The byte completed by this nibble, or `none`. A nibble completes at most one byte, because the
+   * shortest code has five bits.
+   */
   readonly emits: Int16Array;
-  /** Whether a string may end in this state: up to 7 bits of padding, all of them 1. */
+  /**
+   * Marks the states in which a string may end, namely after up to 7 padding bits that are all
+   * ones.
+   */
   readonly mayEnd: Uint8Array;
 }
 
-/** An inner node of the code's tree; children are nodes, or leaves as ~symbol. */
+/** An inner node of the Huffman tree. A child is a node index, or a leaf stored as `~symbol`. */
 type TreeNode = [zero: number, one: number];
 
 function buildTree(): TreeNode[] {
@@ -38,7 +47,8 @@ function buildTree(): TreeNode[] {
   let code = 0;
   let bits = 0;
   for (const { length, symbol } of symbols) {
-    // Canonical: the codes of each length are consecutive numbers, and go on from the shorter ones.
+    // In a canonical code, codes of equal length are consecutive, and longer codes continue from
+    // the last shorter one.
     code *= 2 ** (length - bits);
     bits = length;
     let at = 0;
@@ -50,7 +60,10 @@ function buildTree(): TreeNode[] {
   return nodes;
 }
 
-/** The child, made if it is not there: node 0 is the root and no child. */
+/**
+ * Returns the index of a node's child, and creates the child if needed. Index 0 is the root, so 0
+ * also means "no child".
+ */
 function childOf(nodes: TreeNode[], at: number, bit: number): number {
   const node = nodes[at];
   if (node === undefined) return 0;
@@ -88,8 +101,8 @@ function buildTables(): Tables {
 const { next, emits, mayEnd } = buildTables();
 
 /**
- * The bytes as a latin1 string; undefined when they are no valid code (RFC 7541, 5.2). At most 8/5 as
- * long as what is decoded.
+ * Decodes Huffman-coded bytes to a Latin-1 string, or returns undefined if the code is invalid (RFC
+ * 7541, 5.2). The output is at most 8/5 as long as the input.
  */
 export function decodeHuffman(bytes: Buffer): string | undefined {
   const out = Buffer.allocUnsafe(Math.floor((bytes.length * 8) / 5));

@@ -1,32 +1,49 @@
-/** What a peer may make a connection hold and do. */
+/** The limits on the memory and work that a peer can demand from one HTTP/2 connection. */
 import type { Clock } from '../../observe/clock.js';
 
 export interface Http2Limits {
-  /** Streams in progress; those beyond are refused. */
+  /** The maximum number of concurrent streams. Further streams get REFUSED_STREAM. */
   readonly streamsMax: number;
-  /** Bytes of request bodies on their way, of a stream and of all of a connection. */
+  /**
+   * The receive window for request bodies on one stream. `connectionWindowBytes` covers all streams
+   * together.
+   */
   readonly streamWindowBytes: number;
   readonly connectionWindowBytes: number;
-  /** Limit of the decoded fields of one request (SETTINGS_MAX_HEADER_LIST_SIZE). */
+  /** The limit on the decoded headers of one request (SETTINGS_MAX_HEADER_LIST_SIZE). */
   readonly headerListBytesMax: number;
-  /** Limits of a block on the wire: its size with all CONTINUATION frames, and their number. */
+  /**
+   * The limit on an encoded header block, including its CONTINUATION frames. `continuationsMax`
+   * limits their number.
+   */
   readonly headerBlockBytesMax: number;
   readonly continuationsMax: number;
-  /** Frames of control (acknowledgements, resets) that wait for a peer that does not read. */
+  /**
+   * The maximum number of control frames, such as acknowledgements and resets, queued for a peer
+   * that does not read.
+   */
   readonly controlFramesMax: number;
-  /** Streams that the peer, or a mistake of the peer, ends before their answer. */
+  /**
+   * The rate limit for streams that the peer resets, or that fail through its fault, before they
+   * are answered. It guards against rapid-reset attacks.
+   */
   readonly resets: Rate;
-  /** Frames that bring nothing: empty DATA, PRIORITY, unknown types; and SETTINGS, which touch all streams. */
+  /**
+   * The rate limit for frames that carry no request data: empty DATA, PRIORITY and unknown types,
+   * and also SETTINGS, which affect every stream.
+   */
   readonly idleFrames: Rate;
-  /** Until a new connection has sent its preface, ms. */
+  /** How long a new connection may take to send its preface. */
   readonly prefaceMsMax: number;
-  /** The longest wait between the two GOAWAYs of a planned stop, ms. */
+  /** The longest wait between the two GOAWAY frames of a graceful shutdown. */
   readonly roundTripMsMax: number;
-  /** Between a GOAWAY with an error and the end of the connection, ms: time to read it. */
+  /**
+   * How long the connection stays open after an error GOAWAY, so that the peer can read that frame.
+   */
   readonly lingerMs: number;
 }
 
-/** So many at once, and so many more each second. */
+/** The parameters of a token bucket: its capacity and its refill rate. */
 export interface Rate {
   readonly burst: number;
   readonly perSecond: number;
@@ -40,7 +57,8 @@ export const defaultHttp2Limits: Http2Limits = {
   headerBlockBytesMax: 128 * 1024,
   continuationsMax: 16,
   controlFramesMax: 1000,
-  // As nghttp2 has them: all calls of a connection may be cancelled at once, but not again and again.
+  // These are close to nghttp2's limits. A client may cancel all its streams at once, but not
+  // repeatedly.
   resets: { burst: 1024, perSecond: 33 },
   idleFrames: { burst: 1000, perSecond: 100 },
   prefaceMsMax: 10_000,
@@ -48,7 +66,7 @@ export const defaultHttp2Limits: Http2Limits = {
   lingerMs: 250,
 };
 
-/** Error for a client that has used up `resets`. */
+/** Returns the error message for a client that has exceeded the `resets` rate limit. */
 export function tooManyResets({ burst, perSecond }: Rate): string {
   return (
     `too many calls given up: the limit of a connection is ${burst} at once and ${perSecond} more each second; ` +
@@ -56,7 +74,7 @@ export function tooManyResets({ burst, perSecond }: Rate): string {
   );
 }
 
-/** How much of a rate is left. */
+/** A token bucket rate limiter. */
 export class Allowance {
   private readonly rate: Rate;
   private readonly clock: Clock;
@@ -70,7 +88,7 @@ export class Allowance {
     this.countedMs = clock.monotonicMs();
   }
 
-  /** False when the peer has used up what it may. */
+  /** Consumes one token. Returns false if the bucket is empty. */
   take(): boolean {
     const now = this.clock.monotonicMs();
     const earned = ((now - this.countedMs) / 1000) * this.rate.perSecond;

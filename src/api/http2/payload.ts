@@ -1,4 +1,6 @@
-/** What stands around the content of DATA and HEADERS (RFC 9113, 6.1 and 6.2). */
+/**
+ * Strips the padding and priority fields from DATA and HEADERS payloads (RFC 9113, 6.1 and 6.2).
+ */
 import { ConnectionError, ErrorCode, Flag, streamIdMax, type FrameHead } from './frames.js';
 
 const priorityBytes = 5;
@@ -15,7 +17,10 @@ export function unpadded(flags: number, payload: Buffer): Buffer {
   return payload.subarray(1, payload.length - padding);
 }
 
-/** Priorities are not used (RFC 9113, 5.3.2), only checked. */
+/**
+ * Removes the priority fields from a HEADERS payload. Priorities are validated but otherwise
+ * ignored (RFC 9113, 5.3.2).
+ */
 export function withoutPriority({ flags, streamId }: FrameHead, payload: Buffer): Buffer {
   if ((flags & Flag.PRIORITY) === 0) return payload;
   if (payload.length < priorityBytes) {
@@ -25,7 +30,10 @@ export function withoutPriority({ flags, streamId }: FrameHead, payload: Buffer)
   return payload.subarray(priorityBytes);
 }
 
-/** RFC 7540, 5.3.1: no stream depends on itself. `payload` has the 5 bytes of a priority at least. */
+/**
+ * Throws if a stream depends on itself (RFC 7540, 5.3.1). `payload` must start with the 5 priority
+ * bytes.
+ */
 export function checkPriority(streamId: number, payload: Buffer): void {
   if ((payload.readUInt32BE(0) & streamIdMax) === streamId) {
     throw new ConnectionError(ErrorCode.PROTOCOL_ERROR, 'a stream that depends on itself');

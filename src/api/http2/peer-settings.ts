@@ -1,15 +1,21 @@
-/** What a SETTINGS frame says (RFC 9113, 6.5.2). */
+/** Parses and validates the peer's SETTINGS frames (RFC 9113, 6.5.2). */
 import { ConnectionError, ErrorCode, Setting, settingBytes, windowMax } from './frames.js';
 
 export interface PeerSettings {
-  /** The last one in the frame: several of them change windows no more than one does. */
+  /**
+   * The last INITIAL_WINDOW_SIZE in the frame. Applying only the last value has the same result as
+   * applying each in turn.
+   */
   initialWindowSize: number | undefined;
 }
 
 const frameSizeMin = 16_384;
 const frameSizeMax = 16_777_215;
 
-/** Throws ConnectionError for values that are not allowed; unknown ones are ignored. */
+/**
+ * Parses a SETTINGS payload. Throws ConnectionError for an illegal value, and ignores unknown
+ * settings.
+ */
 export function readSettings(payload: Buffer): PeerSettings {
   if (payload.length % settingBytes !== 0) {
     throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'SETTINGS that are not 6 bytes each');

@@ -1,18 +1,24 @@
-/** What a block of fields asks for, if it is a well-formed request (RFC 9113, 8.2 and 8.3). */
+/**
+ * Validates the header fields of an HTTP/2 request, and extracts its method and path (RFC 9113, 8.2
+ * and 8.3).
+ */
 import type { HeaderField } from './hpack-table.js';
 
 export interface RequestHead {
   readonly method: string;
   readonly path: string;
-  /** All fields, pseudo-fields first, as they came. */
+  /** All header fields in the order received, with the pseudo-headers first. */
   readonly fields: readonly HeaderField[];
-  /** Length of the body, if the client has announced it. */
+  /** The value of `content-length`, if the client sent it. */
   readonly contentLength: number | undefined;
 }
 
 const colon = 0x3a;
 
-/** Undefined: malformed, which is an error of the stream. */
+/**
+ * Parses a request's header fields. Returns undefined for a malformed request, which the caller
+ * treats as a stream error.
+ */
 export function readRequest(fields: readonly HeaderField[]): RequestHead | undefined {
   let method: string | undefined;
   let path: string | undefined;
@@ -23,7 +29,7 @@ export function readRequest(fields: readonly HeaderField[]): RequestHead | undef
   for (; at < fields.length; at++) {
     const { name, value, valid } = fields[at] ?? noField;
     if (name.charCodeAt(0) !== colon) break;
-    // Each at most once, and no other names.
+    // Each pseudo-header may appear only once, and unknown ones are not allowed.
     if (!valid) return undefined;
     if (name === ':method' && method === undefined) method = value;
     else if (name === ':path' && path === undefined) path = value;

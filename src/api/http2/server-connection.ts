@@ -1,6 +1,7 @@
 /**
- * A server's side of one HTTP/2 connection (RFC 9113): takes frames, keeps the state of its streams,
- * and says what is wrong with the right code and scope. Knows nothing of what is asked and answered.
+ * The server side of one HTTP/2 connection (RFC 9113). It processes incoming frames, tracks stream
+ * states and flow control, and answers protocol violations with the required stream or connection
+ * error. It knows nothing about gRPC or the content of requests.
  */
 import type { Duplex } from 'node:stream';
 import { runAsMicrotask, type Cancel, type Clock } from '../../observe/clock.js';
@@ -37,15 +38,21 @@ export interface ServerConnectionOptions {
   readonly clock: Clock;
   readonly limits: Http2Limits;
   readonly slab: Slab;
-  /** A request begins; what is returned takes its body. May answer at once. */
+  /**
+   * Called for each new request, and returns the consumer of its body. The callback may respond
+   * synchronously.
+   */
   readonly onStream: (stream: ServerStream, head: RequestHead) => StreamConsumer;
   readonly onClosed: () => void;
 }
 
-/** Limit of the dynamic table that the peer fills: the default, so it is not announced. */
+/**
+ * The size limit of the HPACK dynamic table. It equals the protocol default, so SETTINGS need not
+ * announce it.
+ */
 const tableBytesMax = 4096;
 
-/** A header block whose end has not come yet. */
+/** A header block that is still waiting for CONTINUATION frames. */
 interface OpenBlock {
   readonly streamId: number;
   readonly endStream: boolean;
@@ -60,8 +67,9 @@ export class ServerConnection implements StreamPort {
   private readonly sender: FrameSender;
   private readonly streams = new Map<number, ServerStream>();
   /**
-   * Streams that this side has ended while the peer may still be sending on them, and those that the
-   * peer has reset: what comes is ignored. Oldest first, no more than there may be streams, twice over.
+   * The ids of closed streams whose late frames are ignored: streams that this side closed while
+   * the peer was still sending, and streams that the peer reset. The set keeps the newest `2 *
+   * streamsMax` ids.
    */
   private readonly cut = new Set<number>();
   private readonly resets: Allowance;
@@ -69,22 +77,31 @@ export class ServerConnection implements StreamPort {
   private readonly flush: () => void;
   private readonly cancelPrefaceWatch: Cancel;
   private cancelLinger: Cancel = () => undefined;
-  /** Set while a first GOAWAY waits for its round trip. */
+  /**
+   * Cancels the timer for the final GOAWAY. It is set once the first GOAWAY of a graceful shutdown
+   * has been sent.
+   */
   private cancelRoundTrip: Cancel | undefined;
   private flushing = false;
   private sawSettings = false;
   private block: OpenBlock | undefined;
   private lastStreamId = 0;
-  /** The stream that GOAWAY names. It does not rise after a goodbye (6.8). */
+  /**
+   * The highest accepted stream id, which GOAWAY reports. It stops increasing once the connection
+   * is draining (RFC 9113, 6.8).
+   */
   private lastTakenId = 0;
-  /** The highest id that the peer has left out. */
+  /** The highest stream id that the peer skipped without opening it. */
   private lastSkippedId = 0;
-  /** For streams to come. */
+  /** The initial send window for new streams, from the peer's SETTINGS. */
   private peerStreamWindow = windowDefault;
   private unreturned = 0;
-  /** One of both sides has said goodbye: the connection ends with its last stream. */
+  /**
+   * True after either side has sent its final GOAWAY. The connection then closes when its last
+   * stream does.
+   */
   private leaving = false;
-  /** Nothing is read any more. */
+  /** True once the connection has stopped processing input. */
   private ended = false;
 
   constructor(options: ServerConnectionOptions) {
@@ -110,7 +127,8 @@ export class ServerConnection implements StreamPort {
         if (!stream.remoteEnded) this.rememberCut(stream.id);
         this.close(stream);
         stream.consumer?.onSent?.();
-        // Old tables of `streams` keep the stream until a full garbage collection; its call can go now.
+        // Release the consumer now, because old hash tables of the `streams` map keep the stream
+        // alive until a full garbage collection.
         stream.consumer = undefined;
       },
       onFull: (what) => {
@@ -129,8 +147,9 @@ export class ServerConnection implements StreamPort {
   }
 
   /**
-   * Tells the peer to open no more streams, and leaves one round trip later. Streams that are on their way meanwhile
-   * are served, because proxies do not repeat a refused one (6.8).
+   * Starts a graceful shutdown with two GOAWAY frames (RFC 9113, 6.8). The first tells the peer to
+   * open no more streams, and the final one follows a round trip later. Streams already in transit
+   * are served, because proxies do not retry a refused stream.
    */
   announceLeave(): void {
     if (this.leaving || this.ended || this.cancelRoundTrip !== undefined) return;
@@ -141,19 +160,22 @@ export class ServerConnection implements StreamPort {
     this.sender.sendControl(pingFrame());
   }
 
-  /** Takes no new streams; the connection ends when those in progress have. */
+  /**
+   * Sends the final GOAWAY. New streams are refused, and the connection closes when the open
+   * streams have finished.
+   */
   leave(): void {
     if (this.leaving || this.ended) return;
     this.leaving = true;
     this.sender.sendControl(goawayFrame(this.lastTakenId, ErrorCode.NO_ERROR));
   }
 
-  /** Ends it at once. */
+  /** Closes the connection immediately. */
   destroy(): void {
     this.options.socket.destroy();
   }
 
-  /** Ends it and tells the peer what it does too much. */
+  /** Closes the connection with ENHANCE_YOUR_CALM, and tells the peer which limit it exceeded. */
   endCalmly(reason: string): void {
     this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason));
   }
@@ -162,12 +184,12 @@ export class ServerConnection implements StreamPort {
     return this.options.socket.writableNeedDrain;
   }
 
-  /** Bytes that the peer has taken, as far as is known. */
+  /** The total number of response bytes that have left the socket's write buffer. */
   get takenBytes(): number {
     return this.sender.takenBytes;
   }
 
-  // What streams ask for.
+  // The following methods implement StreamPort.
 
   sendSoon(stream: ServerStream): void {
     this.sender.add(stream);
@@ -194,7 +216,7 @@ export class ServerConnection implements StreamPort {
       this.onBytes(chunk);
     });
     socket.on('error', () => {
-      // 'close' follows.
+      // Nothing to do here, because a 'close' event always follows.
     });
     socket.on('close', () => {
       this.ended = true;
@@ -242,7 +264,10 @@ export class ServerConnection implements StreamPort {
     if (this.leaving && this.streams.size === 0 && this.sender.idle) this.finish();
   }
 
-  /** All is said: ends this side, and the peer's when it has read it. */
+  /**
+   * Closes the sending side after the last response, and destroys the socket once the peer has had
+   * time to read it.
+   */
   private finish(): void {
     const { socket, clock, limits } = this.options;
     this.ended = true;
@@ -251,13 +276,15 @@ export class ServerConnection implements StreamPort {
     });
   }
 
-  /** An error of the connection: says so, and reads nothing any more (RFC 9113, 5.4.1). */
+  /**
+   * Handles a connection error by sending GOAWAY and ignoring all further input (RFC 9113, 5.4.1).
+   */
   private fail({ code, message }: ConnectionError): void {
     if (this.ended) return;
     const { socket, clock, limits } = this.options;
     this.ended = true;
     socket.end(goawayFrame(this.lastTakenId, code, message));
-    // Time for the peer to read that, whatever it has not read before.
+    // Give the peer a short time to read the GOAWAY, and then close even if it has not.
     this.cancelLinger = clock.after(limits.lingerMs, () => socket.destroy());
     this.cutAll(code);
   }
@@ -306,7 +333,8 @@ export class ServerConnection implements StreamPort {
   private onContinuation(block: OpenBlock, { flags }: FrameHead, payload: Buffer): void {
     const { headerBlockBytesMax, continuationsMax } = this.options.limits;
     block.bytes += payload.length;
-    // As many as there are parts before it: the first is HEADERS.
+    // `parts` holds the HEADERS frame and the earlier continuations, so its length equals the
+    // number of this CONTINUATION.
     if (block.bytes > headerBlockBytesMax || block.parts.length > continuationsMax) {
       throw new ConnectionError(
         ErrorCode.ENHANCE_YOUR_CALM,
@@ -321,7 +349,8 @@ export class ServerConnection implements StreamPort {
   }
 
   private onBlock(streamId: number, block: Buffer, endStream: boolean): void {
-    // Also of streams that are refused or gone: the table must see every block.
+    // Decode the block even for a refused or closed stream, to keep the HPACK dynamic table in
+    // sync.
     const fields = this.decoder.decode(block);
     const stream = this.streams.get(streamId);
     if (stream !== undefined) this.onTrailers(stream, fields, endStream);
@@ -350,9 +379,9 @@ export class ServerConnection implements StreamPort {
       stream.missing = head.contentLength;
       this.streams.set(streamId, stream);
       const consumer = onStream(stream, head);
-      // What the service did may have been the frame too many that ends the connection.
+      // The callback may have queued one control frame too many, which closes the connection.
       if (this.ended) consumer.onGone(ErrorCode.CANCEL);
-      // It may have been reset at once.
+      // The callback may have reset the stream synchronously.
       if (stream.closed) return;
       stream.consumer = consumer;
       if (endStream) this.endRequest(stream);
@@ -370,7 +399,10 @@ export class ServerConnection implements StreamPort {
     } else this.endRequest(stream);
   }
 
-  /** A frame of a stream that is no more. */
+  /**
+   * Handles a frame for a closed stream. The frame is ignored if the stream was recently reset, and
+   * is otherwise a connection error.
+   */
   private onLate(streamId: number, endStream: boolean): void {
     if (!this.cut.has(streamId)) {
       if (streamId <= this.lastSkippedId || streamId % 2 === 0) {
@@ -402,7 +434,10 @@ export class ServerConnection implements StreamPort {
     if (endStream) this.endRequest(stream);
   }
 
-  /** False when the DATA that was just counted breaks a rule; then the stream is gone. */
+  /**
+   * Checks a stream after a DATA frame has been counted. If the frame broke a rule, resets the
+   * stream and returns false.
+   */
   private mayTake(stream: ServerStream): boolean {
     if (stream.remoteEnded) this.streamError(stream, ErrorCode.STREAM_CLOSED);
     else if (stream.receiveWindow < 0) this.streamError(stream, ErrorCode.FLOW_CONTROL_ERROR);
@@ -444,7 +479,7 @@ export class ServerConnection implements StreamPort {
     this.checkOpened(streamId);
     const stream = this.streams.get(streamId);
     if (stream === undefined) return;
-    // No frame should follow, but grpc-java may have one in its queue.
+    // No frame should follow RST_STREAM, but grpc-java may still have one queued.
     this.rememberCut(streamId);
     this.close(stream);
     stream.consumer?.onGone(code);
@@ -459,7 +494,8 @@ export class ServerConnection implements StreamPort {
     }
     if (this.sawSettings) this.countIdle();
     this.sawSettings = true;
-    // The encoder here uses no table, and frames are never over the least limit: the rest is for others.
+    // Only the window size matters: this server uses no dynamic table, and never exceeds the
+    // smallest allowed frame size limit.
     const streamWindow = readSettings(payload).initialWindowSize ?? this.peerStreamWindow;
     const change = streamWindow - this.peerStreamWindow;
     this.peerStreamWindow = streamWindow;
@@ -467,7 +503,10 @@ export class ServerConnection implements StreamPort {
     this.sender.sendControl(settingsAck);
   }
 
-  /** By a change of the initial window, which reaches back to streams in progress (6.9.2). */
+  /**
+   * Adjusts an open stream's send window after the peer has changed the initial window size (RFC
+   * 9113, 6.9.2).
+   */
   private changeWindow(stream: ServerStream, change: number): void {
     stream.sendWindow += change;
     if (stream.sendWindow > windowMax) {
@@ -480,7 +519,8 @@ export class ServerConnection implements StreamPort {
     if (streamId !== 0) throw protocolError('PING on a stream');
     if (payload.length !== 8) throw sizeError('a PING that is not 8 bytes');
     if ((flags & Flag.ACK) === 0) this.sender.sendControl(pingAck(payload));
-    // This side sends no other PING than the one behind its first GOAWAY.
+    // The server's only PING follows its first GOAWAY, so an acknowledgement means that the round
+    // trip is complete.
     else if (this.cancelRoundTrip !== undefined) this.leave();
   }
 
@@ -501,7 +541,7 @@ export class ServerConnection implements StreamPort {
     else throw sizeError('a PRIORITY that is not 5 bytes');
   }
 
-  /** A frame of a stream that was never opened is an error of the connection (5.1). */
+  /** Throws a connection error for a frame on a stream that was never opened (RFC 9113, 5.1). */
   private checkOpened(streamId: number): void {
     if (streamId > this.lastStreamId || streamId % 2 === 0) {
       throw protocolError(`stream ${streamId} has not been opened`);
@@ -520,7 +560,10 @@ export class ServerConnection implements StreamPort {
     this.countReset();
   }
 
-  /** Limits work that is begun and thrown away, because it costs the peer nothing. */
+  /**
+   * Counts a reset against its rate limit. Opening and resetting streams is free for the peer, but
+   * costs this server work.
+   */
   private countReset(): void {
     if (!this.resets.take()) {
       const reason = tooManyResets(this.options.limits.resets);
@@ -550,7 +593,10 @@ export class ServerConnection implements StreamPort {
     if (this.leaving) this.flushSoon();
   }
 
-  /** Opens the window as bytes arrive, so that streams that are not read hold up no others. */
+  /**
+   * Replenishes the connection's receive window as soon as bytes arrive, so that an unread stream
+   * cannot block the others.
+   */
   private returnToConnection(bytes: number): void {
     this.unreturned += bytes;
     if (this.unreturned < this.options.limits.connectionWindowBytes / 2) return;

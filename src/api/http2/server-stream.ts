@@ -1,50 +1,59 @@
-/** One request and its response, from the server's side: what is known of both, and what still waits. */
+/**
+ * The server-side state of one HTTP/2 stream: its flow-control windows and the unsent parts of its
+ * response.
+ */
 
-/** Who takes the body of a request. */
+/** Receives the body and the life cycle events of one request. */
 export interface StreamConsumer {
-  /** A view of what was received: code that keeps a little of it for long copies that. */
+  /**
+   * Called with each chunk of the body. The chunk aliases the receive buffer, so copy any part that
+   * is kept for long.
+   */
   onData(bytes: Buffer): void;
-  /** The request is whole. */
+  /** Called when the request body is complete. */
   onEnd(): void;
   /**
-   * The stream was cut, by the peer or because of it, before its response had left: no client waits for
-   * an answer. Called at most once, and nothing after it.
+   * Called if the stream is aborted before its response has been sent, so that no client waits for
+   * a reply any more. This is the last callback.
    */
   onGone(code: number): void;
-  /** The whole response has left. */
+  /** Called when the whole response has been written. */
   onSent?(): void;
 }
 
-/** What a stream asks of its connection. */
+/** The operations that a stream needs from its connection. */
 export interface StreamPort {
-  /** There is something new to send. */
+  /** Schedules the stream's queued output for sending. */
   sendSoon(stream: ServerStream): void;
-  /** So many bytes of a request need no room any more. */
+  /** Returns `bytes` to the stream's receive window, because the consumer has processed them. */
   consumed(stream: ServerStream, bytes: number): void;
   reset(stream: ServerStream, code: number): void;
 }
 
 export class ServerStream {
   readonly id: number;
-  /** What the peer allows us to send in DATA frames; below 0 after it has lowered its window. */
+  /**
+   * The number of DATA bytes that the peer allows on this stream. It can be negative after the peer
+   * has lowered its initial window.
+   */
   sendWindow: number;
-  /** What we have allowed the peer and it has not used. */
+  /** The number of bytes that the peer may still send on this stream. */
   receiveWindow: number;
-  /** Consumed and not yet allowed anew. */
+  /** The bytes that were consumed but not yet returned to the peer in a WINDOW_UPDATE. */
   unreturned = 0;
-  /** Missing bytes of a body whose length was announced. */
+  /** The number of body bytes still expected, if the request has a `content-length`. */
   missing: number | undefined;
-  /** The request is whole; the peer sends nothing more. */
+  /** True once the peer has sent END_STREAM. */
   remoteEnded = false;
-  /** Nothing is sent or taken any more. */
+  /** True once the stream is closed in both directions. */
   closed = false;
-  /** In the queue of the sender. */
+  /** True while the stream is in the frame sender's queue. */
   queued = false;
   consumer: StreamConsumer | undefined;
-  /** Called when a body that had to wait has left down to `fewBytes`. */
+  /** Called when the queued body has drained to the sender's low-water mark. */
   onRoom: (() => void) | undefined;
 
-  // What waits to be sent, in this order.
+  // The unsent parts of the response, in sending order: headers, body and trailers.
   head: Uint8Array | undefined;
   body: Uint8Array[] = [];
   bodyBytes = 0;
@@ -59,36 +68,49 @@ export class ServerStream {
     this.receiveWindow = windows.receive;
   }
 
-  /** The fields of the response, encoded; once, before the body. */
+  /** Queues the encoded response headers. Call this once, before the body. */
   sendHead(block: Uint8Array): void {
     if (this.closed) return;
     this.head = block;
     this.port.sendSoon(this);
   }
 
-  /** Is sent as the peer has room; `bytes` is not changed afterwards. */
+  /**
+   * Queues body bytes, which are sent as flow control allows. The caller must not modify `bytes`
+   * afterwards.
+   */
   sendBody(bytes: Uint8Array): void {
     if (this.closed) return;
-    // The first `push` would make room for 17 pieces.
+    // Use an array literal for the first chunk, because `push` on an empty array allocates 17
+    // elements.
     if (this.body.length === 0) this.body = [bytes];
     else this.body.push(bytes);
     this.bodyBytes += bytes.length;
     this.port.sendSoon(this);
   }
 
-  /** The fields that end the response: trailers, or all there is. */
+  /**
+   * Queues the header block that ends the response: the trailers, or the only block of a response
+   * without a body.
+   */
   end(block: Uint8Array): void {
     if (this.closed) return;
     this.tail = block;
     this.port.sendSoon(this);
   }
 
-  /** So many bytes of what `onData` brought are done with. */
+  /**
+   * Reports that the consumer has processed `bytes` bytes of the request body, so that the peer may
+   * send more.
+   */
   consumed(bytes: number): void {
     this.port.consumed(this, bytes);
   }
 
-  /** Ends the stream with an error; what waits is not sent. Its consumer is not told. */
+  /**
+   * Resets the stream with an error code and discards its unsent output. The consumer is not
+   * notified.
+   */
   reset(code: number): void {
     this.consumer = undefined;
     if (!this.closed) this.port.reset(this, code);
