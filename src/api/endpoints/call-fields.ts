@@ -1,4 +1,7 @@
-/** Finds the header fields that matter to a gRPC call, in one pass. The first field of a name counts. */
+/**
+ * Extracts the headers that matter to a gRPC call in a single pass. If a header is repeated, the
+ * first value wins.
+ */
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { forwardedHeader } from '../../router/unary.js';
 import type { RequestHead } from '../http2/request-head.js';

@@ -1,6 +1,6 @@
 /**
- * The client port of `--http2 node`, and what the lean one shares with it. Unary KV calls go the short way, all
- * else through grpc-js.
+ * The gRPC listener built on `node:http2` (`--http2 node`), and the helpers that it shares with the
+ * lean listener. Unary KV calls take a fast path, and all other calls are relayed to grpc-js.
  */
 import {
   constants,
@@ -26,12 +26,16 @@ import type { CallTerms, UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
 
 /**
- * Calls that a client gives up. Just below nghttp2's own limit (1,000 and 33 a second), at which it says
- * goodbye, keeps taking calls that the client is told were not taken, and answers none.
+ * The rate limit for streams that a client resets. It is just below nghttp2's own limit (a burst of
+ * 1,000, then 33 a second). At that limit nghttp2 sends GOAWAY, yet keeps accepting calls that it
+ * has reported as not processed, and answers none of them.
  */
 const resetsMax = { burst: 900, perSecond: 30 } as const;
 
-/** The system asks silent clients for a sign of life: places of those that are gone become free. */
+/**
+ * The options for client sockets. TCP keepalive detects dead clients, so that their connections are
+ * released.
+ */
 export const socketOptions = {
   noDelay: true,
   keepAlive: true,
@@ -40,32 +44,41 @@ export const socketOptions = {
 
 export interface ClientListenerOptions {
   readonly host: string;
-  /** 0: any free port. */
+  /** The port to listen on. 0 selects any free port. */
   readonly port: number;
   readonly terms: CallTerms;
-  /** Served by the unary endpoint; an empty map sends everything through grpc-js. */
+  /** The methods served on the unary fast path. With an empty map, all calls go through grpc-js. */
   readonly unaryMethods: UnaryMethods;
-  /** Served by the lean listener itself; undefined: through grpc-js. */
+  /**
+   * The Pipeline handler, if the lean listener should serve that RPC itself instead of relaying it
+   * to grpc-js.
+   */
   readonly pipeline?: StreamMethods['pipeline'] | undefined;
   readonly grpcEndpoint: GrpcEndpoint;
-  /** For metrics: a call begins; what it returns is called with its gRPC status, by name. */
+  /**
+   * A metrics hook, called when a call starts. The returned function is called with the name of the
+   * call's final gRPC status.
+   */
   readonly onCall: (path: string) => (code: string) => void;
-  /** Left out: the port takes no TLS. */
+  /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
   readonly budget?: ConnectionBudget;
 }
 
-/** A client port that listens. */
+/** A listening gRPC client port. */
 export interface OpenPort {
   readonly port: number;
   readonly connections: number;
   readonly requestBudget: RequestBudget;
-  /** Stops listening, lets calls in flight end for `graceMs`, then cuts the rest. */
+  /**
+   * Stops listening, lets in-flight calls finish for up to `graceMs`, and then closes the remaining
+   * connections.
+   */
   close(graceMs: number): Promise<void>;
 }
 
 interface OpenSession {
-  /** What is left of the calls that its client may give up. */
+  /** Limits the rate at which this client may reset streams. */
   readonly resets: Allowance;
   readonly entrance: Entrance;
 }
@@ -73,7 +86,10 @@ interface OpenSession {
 export class ClientListener implements OpenPort {
   readonly requestBudget: RequestBudget;
   private readonly server: Http2Server;
-  /** Listens: `server`, or one in front of it. */
+  /**
+   * The server that owns the listening socket: `server` itself, or the TLS front end that passes
+   * connections to it.
+   */
   private readonly front: Server;
   private readonly sessions = new Map<Http2Session, OpenSession>();
   private readonly sockets = new Set<Socket>();
@@ -88,14 +104,17 @@ export class ClientListener implements OpenPort {
         initialWindowSize: 1024 * 1024,
         maxConcurrentStreams: options.terms.limits.streamsMax,
       },
-      // MiB that nghttp2 may hold for one connection; above it new streams are refused.
+      // The memory in MiB that nghttp2 may use per connection. Above it, new streams are refused.
       maxSessionMemory: 128,
     });
     this.front = clientFront(this.server, options, socketOptions);
     this.accept();
   }
 
-  /** Listens. Rejects when the port is taken, with the address and the remedy in the message. */
+  /**
+   * Creates the listener and binds its port. If the port is in use, rejects with a message that
+   * names the address and the remedy.
+   */
   static async open(options: ClientListenerOptions): Promise<ClientListener> {
     const listener = new ClientListener(options);
     await listen(listener.front, options);
@@ -103,7 +122,7 @@ export class ClientListener implements OpenPort {
   }
 
   get port(): number {
-    // A TCP server that listens has an AddressInfo, never a path.
+    // The cast is safe, because a listening TCP server always has an AddressInfo.
     return (this.front.address() as AddressInfo).port;
   }
 
@@ -114,7 +133,8 @@ export class ClientListener implements OpenPort {
   async close(graceMs: number): Promise<void> {
     await new Promise<void>((resolve) => {
       const cancel = this.options.terms.clock.after(graceMs, () => {
-        // Not the sessions: these would end each stream without an error, which is one to gRPC.
+        // Destroy the sockets, not the sessions. Destroying a session ends its streams with
+        // NO_ERROR, which gRPC clients report as an internal error.
         for (const socket of this.sockets) socket.destroy();
       });
       this.front.close(() => {
@@ -141,7 +161,8 @@ export class ClientListener implements OpenPort {
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
       session.on('error', () => {
-        // A broken connection; its calls end through their streams.
+        // Ignore connection errors here, because each call on the connection ends through its own
+        // stream.
       });
       session.on('close', () => {
         this.sessions.delete(session);
@@ -156,7 +177,7 @@ export class ClientListener implements OpenPort {
         if (stream.rstCode !== constants.NGHTTP2_NO_ERROR) this.countReset(session);
       });
       const entrance = session && this.sessions.get(session)?.entrance;
-      // The connection is gone already.
+      // The connection has already closed.
       if (entrance === undefined) return;
       const arrival = {
         path,
@@ -180,9 +201,12 @@ export class ClientListener implements OpenPort {
     });
   }
 
-  /** Also of calls that this side gave up: a mistake of the client, mostly. */
+  /**
+   * Counts a stream reset, and closes the connection if it exceeds the rate limit. Resets by the
+   * server count too, because the client usually caused them.
+   */
   private countReset(session: Http2Session | undefined): void {
-    // When a connection has ended, its other streams end too.
+    // Do not count the streams that are reset because their connection has closed.
     if (session === undefined || session.destroyed) return;
     if (this.sessions.get(session)?.resets.take() !== false) return;
     endCalmly(session, tooManyResets(resetsMax));
@@ -198,7 +222,8 @@ function closableOf(session: Http2Session): ClosableConnection {
     destroy: () => {
       session.destroy();
     },
-    // A busy session nearly always has frames in its queue, so it must also have written nothing since the last look.
+    // A busy session nearly always has queued frames, so it counts as congested only if it also
+    // wrote nothing since the last check.
     isCongested: () => {
       if (session.destroyed) return false;
       const before = writtenBytes;
@@ -213,7 +238,10 @@ const refusal = Buffer.concat([
   goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsRequiredMessage),
 ]);
 
-/** The server that listens for `server`: itself, if the port takes no TLS. */
+/**
+ * Returns the server that should listen on the port: a TLS front end for `server`, or `server`
+ * itself without TLS.
+ */
 export function clientFront(
   server: Server,
   { tls, budget }: ClientListenerOptions,
@@ -225,13 +253,17 @@ export function clientFront(
   return front;
 }
 
-/** Rejects when the port is taken, with the address and the remedy in the message. */
+/**
+ * Binds the server. If the port is in use, rejects with a message that names the address and the
+ * remedy.
+ */
 export function listen(
   server: Server,
   { host, port }: { readonly host: string; readonly port: number },
 ): Promise<void> {
   return new Promise((resolve, reject) => {
-    // Stays: a connection that cannot be accepted (no file descriptors) must not end the process.
+    // Keep this listener attached, so that a later accept error, such as running out of file
+    // descriptors, does not crash the process.
     server.on('error', (error: NodeJS.ErrnoException) => {
       reject(error.code === 'EADDRINUSE' ? portInUse(host, port, error) : error);
     });
@@ -239,7 +271,10 @@ export function listen(
   });
 }
 
-/** What a client asks for is not for it to name: metrics know the methods that there are. */
+/**
+ * Maps RPC paths to metric labels. Only known methods get a label, so that clients cannot create
+ * arbitrary label values.
+ */
 const methodNames: ReadonlyMap<string, string> = new Map(
   [serviceDefinition('KV'), serviceDefinition('Admin'), serviceDefinition('Backup')]
     .flatMap((service) => Object.values(service))
@@ -250,7 +285,10 @@ export function methodName(path: string): string {
   return methodNames.get(path) ?? 'other';
 }
 
-/** Without a status the client has gone before its answer. */
+/**
+ * Returns the name of the gRPC status sent on a stream. A stream without a status was cancelled by
+ * the client.
+ */
 function codeOf({ sentHeaders, sentTrailers }: ServerHttp2Stream): string {
   const code = sentTrailers?.['grpc-status'] ?? sentHeaders?.['grpc-status'];
   return code === undefined ? 'CANCELLED' : (statusCodes[Number(code)] ?? 'UNKNOWN');

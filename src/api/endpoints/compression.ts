@@ -1,21 +1,24 @@
-/** Compressed requests: gRPC names the algorithm in `grpc-encoding`, and flags each message that uses it. */
+/**
+ * Decompresses gRPC requests. The `grpc-encoding` header names the algorithm, and a flag on each
+ * message says whether it is compressed.
+ */
 import { gunzip, inflate } from 'node:zlib';
 import { KvError, invalid } from '../../errors.js';
 
-/** Sent with every refusal (`grpc-accept-encoding`). */
+/** The value of the `grpc-accept-encoding` header, which is sent with every error response. */
 export const acceptedEncodings = 'identity,deflate,gzip';
 
 const algorithms: Readonly<Record<string, typeof gunzip>> = { gzip: gunzip, deflate: inflate };
 
 export interface CompressedMessage {
   readonly bytes: Uint8Array;
-  /** The header `grpc-encoding`. */
+  /** The value of the request's `grpc-encoding` header. */
   readonly encoding: string | undefined;
-  /** Limit of the decompressed message. */
+  /** The maximum size of the message after decompression. */
   readonly bytesMax: number;
 }
 
-/** Calls `done` once, with the message or with why there is none. */
+/** Decompresses a message, and calls `done` exactly once with the result or an error. */
 export function decompress(
   { bytes, encoding = 'identity', bytesMax }: CompressedMessage,
   done: (error: KvError | undefined, message: Uint8Array) => void,

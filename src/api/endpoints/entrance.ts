@@ -1,6 +1,7 @@
 /**
- * Where calls enter the node, one for each connection: refuses those for another cluster, and callers without the
- * right to the call.
+ * Authenticates and authorizes the gRPC calls of one connection. Every call passes through the
+ * interceptor, which rejects calls meant for another cluster and callers who lack permission for
+ * the method.
  */
 import type { Socket } from 'node:net';
 import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
@@ -10,29 +11,38 @@ import { checkCall, isOpen } from '../../router/rpc-permissions.js';
 import { wrongCluster } from '../../router/cluster-guard.js';
 import type { CallTerms } from '../../router/unary.js';
 
-/** Tells the grpc-js server inside this process who is at the other end. What a client sends by this name is dropped. */
+/**
+ * The internal header that passes the caller's TLS identity to the in-process grpc-js server. Any
+ * value that a client sends is overwritten.
+ */
 export const identityHeader = 'x-quorate-identity';
 
 export interface Arrival {
   readonly path: string;
-  /** Cluster that the caller names. */
+  /** The cluster identity that the caller expects, if it sent one. */
   readonly cluster: string | undefined;
-  /** The header `authorization`. */
+  /** The value of the `authorization` header. */
   readonly authorization: string | undefined;
 }
 
 export interface ClosableConnection {
-  /** Sends GOAWAY: the client makes its next calls on a new connection. */
+  /** Sends GOAWAY, so that the client opens a new connection for further calls. */
   leave(): void;
   destroy(): void;
-  /** Replies wait because the client does not read its socket. */
+  /** Returns true if replies are backed up because the client does not read its socket. */
   isCongested(): boolean;
 }
 
-/** After the certificate of a connection was refused, its calls in flight have so long to end. */
+/**
+ * How long in-flight calls may continue after a connection's certificate has been rejected or has
+ * expired.
+ */
 const expiredGraceMs = 5000;
 
-/** A connection without a login is closed when two looks in a row, so far apart, find it congested, ms. */
+/**
+ * The interval between congestion checks of an unauthenticated connection. Two consecutive
+ * congested checks close the connection.
+ */
 export const congestionLookMs = 1000;
 
 export class Entrance {
@@ -51,12 +61,16 @@ export class Entrance {
     this.socket = socket;
     this.connection = connection;
     this.caller = accessControl && new Caller(accessControl, () => accessControl.identify(socket));
-    // A certificate is a login, so its holder keeps its connection also before its first call.
+    // A valid certificate already authenticates the client, so protect the connection from eviction
+    // even before its first call.
     if (accessControl?.isEnabled === true && this.caller?.isAuthenticated(undefined) === true)
       this.admit();
   }
 
-  /** Undefined: the caller may do everything. Throws KvError for a call that is refused. */
+  /**
+   * Authorizes a call and returns the caller's permissions, or undefined if the caller is
+   * unrestricted. Throws KvError if the call is denied.
+   */
   enter({ path, cluster, authorization }: Arrival): UserPermissions | undefined {
     if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
       this.stopLooking ??= this.watchCongestion();
@@ -81,7 +95,10 @@ export class Entrance {
     }
   }
 
-  /** Beyond the clients' share of the budget calls are served, but the connection can be evicted. */
+  /**
+   * Marks the connection as authenticated in the connection budget. If the clients' share of the
+   * budget is used up, the connection is still served but can be evicted.
+   */
   private admit(): void {
     this.hasLoggedIn = true;
     this.stopLooking?.();
@@ -90,7 +107,10 @@ export class Entrance {
     this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
   }
 
-  /** Refusals take memory until they have left, and no budget counts them. */
+  /**
+   * Closes the connection if its client stops reading. Unsent error replies use memory that no
+   * budget accounts for.
+   */
   private watchCongestion(): Cancel {
     let wasCongested = false;
     const stop = this.terms.clock.every(congestionLookMs, () => {
@@ -102,7 +122,10 @@ export class Entrance {
     return stop;
   }
 
-  /** Only a new connection can show a renewed certificate. A client that keeps a stream open is made to open one, too. */
+  /**
+   * Sends GOAWAY and closes the connection after a grace period, even if streams remain open. A
+   * client can present a renewed certificate only on a new connection.
+   */
   private leave(): void {
     if (this.isLeaving) return;
     this.isLeaving = true;
@@ -113,7 +136,10 @@ export class Entrance {
     this.socket.once('close', cancel);
   }
 
-  /** Tells whether a call that `enter` has let in comes without the login that the cluster requires. */
+  /**
+   * Returns true if an admitted call has no valid credentials although the cluster requires them.
+   * Only health and reflection calls are admitted that way.
+   */
   isAnonymous({ path, authorization }: Arrival): boolean {
     const { caller, terms } = this;
     if (caller === undefined || terms.accessControl?.isEnabled !== true || !isOpen(path))
@@ -121,7 +147,7 @@ export class Entrance {
     return !caller.isAuthenticated(authorization);
   }
 
-  /** For `identityHeader`. */
+  /** The caller's TLS identity, encoded for `identityHeader`. */
   get identity(): string {
     return textOf(this.caller?.getIdentity());
   }

@@ -1,7 +1,7 @@
 /**
- * The library's endpoint: each call that a listener does not serve itself goes to a grpc-js server inside this
- * process, over an HTTP/2 session of the process with itself. So reflection, health,
- * most streams and admin calls keep their library, on the same port.
+ * Proxies gRPC calls to a grpc-js server inside this process, over a loopback HTTP/2 session. The
+ * listeners use it for every call that they do not serve themselves. Reflection, health, admin
+ * calls and most streams can thus use the library and still share the client port.
  */
 import { constants, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
@@ -26,58 +26,71 @@ const unavailableTrailers = {
   'grpc-message': 'the node is shutting down',
 } as const;
 
-/** Headers that belong to one connection and must not travel to the next. */
+/** Copies received headers into a plain object that can be sent on another HTTP/2 session. */
 function onward(headers: IncomingHttpHeaders): OutgoingHttpHeaders {
   const copy: OutgoingHttpHeaders = {};
   for (const name of Object.keys(headers)) copy[name] = headers[name];
   return copy;
 }
 
-/** Streams of one session. HTTP/2 has numbers for 2^30, and a session that runs out of them stays open. */
+/**
+ * The number of streams after which a loopback session is replaced. HTTP/2 has ids for 2^30 client
+ * streams, and a session that exhausts them stays open but unusable.
+ */
 const sessionStreamsMax = 2 ** 29;
 
-/** Who makes a call. */
+/** Describes the caller of a relayed call. */
 export interface Origin {
   readonly identity: string;
-  /** May not do everything: nodes may. */
+  /** True if the caller is a user with restricted permissions, as opposed to another node. */
   readonly isUser: boolean;
-  /** The cluster requires a login, and the caller has none. */
+  /** True if the cluster requires authentication and the caller has not authenticated. */
   readonly isAnonymous?: boolean;
 }
 
-/** grpc-js keeps the milliseconds of a timeout in 32 bits, which hold 24 days. */
+/** Timeouts are capped at 24 days, because grpc-js stores them as 32-bit milliseconds. */
 const timeoutHoursMax = 24 * 24;
 
 /**
- * Streams of health and reflection beyond which callers without a login are refused. Evicted calls take some turns of
- * the event loop to close, and one turn can bring a thousand new ones on each connection.
+ * Unauthenticated calls are rejected while this many health and reflection streams are open.
+ * Eviction alone is not enough: an evicted call takes several event-loop ticks to close, and each
+ * connection can open a thousand new calls per tick.
  */
 export const openStreamsMax = 2048;
 
 export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'openServer'> {
-  /** Takes the sockets of the sessions if the directory for temporary files does not. */
+  /**
+   * The fallback location for the sessions' Unix sockets, used if the temporary directory is not
+   * writable.
+   */
   readonly dataDirectory?: string;
   readonly streamsMax?: number;
 }
 
 export class GrpcEndpoint {
   private readonly options: GrpcEndpointOptions;
-  /** For each server, the session that takes new streams. */
+  /** The session that currently accepts new streams, for each grpc-js server. */
   private readonly current = new Map<Server, InnerSession>();
-  /** Also those that only finish their streams. */
+  /** All open sessions, including replaced ones that are still finishing their streams. */
   private readonly sessions = new Set<InnerSession>();
 
   constructor(options: GrpcEndpointOptions) {
     this.options = options;
   }
 
-  /** Opens the sessions before the first call needs them. Throws KvError with the remedy. */
+  /**
+   * Opens the loopback sessions before the first call needs them. Throws a KvError that names the
+   * remedy.
+   */
   open(): void {
     this.sessionWith(this.options.server);
     this.sessionWith(this.options.openServer);
   }
 
-  /** Passes a stream through to grpc-js, both ways, with its end, trailers and cancellation. Throws as `request` does. */
+  /**
+   * Proxies a stream to grpc-js in both directions, including its end, trailers and cancellation.
+   * Throws the same errors as `request`.
+   */
   accept(
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
@@ -85,7 +98,7 @@ export class GrpcEndpoint {
     limits: RelayedRequestOptions,
   ): void {
     stream.on('error', () => {
-      // 'close' follows.
+      // Nothing to do here, because a 'close' event always follows.
     });
     const inner = this.request(onward(headers), origin);
     if (inner === undefined) {
@@ -108,9 +121,10 @@ export class GrpcEndpoint {
   }
 
   /**
-   * The stream's other half, towards grpc-js. Undefined for headers that Node takes from a client and
-   * does not send: `http2-settings`, or a second `content-type`. A client that sends them must not end
-   * the process. Throws KvError for a malformed timeout, over `openStreamsMax`, and if no session can be opened.
+   * Opens the upstream half of a proxied call. Returns undefined for headers that Node.js accepts
+   * from a client but refuses to send, such as `http2-settings` or a second `content-type`; these
+   * must not crash the process. Throws KvError for a malformed timeout, for too many
+   * unauthenticated streams, and if no session can be opened.
    */
   request(
     headers: OutgoingHttpHeaders,
@@ -134,14 +148,14 @@ export class GrpcEndpoint {
     }
   }
 
-  /** Ends a stream that `request` has returned, unless it has ended. */
+  /** Cancels a stream returned by `request`, unless it has already closed. */
   cancel(inner: ClientHttp2Stream): void {
     inner.unpipe();
     for (const session of this.sessions)
       if (session.client === inner.session) session.cancel(inner);
   }
 
-  /** Streams in progress are cut; new ones are refused. */
+  /** Shuts down the grpc-js servers and aborts all streams in progress. */
   close(): void {
     for (const { client } of this.sessions) client.destroy();
     this.options.server.forceShutdown();
@@ -176,7 +190,8 @@ function passRequest(
 ): void {
   stream.on('data', (piece: Buffer) => {
     if (!request.admit(piece) || !inner.writable) return;
-    // A piece is a view of all that the socket has read with it, which a caller without a login must not keep.
+    // Copy the chunk: it aliases the whole socket read buffer, which an unauthenticated caller must
+    // not be able to keep alive.
     if (request.isOpen) inner.write(copyOf(piece));
     else if (!inner.write(piece)) stream.pause();
   });
@@ -206,7 +221,10 @@ function passResponse(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void
   });
 }
 
-/** The end of the inner stream becomes that of the client's; a stream that ended well is not also aborted. */
+/**
+ * Propagates a failure or early close of the upstream stream to the client's stream. A stream that
+ * ended normally is left alone.
+ */
 function passEnd(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void {
   inner.on('error', () => {
     if (!stream.headersSent && !stream.destroyed && !stream.closed)

@@ -1,7 +1,7 @@
 /**
- * The grpc-js server behind the library's endpoint: streams, admin calls, health, reflection, and the
- * unary KV calls as well (for clients whose calls are sent this way by configuration, and so that
- * one contract suite can run over both endpoints).
+ * Builds the in-process grpc-js servers to which the listeners relay calls. They serve streams,
+ * admin calls, health and reflection. They also serve the unary KV calls, for configurations that
+ * turn the fast path off, and so that one contract test suite can run against both paths.
  */
 import {
   Metadata,
@@ -50,7 +50,10 @@ import {
   type StreamMethods,
 } from './stream-methods.js';
 
-/** Calls of the services Admin and Backup by name: decoded request in, reply out. Reject with KvError. */
+/**
+ * The handlers of the Admin and Backup services, by method name. Each takes a decoded request and
+ * resolves to the reply, or rejects with KvError.
+ */
 export type AdminMethods = Readonly<
   Record<string, (request: object, forwarded: boolean) => Promise<object>>
 >;
@@ -63,18 +66,27 @@ export interface GrpcServerOptions {
   readonly streamMethods: StreamMethods;
   readonly adminMethods: AdminMethods;
   readonly accessControl?: AccessControl;
-  /** Told of each change of the cluster before it begins, while rights are on. `user`: undefined for a node. */
+  /**
+   * An audit hook, called before each cluster change while permissions are enabled. `user` is
+   * undefined if the caller is a node.
+   */
   readonly onChange?: (user: string | undefined, call: string, request: object) => void;
 }
 
 export interface GrpcServer {
   readonly server: Server;
-  /** Has health and reflection, which need no login. It takes only small messages, also after decompression. */
+  /**
+   * The server for health and reflection, which need no authentication. It accepts only small
+   * messages, measured after decompression.
+   */
   readonly openServer: Server;
   readonly health: Health;
 }
 
-/** Creates the servers with all their services. They listen nowhere. */
+/**
+ * Creates the grpc-js servers with all their services. They bind no port, and receive their
+ * connections from GrpcEndpoint.
+ */
 export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   const server = new Server({
     'grpc.max_receive_message_length': messageBytesMaxOf(options.limits),
@@ -97,7 +109,10 @@ export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   return { server, openServer, health };
 }
 
-/** The listener has told who calls. */
+/**
+ * Returns a function that yields the caller's current permissions, based on the identity header
+ * that the listener has set.
+ */
 function accessOf(
   metadata: Metadata,
   { accessControl }: GrpcServerOptions,
@@ -109,7 +124,10 @@ function accessOf(
   return () => caller.access(authorization);
 }
 
-/** Unary methods in and out as bytes: their implementations do the decoding for both endpoints. */
+/**
+ * Changes the unary methods of a service to take and return raw bytes. Their handlers do the
+ * decoding, so that the fast path can share them.
+ */
 function rawUnary(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] =>
@@ -135,7 +153,7 @@ function withExactIds(method: MethodDefinition<object, object>): MethodDefinitio
   };
 }
 
-/** Replies come encoded. */
+/** Changes the methods of a service to send replies that are already encoded. */
 function rawReplies(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] => [
@@ -240,7 +258,7 @@ class GrpcCall implements CallContext, Expiring {
   }
 }
 
-/** Any error in the form grpc-js wants. */
+/** Converts any error to the status object that grpc-js expects. */
 function failure(error: unknown): { code: number; details: string; metadata: Metadata } {
   const { code, message, details } = statusTrailers(toKvError(error));
   const metadata = new Metadata();
@@ -248,7 +266,7 @@ function failure(error: unknown): { code: number; details: string; metadata: Met
   return { code, details: message, metadata };
 }
 
-/** They change the cluster for an operator. */
+/** The operator RPCs that change the cluster, and are therefore written to the audit log. */
 const changing: ReadonlySet<string> = new Set(['InitCluster', 'ChangeCluster', 'TransferLeader']);
 
 function adminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
@@ -258,7 +276,8 @@ function adminImplementation(options: GrpcServerOptions): UntypedServiceImplemen
     const carryOut = async (call: ServerUnaryCall<object, object>): Promise<object> => {
       const { metadata, request } = call;
       const isForwarded = metadata.get(forwardedHeader).length > 0;
-      // The request may come long after its headers, which were checked before.
+      // Check the permissions again, because the request message may arrive long after its headers
+      // were checked.
       const access = accessOf(metadata, options)();
       if (access !== undefined) checkCall(access, call.getPath());
       if (accessControl?.isEnabled === true && changing.has(name) && !isForwarded)
@@ -289,7 +308,7 @@ class StreamSink<T extends object> implements ReplySink<T> {
   private readonly deadlines: Deadlines;
   private readonly clock: Clock;
   private readonly patienceMs: number;
-  /** How many replies have left. */
+  /** The number of replies that the stream has written so far. */
   private taken = 0;
 
   constructor(stream: ReplyStream<T>, options: GrpcServerOptions, patienceMs = unreadMsMax) {
@@ -320,7 +339,10 @@ class StreamSink<T extends object> implements ReplySink<T> {
     return this.untilRead((settle) => this.stream.write(reply, settle));
   }
 
-  /** Rejects after a whole period in which no reply has left; a slow client may take its time. */
+  /**
+   * Waits until the stream has capacity again. Rejects only after a full timeout in which no reply
+   * was written, so a slow client that keeps reading is not cut off.
+   */
   private untilRead(begin: (settle: () => void) => void): Promise<void> {
     return new Promise((resolve, reject) => {
       const settle = (): void => {
@@ -355,7 +377,7 @@ async function finish<T>(stream: ReplyStream<T>, work: Promise<void>): Promise<v
     await work;
     stream.end();
   } catch (error) {
-    // grpc-js sends an emitted error as the status of the stream.
+    // grpc-js sends an emitted error as the stream's final status.
     stream.emit('error', failure(error));
   }
 }

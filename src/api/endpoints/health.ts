@@ -1,6 +1,7 @@
 /**
- * grpc.health.v1: '' and 'quorate.v1.KV' for the node, 'shard/1' and so on for its replicas. A shard
- * that leaves the node is unknown afterwards. (The library's own implementation forgets no name.)
+ * Implements grpc.health.v1. The service names '' and 'quorate.v1.KV' stand for the node, and names
+ * such as 'shard/1' for its replicas. A shard that leaves the node becomes unknown again, which the
+ * grpc-health-check library cannot express.
  */
 import { status, type ServerUnaryCall, type ServerWritableStream } from '@grpc/grpc-js';
 import type { sendUnaryData, Server } from '@grpc/grpc-js';
@@ -9,13 +10,16 @@ import { join } from 'node:path';
 import { serviceIn } from '../../../proto/definitions.js';
 import { shortMessage } from '../../wire/status.js';
 
-/** The library has the file. Its code is not loaded: it would bring another copy of protobufjs. */
+/**
+ * The path of health.proto in the grpc-health-check package. The package's code is not imported,
+ * because it would load another copy of protobufjs.
+ */
 export const healthFile = join(
   createRequire(import.meta.url).resolve('grpc-health-check'),
   '../../../proto/health/v1/health.proto',
 );
 
-/** As the file numbers them. */
+/** The values of the ServingStatus enum in health.proto. */
 const ServingStatus = { serving: 1, notServing: 2, serviceUnknown: 3 } as const;
 type ServingStatus = (typeof ServingStatus)[keyof typeof ServingStatus];
 
@@ -27,13 +31,13 @@ interface HealthReply {
 }
 type WatchCall = ServerWritableStream<HealthRequest, HealthReply>;
 
-/** What the node as a whole is called. */
+/** The health service names that refer to the node as a whole. */
 const nodeServices = ['', 'quorate.v1.KV'];
 
-/** Watchers of all names together. */
+/** The maximum number of Watch streams, across all service names. */
 export const watchersMax = 1000;
 
-/** What health asks of a replica of a shard. */
+/** The properties of a shard replica that determine its health. */
 export interface ReplicaState {
   readonly id: number;
   readonly isRestoring: boolean;
@@ -41,7 +45,7 @@ export interface ReplicaState {
 }
 
 export class Health {
-  /** Whether each replica of this node can serve. */
+  /** Maps the id of each local shard to whether its replica can serve. */
   private readonly shards = new Map<number, boolean>();
   private readonly statuses = new Map<string, ServingStatus>();
   private readonly watchers = new Set<WatchCall>();
@@ -69,12 +73,15 @@ export class Health {
     });
   }
 
-  /** How many calls are told of changes. */
+  /** The number of open Watch streams. */
   get watching(): number {
     return this.watchers.size;
   }
 
-  /** What is so now; called again and again. `serving`: the node as a whole. */
+  /**
+   * Updates all statuses and notifies watchers of changes. Called periodically; `serving` is the
+   * status of the node as a whole.
+   */
   update(serving: boolean, replicas: readonly ReplicaState[]): void {
     for (const name of nodeServices) this.set(name, statusOf(serving));
     for (const { id, isRestoring, leaderNode } of replicas)
@@ -84,18 +91,24 @@ export class Health {
     for (const id of this.shards.keys()) if (!present.has(id)) this.setShard(id, undefined);
   }
 
-  /** The node is about to stop. */
+  /** Sets every service to NOT_SERVING, because the node is about to stop. */
   leave(): void {
     for (const name of this.statuses.keys()) this.set(name, ServingStatus.notServing);
   }
 
-  /** Ends the watches, which would keep their connections open until the node cuts them. */
+  /**
+   * Ends all Watch streams, which would otherwise keep their connections open until the shutdown
+   * timeout.
+   */
   close(): void {
     for (const call of this.watchers)
       call.emit('error', { code: status.UNAVAILABLE, details: 'the node is shutting down' });
   }
 
-  /** Undefined: the replica has left this node. Costs nothing when it changes nothing. */
+  /**
+   * Updates a shard's status, or removes it if `serves` is undefined. The call is cheap if nothing
+   * has changed.
+   */
   private setShard(id: number, serves: boolean | undefined): void {
     if (this.shards.get(id) === serves) return;
     if (serves === undefined) this.shards.delete(id);
@@ -103,7 +116,7 @@ export class Health {
     this.set(`shard/${id}`, serves === undefined ? undefined : statusOf(serves));
   }
 
-  /** Undefined: there is no such service any more. */
+  /** Sets a service's status and notifies its watchers. An undefined status removes the service. */
   private set(name: string, serves: ServingStatus | undefined): void {
     if (this.statuses.get(name) === serves) return;
     if (serves === undefined) this.statuses.delete(name);

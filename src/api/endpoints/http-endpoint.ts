@@ -1,4 +1,6 @@
-/** The HTTP port: metrics for machines, health for load balancers. */
+/**
+ * Serves the HTTP port: `/metrics` for Prometheus, and `/healthz` and `/readyz` for load balancers.
+ */
 import { createServer, type Server } from 'node:http';
 import type { AddressInfo, Server as NetServer, Socket } from 'node:net';
 import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
@@ -11,22 +13,31 @@ import type { Metrics } from '../../observe/metrics.js';
 export interface HttpEndpointOptions {
   readonly address: Address;
   readonly metrics: Metrics;
-  /** Reason why the node cannot serve now; undefined if it can. */
+  /** Returns the reason why the node cannot serve requests now, or undefined if it is ready. */
   readonly notReady: () => string | undefined;
-  /** Throws KvError for an unknown user, where users need rights. `authorization`: the header. */
+  /**
+   * Checks the `authorization` header of a metrics request. Throws KvError if permissions are
+   * enabled and the user is unknown.
+   */
   readonly admit: (authorization: string | undefined) => void;
-  /** Left out: the port takes no TLS. */
+  /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
-  /** Connections to this port stay anonymous there: a scraper or probe connects again. */
+  /**
+   * The node's connection budget. HTTP connections always count as unauthenticated and can be
+   * evicted, because scrapers and probes simply reconnect.
+   */
   readonly budget?: ConnectionBudget;
 }
 
 const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsRequiredMessage}: use https\n`;
 
-/** One read can bring thousands of pipelined requests, and each holds some KiB until its client takes the answer. */
+/**
+ * The maximum number of unanswered HTTP requests per connection. One socket read can deliver
+ * thousands of pipelined requests, and each holds a few KiB until its response is read.
+ */
 const pipelinedMax = 16;
 
-/** Closes a connection that has too many requests without an answer. */
+/** Closes any connection that has too many unanswered pipelined requests. */
 function limitPipelining(server: Server): void {
   const unanswered = new WeakMap<Socket, number>();
   const count = (socket: Socket, change: number): number => {
@@ -41,7 +52,7 @@ function limitPipelining(server: Server): void {
 }
 
 export class HttpEndpoint {
-  /** Listens. */
+  /** The server that owns the listening socket: the HTTP server itself, or its TLS front end. */
   private readonly front: NetServer;
   private readonly sockets = new Set<Socket>();
 
@@ -56,7 +67,10 @@ export class HttpEndpoint {
     });
   }
 
-  /** Rejects when the port is taken, with the address and the remedy in the message. */
+  /**
+   * Starts the HTTP server. If the port is in use, rejects with a message that names the address
+   * and the remedy.
+   */
   static async open({
     address,
     metrics,
@@ -82,7 +96,8 @@ export class HttpEndpoint {
         }
         return { status: 200, type: metrics.contentType, body: await metrics.text() };
       }
-      // Alive: the process answers. Ready: it can serve reads and writes, here or by forwarding.
+      // /healthz reports that the process responds. /readyz reports that the node can serve reads
+      // and writes, locally or by forwarding.
       if (path === '/healthz') return plain(200, 'ok');
       if (path === '/readyz') {
         const reason = notReady();
@@ -93,7 +108,7 @@ export class HttpEndpoint {
     const server = createServer((request, response) => {
       answer(pathOf(request.url), request.headers.authorization).then(
         ({ status, type, body }) => {
-          // Browsers then ask for a name and a password: the token.
+          // This header makes browsers prompt for credentials; the password is the token.
           if (status === 401) response.setHeader('www-authenticate', 'Basic realm="quorate"');
           response.writeHead(status, { 'content-type': type }).end(body);
         },
@@ -103,7 +118,8 @@ export class HttpEndpoint {
     const endpoint = new HttpEndpoint(server, tls);
     budget?.watch(endpoint.front);
     await new Promise<void>((resolve, reject) => {
-      // Stays: a connection that cannot be accepted (no file descriptors) must not end the process.
+      // Keep this listener attached, so that a later accept error, such as running out of file
+      // descriptors, does not crash the process.
       endpoint.front.on('error', (error: NodeJS.ErrnoException) => {
         reject(
           error.code === 'EADDRINUSE'
@@ -121,7 +137,7 @@ export class HttpEndpoint {
   }
 
   get port(): number {
-    // A TCP server that listens has an AddressInfo, never a path.
+    // The cast is safe, because a listening TCP server always has an AddressInfo.
     return (this.front.address() as AddressInfo).port;
   }
 
@@ -135,7 +151,7 @@ export class HttpEndpoint {
   }
 }
 
-/** Scrapers and probes may add a query, which says nothing here. */
+/** Removes the query string from a URL. Scrapers and probes may add one, and it is ignored. */
 function pathOf(target = '/'): string {
   return target.replace(/\?.*$/s, '');
 }

@@ -1,8 +1,10 @@
 /**
- * An HTTP/2 session of this process with a grpc-js server inside it. The calls of all clients share it.
+ * A loopback HTTP/2 session between this process and its embedded grpc-js server. The relayed calls
+ * of all clients share the session.
  *
- * nghttp2 ends a session whose client resets more than 1,000 streams in a burst, and Node.js 20 has no option for that.
- * A server may reset any number of streams. So a cancelled call is reset from the server's end (rule D74).
+ * nghttp2 closes a session whose client resets more than 1,000 streams in a burst, and Node.js 20
+ * cannot raise that limit. A server may reset any number of streams, so a cancelled call is reset
+ * from the server's end (D74).
  */
 import { EventEmitter } from 'node:events';
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
@@ -11,27 +13,29 @@ import { ServerCredentials, type Server } from '@grpc/grpc-js';
 import { socketPair } from './socket-pair.js';
 
 export interface InnerSessionOptions {
-  /** Has its services added already and listens nowhere. */
+  /** The grpc-js server, with its services added and no port bound. */
   readonly server: Server;
-  /** Bytes of a reply that the session takes before the client has read them. */
+  /**
+   * The flow-control window per stream, which bounds the reply bytes buffered for a slow client.
+   */
   readonly windowBytes: number;
-  /** Where the socket may be created. */
+  /** The directories in which the Unix socket may be created, in order of preference. */
   readonly directories: readonly string[];
   readonly onClosed: () => void;
 }
 
 export class InnerSession {
   readonly client: ClientHttp2Session;
-  /** How many streams it has had. */
+  /** The total number of streams opened on this session. */
   streams = 0;
-  /** Includes cancelled streams that have not closed yet. */
+  /** The number of open streams, including cancelled ones that have not closed yet. */
   openStreams = 0;
-  /** The server's ends of the open streams, by stream id. */
+  /** The server-side ends of the open streams, by stream id. */
   private readonly serverEnds = new Map<number | undefined, ServerHttp2Stream>();
-  /** Ids of cancelled streams that have not reached the server yet. */
+  /** The ids of streams that were cancelled before they reached the server. */
   private readonly cancelled = new Set<number | undefined>();
 
-  /** Throws if no socket can be created. */
+  /** Connects the session. Throws if no Unix socket can be created. */
   constructor({ server, windowBytes, directories, onClosed }: InnerSessionOptions) {
     const socket = socketPair(directories, (inside) => {
       const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
@@ -46,11 +50,12 @@ export class InnerSession {
     this.client = connect('http://localhost', {
       createConnection: () => socket,
       settings: { initialWindowSize: windowBytes },
-      // In MiB. Beyond this limit the calls of all clients would fail; `RequestBudget` is the one that applies.
+      // This limit, in MiB, is effectively off, because reaching it would fail the calls of all
+      // clients. `RequestBudget` bounds the memory instead.
       maxSessionMemory: 65_536,
     });
     this.client.on('error', () => {
-      // Its streams fail by themselves; the next call opens another session.
+      // The session's streams fail on their own, and the next call opens a new session.
       this.client.destroy();
     });
     this.client.on('close', onClosed);
@@ -60,7 +65,7 @@ export class InnerSession {
     return !this.client.destroyed && !this.client.closed;
   }
 
-  /** Throws for headers that Node.js does not send. */
+  /** Opens a stream. Throws for headers that Node.js refuses to send. */
   request(headers: OutgoingHttpHeaders): ClientHttp2Stream {
     this.streams += 1;
     const stream = this.client.request(headers, { endStream: false });
@@ -69,7 +74,8 @@ export class InnerSession {
   }
 
   cancel(stream: ClientHttp2Stream): void {
-    // A stream is destroyed only after its last bytes were read.
+    // Discard unread data, because Node.js destroys a stream only after its last bytes have been
+    // read.
     stream.resume();
     if (stream.closed) return;
     const { id } = stream;
@@ -95,7 +101,10 @@ export class InnerSession {
   }
 }
 
-/** grpc-js makes an HTTP/2 server for each injector, and keeps it in a private field. package.json pins its version. */
+/**
+ * Returns the HTTP/2 server that grpc-js created for the latest connection injector. This reads a
+ * private field, so package.json pins the grpc-js version.
+ */
 function findNewestHttp2Server(server: Server): EventEmitter {
   const servers: unknown = Reflect.get(server, 'http2Servers');
   const newest: unknown = servers instanceof Map ? [...servers.keys()].at(-1) : undefined;

@@ -1,6 +1,7 @@
 /**
- * The client port with HTTP/2 frames written by hand (`http2/`), the default: does
- * what `client-listener.ts` does on `node:http2`, with a fraction of its streams, events and garbage.
+ * The default gRPC listener, built on the project's own HTTP/2 implementation in `http2/`. It
+ * behaves like the `node:http2` listener in client-listener.ts, but creates far fewer stream
+ * objects, events and allocations.
  */
 import { createServer, type AddressInfo, type Server, type Socket } from 'node:net';
 import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
@@ -51,9 +52,12 @@ const okHead = encodeBlock([
 ]);
 const okTail = encodeBlock([['grpc-status', '0']]);
 
-/** Buffer of a socket in each direction: what one turn of a busy connection reads and writes at once. */
+/**
+ * The socket buffer size in each direction, large enough for what a busy connection reads or writes
+ * in one event-loop tick.
+ */
 const socketBufferBytes = 256 * 1024;
-/** Limit of what the tiny pieces of a connection's incomplete requests cost. */
+/** The limit on the memory that tiny fragments of unfinished requests may use on one connection. */
 const partBytesMax = 64 * 1024 * 1024;
 
 interface ConnectionParts {
@@ -69,7 +73,7 @@ interface RelayOptions extends Pick<UnaryStreamOptions, 'parts' | 'ended'> {
 
 export class LeanListener implements OpenPort {
   readonly requestBudget: RequestBudget;
-  /** Listens. */
+  /** The server that owns the listening socket: the TCP server itself, or its TLS front end. */
   private readonly front: Server;
   private readonly open = new Set<ServerConnection>();
   private readonly options: ClientListenerOptions;
@@ -88,7 +92,10 @@ export class LeanListener implements OpenPort {
     this.front = clientFront(server, options, sockets);
   }
 
-  /** As ClientListener.open. */
+  /**
+   * Creates the listener and binds its port. If the port is in use, rejects with a message that
+   * names the address and the remedy.
+   */
   static async open(options: ClientListenerOptions): Promise<LeanListener> {
     const listener = new LeanListener(options);
     await listen(listener.front, options);
@@ -96,7 +103,7 @@ export class LeanListener implements OpenPort {
   }
 
   get port(): number {
-    // A TCP server that listens has an AddressInfo, never a path.
+    // The cast is safe, because a listening TCP server always has an AddressInfo.
     return (this.front.address() as AddressInfo).port;
   }
 
@@ -175,7 +182,7 @@ export class LeanListener implements OpenPort {
     }
     const foreign = foreignStatus(head.method, arrival.contentType);
     if (foreign !== undefined) {
-      // As for every call that ends without a gRPC status.
+      // Metrics count every call that ends without a gRPC status as cancelled.
       ended('CANCELLED');
       stream.end(encodeBlock([[':status', String(foreign)]]));
       return ignoring(stream);
@@ -237,14 +244,20 @@ export class LeanListener implements OpenPort {
   }
 }
 
-/** A Pipeline with compression, or with a deadline for the whole stream, is left to grpc-js. */
+/**
+ * Returns true for a Pipeline call that the listener can serve itself. Calls with compression or a
+ * stream-wide deadline go to grpc-js.
+ */
 function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boolean {
   const { timeout, encoding = 'identity', contentType } = fields;
   const isPlain = timeout === undefined && encoding === 'identity';
   return path === rpc.pipeline.path && isPlain && foreignStatus(method, contentType) === undefined;
 }
 
-/** Discards what still comes of a refused request. `onEnd` is called when no more will come. */
+/**
+ * Returns a consumer that discards the rest of a rejected request. It calls `onEnd` when the
+ * request ends or is aborted.
+ */
 function ignoring(stream: ServerStream, onEnd = (): void => undefined): StreamConsumer {
   return {
     onData: (bytes) => {
@@ -264,16 +277,19 @@ interface UnaryStreamOptions {
   readonly ended: (code: string) => void;
 }
 
-/** A stream that carries a unary call. */
+/**
+ * Connects one HTTP/2 stream to a unary call: feeds it the request body, and sends its reply or
+ * error.
+ */
 class UnaryStream implements StreamConsumer, Answers {
   readonly call: UnaryCall;
   private readonly stream: ServerStream;
   private readonly parts: RequestParts;
   private readonly ended: (code: string) => void;
-  /** Bytes of this call in `parts`. */
+  /** The cost that this call has charged to the connection's fragment budget. */
   private bytes = 0;
   private readonly budget: RequestBudget;
-  /** Sends the refusal that waits for the end of the request. */
+  /** Sends a rejection that was deferred until the end of the request. */
   private sendRefusal: (() => void) | undefined;
 
   constructor({ stream, flow, budget, method, parts, ended }: UnaryStreamOptions) {
@@ -347,7 +363,10 @@ function overloaded({ bytes: size, bytesMax: limit }: RequestParts): KvError {
   );
 }
 
-/** As `node:http2` takes them: fields of one name as one (RFC 9110, 5.3). Any name: also `constructor`. */
+/**
+ * Converts header fields to the object that `node:http2` sends, joining repeated fields (RFC 9110,
+ * 5.3). The object has no prototype, because a header may be named `constructor`.
+ */
 function onward(head: RequestHead): OutgoingHttpHeaders {
   const headers = Object.create(null) as OutgoingHttpHeaders;
   for (const { name, value } of head.fields) {

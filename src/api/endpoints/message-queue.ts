@@ -1,4 +1,7 @@
-/** Holds the body of a streaming request, and cuts it into gRPC messages. It copies, so tiny frames cost only their bytes. */
+/**
+ * Buffers the body of a streaming request and splits it into length-prefixed gRPC messages. Chunks
+ * are copied, so tiny frames use no more memory than their content.
+ */
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 
 const nothing = Buffer.alloc(0);
@@ -12,7 +15,7 @@ export class MessageQueue {
     return this.end - this.start;
   }
 
-  /** Size that the next message announces; 0 until its prefix is here. */
+  /** The length of the next message, or 0 while its length prefix is incomplete. */
   get nextBytes(): number {
     return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.start + 1);
   }
@@ -24,7 +27,10 @@ export class MessageQueue {
     this.end += piece.length;
   }
 
-  /** Returns the next message if it is whole. Its bytes are never overwritten. */
+  /**
+   * Removes and returns the next message if it is complete. The returned bytes are never
+   * overwritten.
+   */
   take(): Buffer | undefined {
     const from = this.start + framePrefixBytes;
     const to = from + this.nextBytes;

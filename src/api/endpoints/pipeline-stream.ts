@@ -1,4 +1,7 @@
-/** A Pipeline call that the lean listener serves itself. It ends with the statuses that grpc-js gives. */
+/**
+ * Serves one Pipeline RPC directly on the lean listener's HTTP/2 stream. Errors produce the same
+ * gRPC statuses as with grpc-js.
+ */
 import { status as statusCodes } from '@grpc/grpc-js';
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { UserPermissions } from '../../auth/access.js';
@@ -29,10 +32,16 @@ const headFields = [
   ['grpc-accept-encoding', acceptedEncodings],
 ] as const;
 
-/** `send` waits once so many replies wait for the client, as in grpc-js, and they have more than these bytes. */
+/**
+ * `send` applies backpressure once this many replies are queued, as grpc-js does, and they also
+ * exceed `queuedBytesMax`.
+ */
 const waitingMax = 16;
 const waitingBytesMax = 32 * KiB;
-/** Other work gets its turn after so many batches: those that are refused wait for nothing. */
+/**
+ * The request loop yields to the event loop after this many batches. Rejected batches complete
+ * without I/O, and could otherwise starve other work.
+ */
 const batchesPerTurn = 256;
 
 export interface PipelineStreamOptions {
@@ -40,7 +49,7 @@ export interface PipelineStreamOptions {
   readonly terms: CallTerms;
   readonly budget: RequestBudget;
   readonly access: () => UserPermissions | undefined;
-  /** Called once, with the name of the gRPC status. */
+  /** Called once when the call ends, with the name of its gRPC status. */
   readonly ended: (code: string) => void;
 }
 
@@ -49,14 +58,16 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   readonly access: PipelineSink['access'];
   private readonly options: PipelineStreamOptions;
   private readonly queue = new MessageQueue();
-  /** Bytes of the queue that still count against the stream's window. */
+  /** The queued request bytes that have not been returned to the stream's flow-control window. */
   private heldBytes = 0;
   private isWhole = false;
-  /** Size of all replies so far. */
+  /** The total size of the replies sent so far. */
   private replyBytes = 0;
   private patience: Expiring | undefined;
   private wake: (() => void) | undefined;
-  /** Resolves when the client has room again. */
+  /**
+   * While backpressure applies, a promise that resolves once the client has read enough replies.
+   */
   private room: Promise<void> | undefined;
 
   constructor(options: PipelineStreamOptions) {
@@ -64,7 +75,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     this.access = options.access;
   }
 
-  /** Never rejects: an error becomes the status of the call. */
+  /** Runs the Pipeline handler. Never rejects, because any error becomes the call's gRPC status. */
   async serve(method: StreamMethods['pipeline']): Promise<void> {
     try {
       await method(this.requests(), this);
@@ -111,7 +122,7 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     const { queue } = this;
     const { limits, clock } = this.options.terms;
     const bytesMax = messageBytesMaxOf(limits);
-    // During each wait bytes may arrive or the call may end, so each round looks at both anew.
+    // Check the queue and the call's state again after every wait, because either may have changed.
     for (let count = 1; !this.ended; count++) {
       if (queue.nextBytes > bytesMax) {
         this.finish(tooLargeFields(queue.nextBytes, bytesMax));
@@ -119,7 +130,8 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
       }
       const message = queue.take();
       if (message !== undefined) this.options.budget.hold(this, queue.bytes);
-      // The message that the service waits for may be larger than the window.
+      // While the next message is incomplete, reopen the whole window, because that message may be
+      // larger than the window.
       this.holdOnly(message === undefined ? 0 : queue.bytes);
       if (message !== undefined) yield batchIn(message);
       else if (this.isWhole) return;
@@ -149,7 +161,10 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     });
   }
 
-  /** Fails when the client takes nothing for too long; a slow one may take its time. */
+  /**
+   * Calls `fail` if the client reads nothing for a full timeout. A slow client that keeps reading
+   * is not cut off.
+   */
   private watch(fail: (error: Error) => void): void {
     const { stream, terms } = this.options;
     const taken = this.replyBytes - stream.bodyBytes;
@@ -169,7 +184,10 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
     this.options.stream.end(encodeBlock(this.replyBytes > 0 ? fields : [...headFields, ...fields]));
   }
 
-  /** Ends the call and all its waits once; false when it has ended already. */
+  /**
+   * Ends the call and wakes everything that waits on it. Returns false if the call had already
+   * ended.
+   */
   private leave(code: number): boolean {
     if (this.ended) return false;
     this.ended = true;
@@ -194,7 +212,10 @@ function batchIn(message: Buffer): BatchRequest {
   }
 }
 
-/** Has no details: "not applied" would not hold for the other batches of the stream. */
+/**
+ * Builds the status for an oversized batch. It has no error details, because the outcome
+ * `notApplied` would not be true of the stream's other batches.
+ */
 function tooLargeFields(bytes: number, bytesMax: number): Readonly<Record<string, string>> {
   return {
     'grpc-status': String(statusCodes.RESOURCE_EXHAUSTED),

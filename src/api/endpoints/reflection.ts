@@ -1,6 +1,6 @@
 /**
- * The description of the port's services, for tools such as grpcurl. To load the library and the description
- * takes as long as all else at the start of a node: both wait for the first who asks.
+ * Implements gRPC server reflection, for tools such as grpcurl. The library and the descriptors are
+ * loaded on the first request, because loading them would double a node's startup time.
  */
 import type { MethodDefinition, Server, ServerDuplexStream } from '@grpc/grpc-js';
 import { createRequire } from 'node:module';
@@ -9,10 +9,10 @@ import { protoFiles, protoFolder } from '../../../proto/definitions.js';
 import { healthFile } from './health.js';
 import { readRequests } from './read-requests.js';
 
-/** Their messages are the same. */
+/** The supported versions of the reflection protocol, which use identical messages. */
 const versions = ['v1', 'v1alpha'] as const;
 
-/** Request in, reply out, both encoded. */
+/** Maps an encoded reflection request to its encoded reply. */
 type Answer = (request: Buffer) => Buffer;
 
 export function addReflection(
@@ -23,7 +23,8 @@ export function addReflection(
   const serve = async (call: ServerDuplexStream<Buffer, Buffer>): Promise<void> => {
     const answer = await (loaded ??= loadAnswer());
     for await (const request of readRequests<Buffer>(call))
-      // A reply is a thousand times as large as its request, so the next one waits until it has left.
+      // Wait until each reply is written before reading the next request, because a reply can be a
+      // thousand times larger than its request.
       await new Promise((resolve) => call.write(answer(request), resolve));
   };
   for (const version of versions) {
@@ -55,7 +56,7 @@ async function loadAnswer(): Promise<Answer> {
     await import('@grpc/reflection/build/src/implementations/reflection-v1.js');
   const files = loadSync(describedFiles(), { includeDirs: [protoFolder], keepCase: true });
   const { FileDescriptorProto } = (await import('protobufjs/ext/descriptor.js')).default;
-  // The definitions of all types share one list of files.
+  // All type definitions share one list of file descriptors, so patch each list only once.
   for (const encoded of new Set(Object.values(files).map((each) => each.fileDescriptorProtos))) {
     if (!Array.isArray(encoded)) continue;
     encoded.forEach((bytes: Uint8Array, index) => {
@@ -84,7 +85,10 @@ interface MessageDescriptor {
   readonly options: { readonly mapEntry: boolean } | null;
 }
 
-/** protobufjs names the entry type of a map `statuses` "Statuses". Go's protobuf, and so grpcurl, takes only "StatusesEntry". */
+/**
+ * Appends "Entry" to the names of map entry types. For a map field `statuses`, protobufjs generates
+ * "Statuses", but Go's protobuf library, and therefore grpcurl, requires "StatusesEntry".
+ */
 function renameMapEntries(message: MessageDescriptor): void {
   for (const nested of message.nestedType) {
     renameMapEntries(nested);
@@ -95,7 +99,7 @@ function renameMapEntries(message: MessageDescriptor): void {
   }
 }
 
-/** All services of the port, with the names that stand in their files. */
+/** Returns the paths of the .proto files for all services on the client port. */
 function describedFiles(): string[] {
   const { resolve } = createRequire(import.meta.url);
   const library = resolve('@grpc/reflection');

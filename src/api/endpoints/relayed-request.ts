@@ -1,6 +1,7 @@
 /**
- * Limits the request of a call that is passed on to grpc-js, which would collect messages without a deadline or a
- * budget. Both endpoints show it each piece before they pass it on.
+ * Enforces size and time limits on a request that is relayed to grpc-js, which by itself would
+ * buffer messages without a deadline or memory budget. Both listeners pass each chunk through this
+ * guard before relaying it.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
@@ -11,35 +12,47 @@ import { rpc } from '../../wire/rpc.js';
 import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
 import { tooLarge } from './unary-call.js';
 
-/** The limit of one message of an open call (health and reflection, which need no login). */
+/**
+ * The size limit of one message in a public call. Public calls are health and reflection, which
+ * need no authentication.
+ */
 export const openMessageBytesMax = 4 * KiB;
-/** The limit of all messages of an open call. Each message and each frame counts `overheadBytes` more. */
+/**
+ * The limit on the total request size of a public call. Each message and each frame is charged an
+ * extra `overheadBytes`.
+ */
 const openCallBytesMax = 64 * KiB;
 const overheadBytes = 128;
-/** An open call must bring its next message, or the end of its request, within this time, ms. */
+/** A public call must deliver its next message, or end its request, within this time. */
 export const openRequestMsMax = 10_000;
 
 export interface RelayedRequestOptions {
   readonly terms: CallTerms;
   readonly budget: RequestBudget;
   readonly path: string;
-  /** The cluster requires a login, and the caller has none. */
+  /** True if the cluster requires authentication and the caller has not authenticated. */
   readonly isAnonymous: boolean;
 }
 
 export class RelayedRequest implements Evictable {
-  /** The request is so small that it can be passed on without backpressure. */
+  /**
+   * True for health and reflection calls, whose requests are small enough to relay without
+   * backpressure.
+   */
   readonly isOpen: boolean;
   deadlineMs = 0;
   private readonly options: RelayedRequestOptions;
   private readonly refuse: (error: KvError) => void;
   private isClosed = false;
   private bytes = 0;
-  /** Bytes of the current message so far, with its prefix, and the length that the prefix announces. */
+  /**
+   * The bytes of the current message received so far, including its prefix. `announced` is the
+   * length given in that prefix.
+   */
   private messageBytes = 0;
   private announced = 0;
 
-  /** `refuse` ends the call. It is called at most once, and not by the constructor. */
+  /** `reject` must end the call. It is called at most once, and never from the constructor. */
   constructor(options: RelayedRequestOptions, refuse: (error: KvError) => void) {
     this.options = options;
     this.refuse = refuse;
@@ -48,13 +61,17 @@ export class RelayedRequest implements Evictable {
     if (options.isAnonymous) options.budget.addAnonymous(this);
   }
 
-  /** Returns false if the call has ended, and the piece must be dropped. */
+  /**
+   * Accounts for a chunk of the request. Returns false if the call has ended, in which case the
+   * chunk must be dropped.
+   */
   admit(piece: Buffer): boolean {
     if (this.isClosed) return false;
     const messages = this.countMessages(piece);
     this.bytes += piece.length;
     if (!this.isOpen) {
-      // grpc-js keeps the one message of every other call until the request ends.
+      // Charge a Pipeline only for its incomplete message. For other calls, grpc-js holds the whole
+      // request until it ends.
       this.options.budget.hold(this, this.isPipeline ? this.messageBytes : this.bytes);
       return !this.isClosed;
     }
@@ -65,14 +82,17 @@ export class RelayedRequest implements Evictable {
     return !this.isClosed;
   }
 
-  /** The request is whole. Returns false if the call has ended, and grpc-js must not carry it out. */
+  /**
+   * Called when the request is complete. Returns false if the call has already ended, in which case
+   * grpc-js must not execute it.
+   */
   end(): boolean {
     this.options.terms.deadlines.leave(this);
     this.options.budget.release(this);
     return !this.isClosed;
   }
 
-  /** The stream is closed. */
+  /** Releases the call's budget and deadline. Called when its stream closes. */
   close(): void {
     this.isClosed = true;
     this.end();
@@ -99,12 +119,15 @@ export class RelayedRequest implements Evictable {
     deadlines.enter(this);
   }
 
-  /** Follows the length prefixes through a piece. Returns how many messages end in it. */
+  /**
+   * Tracks the gRPC length prefixes through a chunk, and returns the number of messages that end in
+   * it.
+   */
   private countMessages(piece: Buffer): number {
     let messages = 0;
     for (let at = 0; at < piece.length;) {
       const isPrefix = this.messageBytes < framePrefixBytes;
-      // The first byte of a prefix is the flag for compression.
+      // Skip the first prefix byte, which is the compression flag. The other four are the length.
       if (isPrefix && this.messageBytes > 0)
         this.announced = this.announced * 256 + piece.readUInt8(at);
       const missing = framePrefixBytes + this.announced - this.messageBytes;

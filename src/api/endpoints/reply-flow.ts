@@ -1,25 +1,36 @@
 /**
- * Flow control for the replies of one connection. A client takes replies as fast as it can; calls that begin
- * meanwhile would fill this node's memory. So a call waits until the replies before it have left.
+ * Applies backpressure to the unary calls of one connection. If a client sends requests faster than
+ * it reads replies, the unread replies would fill the node's memory. A call therefore starts only
+ * while the unread bytes, plus the expected replies of running calls, are below a limit. For
+ * example, a client that stops reading 1 MiB values soon has its further gets queued instead of
+ * executed.
  */
 import type { Expiring } from '../../router/deadlines.js';
 import type { CallTerms } from '../../router/unary.js';
 
-/** Calls whose replies may be large that run at once while replies are small; fewer when they are large. */
+/**
+ * The maximum number of concurrent calls that return values. The effective limit is lower when
+ * recent replies have been large.
+ */
 const runningMax = 256;
-/** The same for a new connection, whose replies are not known yet. */
+/** The concurrency limit for a new connection, whose reply sizes are not known yet. */
 const runningAtFirst = 32;
-/** Calls with small replies run until this many times the limit waits. */
+/**
+ * Calls with small replies keep starting until the unread bytes reach this multiple of the limit.
+ */
 const smallRoom = 4;
-/** Weight of the latest reply in the average. */
+/** The weight of the latest reply in the exponential moving average of reply sizes. */
 const latestShare = 1 / 8;
 
 export interface ReplyRoomLimits {
-  /** While as many bytes of replies wait to be read, no further call that reads values begins. */
+  /** No further call that returns values starts while this many reply bytes are unread. */
   readonly unreadBytesMax: number;
 }
 
-/** Counts the replies that wait to be read, and foresees those of calls under way. */
+/**
+ * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
+ * calls will add.
+ */
 export class ReplyRoom {
   unreadBytes = 0;
   private running = 0;
@@ -35,7 +46,10 @@ export class ReplyRoom {
     return this.unreadBytes >= this.bytesMax;
   }
 
-  /** `mayBeLarge`: the reply brings values. Others go on for longer: they add next to nothing. */
+  /**
+   * Returns true if another call may start. `mayBeLarge` marks calls that return values; other
+   * calls have a higher limit, because their replies are tiny.
+   */
   has(mayBeLarge: boolean): boolean {
     if (!mayBeLarge) return this.unreadBytes < smallRoom * this.bytesMax;
     const replyBytes = Math.max(this.replyBytes, this.bytesMax / runningMax);
@@ -46,7 +60,10 @@ export class ReplyRoom {
     if (mayBeLarge) this.running += 1;
   }
 
-  /** `bytes`: of the reply, which now waits to be read; undefined: there is none. */
+  /**
+   * Records the end of a call. `bytes` is the size of its reply, which now counts as unread, or
+   * undefined if it has no reply.
+   */
   end(mayBeLarge: boolean, bytes: number | undefined): void {
     if (mayBeLarge) this.running -= 1;
     if (bytes === undefined) return;
@@ -54,33 +71,39 @@ export class ReplyRoom {
     if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestShare;
   }
 
-  /** The client has taken so much, or never will. */
+  /** Records that reply bytes have been sent to the client or discarded. */
   taken(bytes: number): void {
     this.unreadBytes -= bytes;
   }
 }
 
-/** A call that begins when there is room for its reply. */
+/** A call whose start is delayed until the connection has capacity for its reply. */
 export interface FlowingCall {
   readonly mayBeLarge: boolean;
   run(): void;
 }
 
-/** The connection's other end. */
+/** The connection on which the client reads its replies. */
 export interface Reader {
-  /** Bytes that it has taken since the connection began. */
+  /** Returns the total number of bytes sent to the client on this connection. */
   readonly takenBytes: () => number;
-  /** Ends the connection and says why. */
+  /** Closes the connection and tells the client the reason. */
   readonly cut: (reason: string) => void;
 }
 
 export class ReplyFlow {
   readonly terms: CallTerms;
-  /** Another node passes its clients' calls on here. It is never cut: one slow client must not harm the others. */
+  /**
+   * True if the connection carries requests forwarded by another node. Such a connection is never
+   * closed for slow reading, because that would affect all of that node's clients.
+   */
   isFromNode = false;
   private readonly reader: Reader;
   private readonly room: ReplyRoom;
-  /** In order of arrival. Calls with small replies do not wait for those with large ones. */
+  /**
+   * The waiting calls in arrival order. There are two queues, so that calls with small replies do
+   * not wait behind those with large ones.
+   */
   private readonly waiting = { large: new Set<FlowingCall>(), small: new Set<FlowingCall>() };
   private isDue = false;
   private patience: Expiring | undefined;
@@ -91,14 +114,17 @@ export class ReplyFlow {
     this.room = new ReplyRoom(terms.limits);
   }
 
-  /** Runs the call, now or as soon as there is room for its reply. */
+  /** Runs the call now, or as soon as there is capacity for its reply. */
   begin(call: FlowingCall): void {
     const line = this.lineOf(call);
     if (line.size > 0 || !this.room.has(call.mayBeLarge)) line.add(call);
     else this.run(call);
   }
 
-  /** The call is over, also one that never ran. `bytes`: of its reply, if it has one. */
+  /**
+   * Records the end of a call, including one that never started. `bytes` is the size of its reply,
+   * if any.
+   */
   end(call: FlowingCall, bytes?: number): void {
     const line = this.lineOf(call);
     if (line.size > 0 && line.delete(call)) return;
@@ -107,7 +133,7 @@ export class ReplyFlow {
     this.runSoon();
   }
 
-  /** So many bytes of replies have left, or are not wanted any more. */
+  /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
   taken(bytes: number): void {
     this.room.taken(bytes);
     if (this.patience !== undefined && !this.room.isFull) {
@@ -126,7 +152,10 @@ export class ReplyFlow {
     call.run();
   }
 
-  /** At the end of the turn: of a connection that breaks all calls end in one turn, and none is to begin. */
+  /**
+   * Starts waiting calls at the end of the event-loop tick. The delay matters when a connection
+   * breaks: all its calls end within one tick, and none of them should start.
+   */
   private runSoon(): void {
     const { large, small } = this.waiting;
     if (this.isDue || large.size + small.size === 0) return;
@@ -142,7 +171,9 @@ export class ReplyFlow {
     });
   }
 
-  /** Cuts a client that takes nothing for too long while it has much to read. */
+  /**
+   * Starts a timer that disconnects the client if it reads nothing while its reply buffer is full.
+   */
   private watch(): void {
     const { clock, deadlines, limits } = this.terms;
     if (this.patience !== undefined || this.isFromNode) return;

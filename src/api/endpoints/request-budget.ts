@@ -1,36 +1,47 @@
 /**
- * Bounds what unfinished requests make a node hold, over all connections of its client port (rule D75).
+ * Bounds the memory held by partially received requests, across all connections of the client port
+ * (D75).
  *
- * Callers without a login can only make the calls of health and reflection, which are small (`relayed-request.ts`).
- * They have a number of calls to themselves, and use none of the bytes. So they cannot lock out callers with a login.
+ * Unauthenticated callers can make only health and reflection calls, which are small
+ * (relayed-request.ts). These calls have their own count limit and use none of the byte budget, so
+ * they cannot lock out authenticated callers.
  */
 import { KiB } from '../../bytes.js';
 import { KvError } from '../../errors.js';
 import type { CallTerms } from '../../router/unary.js';
 
-/** Calls of all callers without a login. It leaves about half of the health watchers to those with one. */
+/**
+ * The limit on concurrent unauthenticated calls. It leaves about half of the health watchers for
+ * authenticated callers.
+ */
 export const anonymousCallsMax = 512;
-/** A request that has brought nothing for so long gives way to others when the budget is used up, ms. */
+/**
+ * A request that has received no data for this long counts as stalled, and is evicted first when
+ * the budget is exhausted.
+ */
 export const stalledMs = 1000;
-/** A request up to this size is not counted: the call itself takes more memory. */
+/** Requests up to this size are not counted, because the call object itself uses more memory. */
 export const uncountedBytesMax = KiB;
-/** A refusal waits so long for the end of its request, ms; and so many refusals wait at once. */
+/**
+ * How long a deferred rejection waits for the end of its request. The next constant limits how many
+ * may wait at once.
+ */
 export const refusalWaitMs = 1000;
 const waitingRefusalsMax = 1024;
 
 export interface Evictable {
-  /** Ends the call and frees its memory. The budget has released it already. */
+  /** Fails the call and frees its memory. The budget has already released the call's share. */
   evict(error: KvError): void;
 }
 
 export class RequestBudget {
-  /** Held by all unfinished requests. */
+  /** The total bytes held by unfinished requests. */
   bytes = 0;
   readonly bytesMax: number;
   private readonly terms: CallTerms;
-  /** The request that has been silent for the longest time comes first. */
+  /** The counted requests, ordered by when they last received data, oldest first. */
   private readonly holders = new Map<Evictable, { bytes: number; sinceMs: number }>();
-  /** The oldest call comes first. */
+  /** The unauthenticated calls, oldest first. */
   private readonly anonymous = new Set<Evictable>();
   private waitingRefusals = 0;
 
@@ -39,7 +50,10 @@ export class RequestBudget {
     this.bytesMax = Math.max(terms.limits.unfinishedBytesMax, 2 * terms.limits.stepBytesMax);
   }
 
-  /** Records that a request has grown to `bytes`. Over the limit it evicts stalled requests, or else this one. */
+  /**
+   * Records that a request has grown to `bytes`. If that exceeds the budget, evicts stalled
+   * requests, or else this request.
+   */
   hold(call: Evictable, bytes: number): void {
     this.release(call);
     if (bytes <= uncountedBytesMax) return;
@@ -58,13 +72,19 @@ export class RequestBudget {
     }
   }
 
-  /** The request is whole, or its call has ended. */
+  /**
+   * Releases a request's share of the budget. Called when the request is complete or its call has
+   * ended.
+   */
   release(call: Evictable): void {
     this.bytes -= this.holders.get(call)?.bytes ?? 0;
     this.holders.delete(call);
   }
 
-  /** Over the limit the oldest call is evicted, so that a load balancer's new health check is always answered. */
+  /**
+   * Registers an unauthenticated call. Over the limit, the oldest call is evicted, so that a load
+   * balancer's new health check is always answered.
+   */
   addAnonymous(call: Evictable): void {
     this.anonymous.add(call);
     if (this.anonymous.size <= anonymousCallsMax) return;
@@ -82,8 +102,9 @@ export class RequestBudget {
   }
 
   /**
-   * Holds a refusal back while its request arrives and is discarded. An earlier answer needs a reset of the stream, and
-   * HAProxy then passes on the reset in place of the answer. Returns what to call when the request or the stream ends.
+   * Delays a rejection until the rest of its request has been received and discarded. Replying
+   * earlier would require resetting the stream, and HAProxy then forwards the reset instead of the
+   * reply. Returns the function to call when the request or the stream ends.
    */
   deferRefusal(send: () => void): () => void {
     const { clock, deadlines } = this.terms;
@@ -107,7 +128,10 @@ function overloaded(message: string): KvError {
   return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 });
 }
 
-/** The error for a Pipeline that is evicted: its earlier batches may be under way. */
+/**
+ * Converts an eviction error to outcome `unknown`, because earlier batches of the evicted Pipeline
+ * may still be applied.
+ */
 export function asPipelineError({ message }: KvError): KvError {
   return new KvError(message, { code: 'KV_UNKNOWN_OUTCOME', outcome: 'unknown' });
 }

@@ -1,9 +1,13 @@
 /**
- * Counts what the tiny pieces of a connection's unfinished requests cost. Larger pieces are bounded by the limits of
- * a request and of the calls in flight, which a client may use in full: it sends its requests interleaved.
+ * Bounds the memory overhead of tiny request fragments on one connection. Larger fragments are not
+ * counted here: the limits on request size and concurrent calls bound them, and a client that
+ * interleaves its requests may legitimately use those limits in full.
  */
 
-/** What each piece costs beyond its bytes: a request may come in pieces of one byte. */
+/**
+ * The assumed memory overhead of each fragment. It matters because a request can arrive one byte at
+ * a time.
+ */
 const pieceBytes = 256;
 
 export class RequestParts {
@@ -18,7 +22,10 @@ export class RequestParts {
     return this.bytes > this.bytesMax;
   }
 
-  /** A piece of so many bytes is kept. Returns what it costs, to be given back when it is not any more. */
+  /**
+   * Charges a retained fragment to the budget. Returns its cost, which the caller must release when
+   * it drops the fragment.
+   */
   keep(length: number): number {
     const cost = length < pieceBytes ? length + pieceBytes : 0;
     this.bytes += cost;

@@ -1,8 +1,8 @@
 /**
- * A connection of this process with itself, over the kernel.
+ * Creates a pair of connected Unix sockets within this process.
  *
- * Two streams in memory would do the same with less work, but Node's HTTP/2 over them (its JSStream)
- * ends the whole process under load: "Check failed: byte_length <= kMaxByteLength" in
+ * In-memory streams would be cheaper, but Node's HTTP/2 crashes the process under load when it runs
+ * over them (JSStream): "Check failed: byte_length <= kMaxByteLength" in
  * Http2Session::OnStreamRead, seen with Node 20.20.2 and 32 batches of 128 puts in flight.
  */
 import { closeSync, mkdtempSync, openSync, rmSync } from 'node:fs';
@@ -10,13 +10,15 @@ import { connect, createServer, type Socket } from 'node:net';
 import { join, resolve } from 'node:path';
 import { messageOf } from '../../errors.js';
 
-/** The longest path of a Unix socket that all systems take. Node.js cuts a longer one short without an error. */
+/**
+ * The longest Unix socket path that all systems accept. Node.js silently truncates longer paths.
+ */
 const pathBytesMax = 103;
 
 /**
- * Returns one end, about to be connected; the other is handed to `onInside` a little later. The
- * socket lies for that moment in a directory that only this user can enter, and is gone afterwards.
- * That directory is made in the first of `parents` that allows it. Throws if none does.
+ * Returns the client end of a new socket pair, and later passes the server end to `onAccepted`. The
+ * socket file exists only until then, in a private directory created under the first usable entry
+ * of `parents`. Throws if none is usable.
  */
 export function socketPair(parents: readonly string[], onInside: (socket: Socket) => void): Socket {
   const problems: string[] = [];
@@ -35,7 +37,8 @@ export function socketPair(parents: readonly string[], onInside: (socket: Socket
 function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socket {
   const directory = mkdtempSync(join(resolve(parent), 'quorate-'));
   let descriptor: number | undefined;
-  // The server's event 'close' comes only when its connection ends, so a killed process would leave the directory behind.
+  // Clean up as soon as the connection is accepted. The server's 'close' event fires only when the
+  // connection ends, so a killed process would leave the directory behind.
   const stopListening = (): void => {
     server.close();
     if (descriptor !== undefined) closeSync(descriptor);
@@ -47,16 +50,17 @@ function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socke
     onInside(inside);
   });
   server.on('error', () => {
-    // A failure to listen is thrown below, and a failure to accept closes the other end.
+    // Nothing to do here: a listen failure is thrown below, and an accept failure closes the client
+    // end.
   });
   try {
     let path = join(directory, 's');
     if (Buffer.byteLength(path) > pathBytesMax) {
-      // Linux has a short name for every open directory.
+      // On Linux, /proc/self/fd gives every open directory a short path.
       descriptor = openSync(directory, 'r');
       path = `/proc/self/fd/${descriptor}/s`;
     }
-    // Bound before `listen` returns: the connection waits in the kernel until it is accepted.
+    // A Unix socket is bound before `listen` returns, so the client can connect immediately.
     if (!server.listen(path).listening) throw new Error(`cannot listen at ${path}`);
     return connect(path).once('close', stopListening);
   } catch (error) {

@@ -1,6 +1,7 @@
 /**
- * Ends the Pipelines of a node that stops, on either endpoint. Each takes no further batch, answers those that it has
- * begun, and ends with a status that says that every batch without a reply was not applied.
+ * Drains Pipeline streams when the node shuts down, on either listener. Each stream stops reading
+ * batches and answers those that it has started. Its final status then tells the client that every
+ * batch without a reply was not applied.
  */
 import type { BatchRequest } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
@@ -10,11 +11,11 @@ import type { StreamMethods } from './stream-methods.js';
 const noMore = { done: true, value: undefined } as const;
 
 interface Running {
-  /** The client has ended its request, and all batches were taken. */
+  /** True once the client has ended its side of the stream and all its batches have been read. */
   isWhole: boolean;
-  /** Ends the wait for the next batch. */
+  /** Interrupts the wait for the next batch, as if the requests had ended. */
   wake: (result: typeof noMore) => void;
-  /** Ends the call without waiting for its batches. */
+  /** Fails the call without waiting for its running batches. */
   fail: (error: KvError) => void;
 }
 
@@ -24,7 +25,10 @@ export class StoppablePipelines {
   private readonly running = new Set<Running>();
   private isStopping = false;
 
-  /** `method` resolves when its requests have ended and it has answered all of them. */
+  /**
+   * `method` is the Pipeline handler. It must resolve once its requests have ended and all of them
+   * are answered.
+   */
   constructor(method: StreamMethods['pipeline'], clock: Clock) {
     this.method = method;
     this.clock = clock;
@@ -33,7 +37,8 @@ export class StoppablePipelines {
   readonly serve: StreamMethods['pipeline'] = async (requests, sink) => {
     const call: Running = { isWhole: false, wake: () => undefined, fail: () => undefined };
     const source = requests[Symbol.asyncIterator]();
-    // A race with one promise for the stop would keep every batch of the stream in memory.
+    // Avoid `Promise.race` with a shared stop promise, which would keep every batch of the stream
+    // in memory.
     const next = (): Promise<IteratorResult<BatchRequest>> =>
       new Promise((resolve, reject) => {
         call.wake = resolve;
@@ -60,7 +65,10 @@ export class StoppablePipelines {
       );
   };
 
-  /** A Pipeline whose batches take longer than `graceMs` ends with an unknown outcome. */
+  /**
+   * Starts draining all Pipeline streams. A stream whose batches take longer than `graceMs` fails
+   * with outcome `unknown`.
+   */
   stop(graceMs: number): void {
     this.isStopping = true;
     for (const { wake } of this.running) wake(noMore);

@@ -1,4 +1,7 @@
-/** The streaming calls as services see them, and their limits, whatever carries them. */
+/**
+ * Defines the interfaces and limits of the streaming RPCs, independently of the HTTP/2
+ * implementation that carries them.
+ */
 import type {
   BatchReply,
   BatchRequest,
@@ -11,38 +14,45 @@ import type { ApiLimits } from '../../config/limits.js';
 import { KvError } from '../../errors.js';
 import { rpc } from '../../wire/rpc.js';
 
-/** Where a stream's replies go. */
+/** The destination of a stream's replies. */
 export interface ReplySink<T> {
-  /** Resolves when the client has room for more; rejects when it stays away for too long. */
+  /**
+   * Queues a reply, and resolves when the stream can take more. Rejects if the client stops reading
+   * for too long.
+   */
   send(reply: T): Promise<void>;
-  /** Resolves when this very reply has left; rejects as `send` does. */
+  /**
+   * Queues a reply, and resolves when that reply has been written. Rejects if the client stops
+   * reading for too long.
+   */
   flush(reply: T): Promise<void>;
-  /** The client cancelled, or its connection is gone. */
+  /** True once the client has cancelled the call or disconnected. */
   readonly ended: boolean;
   /**
-   * Rights of the caller, asked for with each message because they may have changed; undefined: may do everything.
-   * Throws KvError for a caller that is not known any more.
+   * Returns the caller's current permissions, or undefined if the caller is unrestricted. Call it
+   * for every message, because permissions can change. Throws KvError if the caller's credentials
+   * are no longer valid.
    */
   access(): UserPermissions | undefined;
 }
 
 export type PipelineSink = Omit<ReplySink<BatchReply>, 'flush'>;
 
-/** The calls that are no unary KV calls. They reject with KvError. */
+/** The handlers of the streaming RPCs. They reject with KvError. */
 export interface StreamMethods {
   scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void>;
-  /** Answers each batch, in any order. */
+  /** Executes a stream of batches, and replies to each in any order. */
   readonly pipeline: (requests: AsyncIterable<BatchRequest>, sink: PipelineSink) => Promise<void>;
-  /** Sends encoded events until the watcher leaves. */
+  /** Sends encoded topology events until the watcher disconnects. */
   watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void>;
 }
 
-/** How long a stream's client may leave replies unread before its stream is cancelled, ms. */
+/** How long a client may leave a stream's replies unread before the stream is cancelled. */
 export const unreadMsMax = 30_000;
 
 /**
- * The same for a scan. A gRPC library buffers megabytes and reports that it has room only after it has used up much of
- * them, so a client that works on each record looks idle for minutes.
+ * The longer unread timeout for scans. gRPC libraries buffer megabytes and reopen the window only
+ * after consuming much of that, so a client that processes each record can look idle for minutes.
  */
 export const scanUnreadMsMax = 300_000;
 
@@ -53,12 +63,14 @@ export function unreadError(ms: number): KvError {
   );
 }
 
-/** Tells whether the client of a call may wait for a reply before it ends its request. */
+/**
+ * Returns true for bidirectional RPCs, whose client may wait for a reply before ending its request.
+ */
 export function streamsRequests(path: string): boolean {
   return path === rpc.pipeline.path || path.startsWith('/grpc.reflection.');
 }
 
-/** Limit of one message of a client. */
+/** Returns the size limit of one gRPC message from a client. */
 export function messageBytesMaxOf({ requestBytesMax }: ApiLimits): number {
   return requestBytesMax + 1024;
 }

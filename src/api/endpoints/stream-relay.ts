@@ -1,6 +1,6 @@
 /**
- * One stream of the lean listener, passed through to grpc-js both ways: body as there is room on the
- * other side, end, trailers and cancellation.
+ * Proxies one stream of the lean listener to grpc-js in both directions. It relays the bodies with
+ * backpressure, and passes on end of stream, trailers and cancellation.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import { encodeBlock } from '../http2/hpack-encoder.js';
@@ -13,9 +13,15 @@ import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
 import { refusalFields } from './unary-call.js';
 
-/** Limit of the waiting response; beyond it this relay asks grpc-js for no more. */
+/**
+ * The relay stops reading from grpc-js while more than this many response bytes wait for the
+ * client.
+ */
 const waitingBytesMax = 64 * 1024;
-/** A smaller piece of a request is copied before it waits. */
+/**
+ * Request chunks below this size are copied before they are queued, so that they do not keep the
+ * receive buffer alive.
+ */
 const scrapBytesMax = 8 * 1024;
 
 const unavailable = {
@@ -32,15 +38,18 @@ export class StreamRelay implements StreamConsumer {
   private readonly request: RelayedRequest;
   private readonly parts: RequestParts;
   private readonly onStatus: (status: string | undefined) => void;
-  /** What it holds of `parts`. */
+  /** The cost that this relay has charged to the connection's fragment budget. */
   private kept = 0;
   private headSent = false;
-  /** The body has been passed on, to its end. */
+  /** True once the whole response body has been relayed. */
   private bodyEnded = false;
   private isSettled = false;
   private trailers: IncomingHttpHeaders | undefined;
 
-  /** `onStatus` is called once, with the grpc-status of the response if it had one. */
+  /**
+   * `onStatus` is called exactly once, with the response's `grpc-status`, or undefined if there was
+   * none.
+   */
   constructor(options: {
     readonly stream: ServerStream;
     readonly inner: ClientHttp2Stream;
@@ -73,7 +82,7 @@ export class StreamRelay implements StreamConsumer {
       this.giveBack(cost);
       this.stream.consumed(length);
     });
-    // grpc-js does not take them as fast as they come, and they are small.
+    // Reset the stream if tiny fragments arrive faster than grpc-js consumes them.
     if (!this.parts.isOver) return;
     this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
     this.onGone();
@@ -86,18 +95,25 @@ export class StreamRelay implements StreamConsumer {
   onGone(): void {
     this.request.close();
     this.endpoint.cancel(this.inner);
-    // The inner stream may take some turns to close: other calls are not refused for that.
+    // Release the budget now. The upstream stream may take several ticks to close, and other calls
+    // must not be rejected meanwhile.
     this.giveBack(this.kept);
     this.settle(undefined);
   }
 
-  /** Closes the inner stream if the response has ended before the request, whose end never comes now. */
+  /**
+   * Cancels the upstream stream if the response finished before the request did, because the
+   * request will then never end.
+   */
   onSent(): void {
     this.request.close();
     if (!this.inner.writableFinished) this.onGone();
   }
 
-  /** A status would wait behind replies that the client may never read, so these calls are reset. */
+  /**
+   * Fails the call with an error status. If the response has already begun, the stream is reset
+   * instead, because the status would queue behind replies that the client may never read.
+   */
   private refuse(error: KvError): void {
     if (this.headSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
     else this.finish({ ':status': '200', ...refusalFields(error) });
@@ -120,7 +136,7 @@ export class StreamRelay implements StreamConsumer {
       if (this.bodyEnded) this.finish(trailers);
     });
     inner.on('error', () => {
-      // 'close' follows.
+      // Nothing to do here, because a 'close' event always follows.
     });
     inner.on('close', () => {
       this.onInnerClosed();
@@ -149,8 +165,8 @@ export class StreamRelay implements StreamConsumer {
   }
 
   /**
-   * Without its trailers the response was cut. Before its headers grpc-js has refused the request, which
-   * has more fields than it takes, or is gone.
+   * Handles an upstream stream that closed without trailers. If no headers were sent yet, grpc-js
+   * has either shut down or rejected the request for having too many header fields.
    */
   private onInnerClosed(): void {
     if (this.isSettled) return;

@@ -1,7 +1,8 @@
 /**
- * One unary call, whatever carries it: collects its body, keeps its deadline, and gives exactly one
- * answer. gRPC over HTTP/2 is a POST whose body is one framed message, answered by headers, one framed
- * message and trailers with the status.
+ * The life cycle of one unary gRPC call, independent of the HTTP/2 implementation. It collects the
+ * request body, enforces the deadline, and produces exactly one reply or error. On the wire, the
+ * request is a POST whose body is one length-prefixed message, and the response consists of
+ * headers, one message, and trailers with the status.
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
@@ -21,7 +22,10 @@ import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../rou
 
 export const replyContentType = 'application/grpc+proto';
 
-/** The error of a call whose deadline passed. */
+/**
+ * Creates the error for a call whose deadline has passed. The outcome is `unknown` if the write may
+ * have been applied.
+ */
 export function deadlineError(mayHaveApplied: boolean): KvError {
   const outcome = mayHaveApplied ? 'unknown' : 'notApplied';
   const text = mayHaveApplied
@@ -31,7 +35,9 @@ export function deadlineError(mayHaveApplied: boolean): KvError {
   return new KvError(text, { code: 'KV_DEADLINE', outcome });
 }
 
-/** A timeout from a client as an absolute, bounded deadline. */
+/**
+ * Converts a client's timeout to an absolute deadline, applying the default and maximum timeouts.
+ */
 export function deadlineOf(timeoutMs: number | undefined, now: number, limits: ApiLimits): number {
   return now + Math.min(timeoutMs ?? limits.timeoutMsDefault, limits.timeoutMsMax);
 }
@@ -45,7 +51,7 @@ export function tooLarge(what: string, size: number, limit: number): KvError {
   });
 }
 
-/** The fields of a response that is an error and nothing else. */
+/** Returns the headers of a trailers-only error response. */
 export function refusalFields(error: KvError): Readonly<Record<string, string>> {
   return {
     'content-type': replyContentType,
@@ -54,7 +60,7 @@ export function refusalFields(error: KvError): Readonly<Record<string, string>> 
   };
 }
 
-/** The trailers of a call that ends with an error. */
+/** Returns the trailers that encode an error as a gRPC status. */
 export function statusFields(error: KvError): Readonly<Record<string, string>> {
   const { code, message, details } = statusTrailers(error);
   return {
@@ -64,43 +70,52 @@ export function statusFields(error: KvError): Readonly<Record<string, string>> {
   };
 }
 
-/** Where the one answer of a call goes; called once at most, while there is somebody to answer. */
+/**
+ * Sends the response of a unary call. At most one of these methods is called, and only while the
+ * call is still open.
+ */
 export interface Answers {
   reply(message: Uint8Array): void;
   refuse(error: KvError): void;
-  /** Refuses once the rest of the request has been discarded: `RequestBudget.deferRefusal`. */
+  /**
+   * Sends an error once the rest of the request has been discarded. See
+   * `RequestBudget.deferRejection`.
+   */
   refuseAfterRequest(error: KvError): void;
 }
 
 /**
- * The HTTP status of a request that is none of gRPC; undefined: it is one. Other clients of HTTP/2 would take a
- * gRPC error, whose HTTP status is 200, for a success.
+ * Returns the HTTP error status for a request that is not gRPC, or undefined for a gRPC request. A
+ * gRPC error has HTTP status 200, which other HTTP/2 clients would take for success.
  */
 export function foreignStatus(
   method: string | undefined,
   contentType: string | undefined,
 ): 405 | 415 | undefined {
   if (method !== 'POST') return 405;
-  // Most calls name just this, and `startsWith` compares character by character.
+  // Check the most common value first, because string equality is faster than `startsWith`.
   if (contentType === 'application/grpc') return undefined;
   return contentType?.startsWith('application/grpc') === true ? undefined : 415;
 }
 
-/** What the fields of a request say of the call. */
+/** The properties of a call that are derived from its request headers. */
 export interface CallHead {
   readonly path: string;
-  /** The header grpc-timeout. */
+  /** The value of the `grpc-timeout` header. */
   readonly timeout: string | undefined;
-  /** The header grpc-encoding. */
+  /** The value of the `grpc-encoding` header. */
   readonly encoding: string | undefined;
-  /** The header of this name is there. */
+  /** True if the request has the header that marks it as forwarded by another node. */
   readonly forwarded: boolean;
   readonly access: UserPermissions | undefined;
-  /** Asks for `access` again: the request may come long after its headers. Throws KvError. Undefined: for no user. */
+  /**
+   * Authorizes the caller again, because the body may arrive long after the headers. Throws KvError
+   * if access is now denied. It is undefined for unrestricted callers.
+   */
   readonly accessNow: (() => UserPermissions | undefined) | undefined;
 }
 
-/** Replies of these bring values. */
+/** The RPCs whose replies contain values, and may therefore be large. */
 const pathsWithValues: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
@@ -114,9 +129,9 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   ended = false;
   mayHaveApplied = false;
   mayBeLarge = false;
-  /** The whole request, once it has come. */
+  /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
-  /** Bytes of the reply, until it has left. */
+  /** The size of the reply while it is waiting to be sent. */
   private unreadBytes = 0;
   private first: Buffer | undefined;
   private rest: Buffer[] | undefined;
@@ -128,7 +143,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   private readonly method: UnaryMethod;
   private readonly answers: Answers;
 
-  /** `flow`: of its connection. */
+  /** `flow` is the reply flow control of the call's connection. */
   constructor(flow: ReplyFlow, budget: RequestBudget, method: UnaryMethod, answers: Answers) {
     this.flow = flow;
     this.budget = budget;
@@ -154,21 +169,24 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     deadlines.enter(this);
   }
 
-  /** A piece of the body, which is kept until the body is whole. `isLast`: `onEnd` follows at once. */
+  /** Buffers a chunk of the request body. `isLast` means that `onEnd` follows immediately. */
   onData(chunk: Buffer, isLast = false): void {
     if (this.ended) return;
     this.bytes += chunk.length;
     if (this.first === undefined) this.first = chunk;
     else (this.rest ??= []).push(chunk);
     if (this.bytes > this.bytesMax + framePrefixBytes) {
-      // The rest has not arrived, but the prefix tells its size.
+      // Report the size from the length prefix, because the rest of the message has not arrived.
       const prefix = Buffer.concat([this.first, ...(this.rest ?? [])], framePrefixBytes);
       const size = Math.max(prefix.readUInt32BE(1), this.bytes - framePrefixBytes);
       this.refuseEarly(tooLarge('request', size, this.bytesMax));
     } else if (!isLast && this.bytes > uncountedBytesMax) this.budget.hold(this, this.bytes);
   }
 
-  /** The body is whole. */
+  /**
+   * Called when the request body is complete. Extracts the message, decompresses it if needed, and
+   * starts the call.
+   */
   onEnd(): void {
     if (this.ended) return;
     const first = this.first ?? Buffer.alloc(0);
@@ -204,7 +222,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     this.flow.begin(this);
   }
 
-  /** Called by the flow of replies, when there is room for one more. */
+  /** Invokes the handler. ReplyFlow calls this once the connection has capacity for the reply. */
   run(): void {
     if (this.request === undefined) return;
     this.method(this.request, this, (error, reply) => {
@@ -213,7 +231,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     });
   }
 
-  /** Called by the watch of the deadlines. */
+  /** Called by the deadline timer when the call's deadline has passed. */
   expire(): void {
     this.fail(deadlineError(this.mayHaveApplied));
   }
@@ -237,14 +255,20 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     this.rest = undefined;
   }
 
-  /** Called when its stream is closed: the reply has left, or the client is gone. */
+  /**
+   * Called when the call's stream closes, either because the reply was sent or because the client
+   * is gone.
+   */
   close(): void {
     this.leave();
     this.flow.taken(this.unreadBytes);
     this.unreadBytes = 0;
   }
 
-  /** Ends the call once; false when it has ended already. `replyBytes`: if it has a reply. */
+  /**
+   * Ends the call and releases its resources. Returns false if it had already ended. `replyBytes`
+   * is the size of its reply, if any.
+   */
   private leave(replyBytes?: number): boolean {
     if (this.ended) return false;
     this.ended = true;

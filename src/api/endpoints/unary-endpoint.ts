@@ -1,6 +1,6 @@
 /**
- * The fast endpoint: unary calls served straight on `node:http2`. grpc-js spends 35-60 us of the one core
- * a leader has on such a call, this about half.
+ * The unary fast path of the `node:http2` listener, which bypasses grpc-js. grpc-js spends 35-60 us
+ * of the leader's single core on each call, and this path about half of that.
  */
 import {
   constants,
@@ -38,7 +38,10 @@ export class UnaryEndpoint {
     this.budget = budget;
   }
 
-  /** Takes over a stream; `method` is the implementation of its path, `rights` says what the caller may do. */
+  /**
+   * Serves a unary call on a stream. `method` is the handler for its path, and `permissions`
+   * describes what the caller may do.
+   */
   accept(
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
@@ -46,7 +49,7 @@ export class UnaryEndpoint {
     rights: Pick<CallHead, 'access' | 'accessNow'>,
   ): void {
     stream.on('error', () => {
-      // The peer reset the stream; 'close' follows.
+      // The peer reset the stream, and a 'close' event follows.
     });
     const foreign = foreignStatus(headers[':method'], headers['content-type']);
     if (foreign !== undefined) {
@@ -54,7 +57,7 @@ export class UnaryEndpoint {
       return;
     }
     const { session } = stream;
-    // The connection is gone already.
+    // The connection has already closed.
     if (session === undefined) return;
     const answers = new StreamAnswers(stream, this.budget);
     const call = new UnaryCall(this.flowOf(session), this.budget, method, answers);
@@ -77,10 +80,10 @@ export class UnaryEndpoint {
     });
   }
 
-  /** Answers a stream of any kind with an error. */
+  /** Rejects a unary or streaming call with a gRPC error. */
   refuse(stream: ServerHttp2Stream, path: string, error: KvError): void {
     stream.on('error', () => {
-      // The peer reset the stream: it has its answer.
+      // The peer reset the stream, so there is nobody left to answer.
     });
     const answers = new StreamAnswers(stream, this.budget);
     if (streamsRequests(path)) answers.refuse(error);
@@ -135,17 +138,17 @@ class StreamAnswers implements Answers {
   }
 }
 
-/** Headers and nothing else. */
+/** Sends a response that consists only of headers, and then closes the stream. */
 export function answerAtOnce(stream: ServerHttp2Stream, headers: OutgoingHttpHeaders): void {
   stream.respond(headers, { endStream: true });
-  // The request may still be arriving: tell the client that this node no longer reads it. Not before the headers
-  // are sent: from Node 22 on a reset drops those that still wait.
+  // If the request is still arriving, tell the client to stop sending it. Wait until the headers
+  // are sent, because from Node 22 on a reset discards queued headers.
   setImmediate(() => {
     if (!stream.destroyed && !stream.readableEnded) stream.close(constants.NGHTTP2_NO_ERROR);
   });
 }
 
-/** Ends a connection whose client asks too much, and tells it why. */
+/** Closes a connection with ENHANCE_YOUR_CALM, and tells the client which limit it exceeded. */
 export function endCalmly(session: Http2Session, reason: string): void {
   if (session.destroyed) return;
   const code = constants.NGHTTP2_ENHANCE_YOUR_CALM;
