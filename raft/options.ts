@@ -100,7 +100,7 @@ export interface MembershipChange {
  * - `appended`: the entry is in the leader's log at (term, index), but not yet committed.
  * - `notLeader`: nothing was appended. `leader` is the replica to try, or `noReplica`.
  * - `refused`: nothing was appended. `overloaded`, `transferring` and `membershipPending` are temporary.
- *   `staleMembership` needs a recomputed change (D06). `tooLarge` and `invalidMembership` are permanent.
+ *   `staleMembership` needs a recomputed change (D06). `tooLargeError` and `invalidMembership` are permanent.
  */
 export type ProposeResult =
   | { readonly kind: 'appended'; readonly term: Term; readonly index: LogIndex }

@@ -89,7 +89,7 @@ export async function runServer(args: readonly string[]): Promise<void> {
     log(
       'warn',
       { variables },
-      'these variables are no options and do nothing: check their spelling',
+      'these environment variables match no option and are ignored: check their spelling',
     );
   if (plan !== undefined) {
     const options = { ...plan, config, log, clock: systemClock, program: import.meta.filename };

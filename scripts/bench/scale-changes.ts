@@ -1,7 +1,7 @@
 /** What one change of a topology costs its sender, a node and a client, sent as a change and sent whole. */
 import { codecOf } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
-import { routingReply, topologyReply } from '../../src/api/admin-service.js';
+import { buildRoutingReply, buildTopologyReply } from '../../src/api/admin-service.js';
 import { TopologyHistory } from '../../src/api/topology-history.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
@@ -44,12 +44,12 @@ class Sender {
 
   /** Returns the events for nodes and for clients. */
   send(form: Form, before: Topology, after: Topology): readonly [Uint8Array, Uint8Array] {
-    this.history.follow(before);
-    this.history.follow(after);
+    this.history.record(before);
+    this.history.record(after);
     if (form === 'whole')
       return [
-        eventCodec.encode({ topology: topologyReply(after) }),
-        eventCodec.encode({ topology: routingReply(after) }),
+        eventCodec.encode({ topology: buildTopologyReply(after) }),
+        eventCodec.encode({ topology: buildRoutingReply(after) }),
       ];
     const [step] = this.history.since(before.version, digestTopology(before)) ?? [];
     if (step === undefined) throw new Error(`no change from version ${before.version} was kept`);
@@ -63,7 +63,7 @@ function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Arr
   view.update(
     topology ? parseTopology(topology.document) : patches.reduce(applyPatch, view.topology),
   );
-  history.follow(view.topology);
+  history.record(view.topology);
   view.findOwningShard(slot(0));
 }
 
@@ -88,7 +88,7 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
     new Routes(['seed:1']),
   ];
   view.update(parseTopology(JSON.stringify(first)));
-  routes.useTopology(routingReply(first));
+  routes.useTopology(buildRoutingReply(first));
   const ms: Record<'sender' | 'node' | 'client', number[]> = { sender: [], node: [], client: [] };
   let topology = first;
   let bytes: readonly number[] = [];

@@ -8,7 +8,7 @@ export const topologyMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'changes-by-version-alone',
     breaks: 'A watcher gets changes of another topology with the same version (D07)',
     file: 'src/api/topology-history.ts',
-    find: 'this.steps[at]?.fromDigest === digest',
+    find: 'this.deltas[at]?.fromDigest === digest',
     replace: 'at >= 0 && digest !== 0',
     checks: [scenarios],
   },

@@ -18,8 +18,8 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'interleaved-requests-refused',
     breaks: 'A client that sends many large requests at once is refused',
     file: 'src/api/endpoints/request-parts.ts',
-    find: 'length < pieceBytes ? length + pieceBytes : 0',
-    replace: 'length + pieceBytes',
+    find: 'length < fragmentOverheadBytes ? length + fragmentOverheadBytes : 0',
+    replace: 'length + fragmentOverheadBytes',
     checks: [tests('api/endpoints-alike')],
   },
   {
@@ -34,8 +34,8 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'slow-reader-cut',
     breaks: 'A slow client loses its connection',
     file: 'src/api/endpoints/reply-flow.ts',
-    find: 'if (this.reader.takenBytes() > before) this.watch();',
-    replace: 'if (this.reader.takenBytes() < before) this.watch();',
+    find: 'if (this.connection.flushedBytes() > before) this.startReadTimeout();',
+    replace: 'if (this.connection.flushedBytes() < before) this.startReadTimeout();',
     checks: [replies],
   },
   {

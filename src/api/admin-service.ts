@@ -59,27 +59,28 @@ export interface AdminServiceOptions {
   ) => Promise<ChangeClusterReply>;
   readonly rights: () => Permissions;
   /** Returns the node-level fields of the Status reply, without the Raft groups. */
-  readonly node: () => Omit<StatusReply, 'groups'>;
+  readonly nodeStatus: () => Omit<StatusReply, 'groups'>;
 }
 
-export function adminMethods(options: AdminServiceOptions): AdminMethods {
-  const { groups, node, leaderCalls } = options;
+export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
+  const { groups, nodeStatus, leaderCalls } = options;
   // The casts are safe, because each request was decoded with its own method's codec.
   return {
-    Status: () => Promise.resolve({ ...node(), groups: groups().map((group) => group.status()) }),
+    Status: () => Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
     InitCluster: async (request, forwarded) =>
-      topologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
+      buildTopologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
     Join: async (request, forwarded) => {
       const { nodeId, topology } = await options.join(request as JoinRequest, forwarded);
-      return { nodeId, topology: topologyReply(topology) };
+      return { nodeId, topology: buildTopologyReply(topology) };
     },
     ChangeCluster: (request, forwarded) =>
       options.changeCluster(request as ChangeClusterRequest, forwarded),
-    GetTopology: (request) => Promise.resolve(newsReply(options, request as GetTopologyRequest)),
+    GetTopology: (request) =>
+      Promise.resolve(buildTopologyUpdate(options, request as GetTopologyRequest)),
     GetRights: () => Promise.resolve({ document: JSON.stringify(options.rights()) }),
     PlanRebalance: (request) =>
       new Promise((resolve) => {
-        resolve(rebalanceReply(options.topology(), request as PlanRebalanceRequest));
+        resolve(buildRebalanceReply(options.topology(), request as PlanRebalanceRequest));
       }),
     TransferLeader: (request, forwarded) =>
       leaderCalls.transferLeader(request as TransferLeaderRequest, forwarded),
@@ -93,7 +94,7 @@ export function adminMethods(options: AdminServiceOptions): AdminMethods {
 }
 
 /** Builds the reply to PlanRebalance. Throws KvError if the options are invalid. */
-function rebalanceReply(
+function buildRebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
 ): PlanRebalanceReply {
@@ -110,7 +111,7 @@ function rebalanceReply(
   return {
     version: topology.version,
     moves: shown.map(({ slots, source, target }) => ({
-      slots: slots.map(plainSpan),
+      slots: slots.map(toSpanMessage),
       source,
       target,
     })),
@@ -119,13 +120,13 @@ function rebalanceReply(
   };
 }
 
-function plainSpan({ first, last }: SlotSpan): SlotSpanMessage {
+function toSpanMessage({ first, last }: SlotSpan): SlotSpanMessage {
   return { first, last };
 }
 
-function knownReply(topology: Topology): TopologyReply {
+function buildVersionOnlyReply(topology: Topology): TopologyReply {
   const { clusterId, version, level } = topology;
-  const nothing = {
+  const emptyLists = {
     nodes: [],
     shards: [],
     slots: [],
@@ -136,32 +137,34 @@ function knownReply(topology: Topology): TopologyReply {
     pins: [],
   };
   const identity = identityOf(topology);
-  return { clusterId, version, level, ...nothing, document: '', identity };
+  return { clusterId, version, level, ...emptyLists, document: '', identity };
 }
 
 /**
  * Builds the smallest GetTopology reply that brings the caller up to date: only the version, a list
  * of patches, or the full topology.
  */
-export function newsReply(
+export function buildTopologyUpdate(
   source: Pick<AdminServiceOptions, 'topology' | 'patchesSince'>,
   { knownVersion = 0, knownDigest = 0 }: GetTopologyRequest,
 ): TopologyReply {
   const topology = source.topology();
-  if (knownVersion > 0 && knownVersion === topology.version) return knownReply(topology);
-  if (knownDigest === 0) return topologyReply(topology);
+  if (knownVersion > 0 && knownVersion === topology.version) return buildVersionOnlyReply(topology);
+  if (knownDigest === 0) return buildTopologyReply(topology);
   const patches =
     knownVersion > topology.version ? [] : source.patchesSince(knownVersion, knownDigest);
-  return patches === undefined ? topologyReply(topology) : { ...knownReply(topology), patches };
+  return patches === undefined
+    ? buildTopologyReply(topology)
+    : { ...buildVersionOnlyReply(topology), patches };
 }
 
 /**
  * Converts a topology to the full reply message, including the JSON document that other nodes use.
  */
-export function topologyReply(topology: Topology): TopologyReply {
+export function buildTopologyReply(topology: Topology): TopologyReply {
   const { operations, settings } = topology;
   return {
-    ...routingReply(topology),
+    ...buildRoutingReply(topology),
     document: JSON.stringify(topology),
     operations: operations.map(({ id, kind, what, state, progress, sinceMs, node }) => ({
       operationId: id,
@@ -173,12 +176,12 @@ export function topologyReply(topology: Topology): TopologyReply {
       node: node ?? 0,
     })),
     settings: describeSettings(settings).map(({ since: _, ...setting }) => setting),
-    migrations: topology.migrations.map((each) => migrationInfo(topology, each)),
+    migrations: topology.migrations.map((each) => toMigrationInfo(topology, each)),
   };
 }
 
 /** Converts a topology to a reply that has only the fields that clients need for routing. */
-export function routingReply(topology: Topology): TopologyReply {
+export function buildRoutingReply(topology: Topology): TopologyReply {
   const { clusterId, version, level, nodes, shards, slots, metadata } = topology;
   return {
     clusterId,
@@ -205,25 +208,25 @@ export function routingReply(topology: Topology): TopologyReply {
     operations: [],
     settings: [],
     migrations: [],
-    pins: topology.pins.map(pinInfo),
+    pins: topology.pins.map(toPinInfo),
     identity: identityOf(topology),
   };
 }
 
-function pinInfo(pin: PinRecord): PinInfo {
+function toPinInfo(pin: PinRecord): PinInfo {
   const { slot, isPrefix: prefix, shard: shardId, epoch, state, target, sinceMs } = pin;
   const key = decodePinKey(pin);
   return { slot, key, prefix, hashSlot: slotOf(key), shardId, epoch, state, target, sinceMs };
 }
 
-function migrationInfo(topology: Topology, migration: MigrationRecord): MigrationInfo {
+function toMigrationInfo(topology: Topology, migration: MigrationRecord): MigrationInfo {
   const { id, source, target, slots, state, hasRun, bytesPerSecond, reason } = migration;
   const { moved, keys, bytes, freezeMsMax, sinceMs, endedMs } = migration;
   return {
     migrationId: id,
     source,
     target,
-    slots: slots.map(plainSpan),
+    slots: slots.map(toSpanMessage),
     slotCount: countSlots(slots),
     state,
     hasRun,

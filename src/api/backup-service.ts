@@ -26,13 +26,13 @@ import type { AdminMethods } from './endpoints/grpc-server.js';
  * on disk.
  */
 const idleMsMax = 3_600_000;
-const lookEveryMs = 10_000;
+const idleCheckIntervalMs = 10_000;
 /**
  * The maximum number of open views per shard. Opening another closes the least recently used one.
  */
-const viewsMax = 3;
+const viewsPerShardMax = 3;
 /** A Read reply includes further slots until it reaches this size. */
-const replyBytes = MiB;
+const replyBytesTarget = MiB;
 
 export interface BackupServiceOptions {
   readonly clock: Clock;
@@ -45,7 +45,7 @@ export interface BackupServiceOptions {
  * The non-serving slot states in which a shard still owns the slot's data: a frozen slot may be
  * thawed, and a filling or draining pin holds keys that its hash slot does not have.
  */
-const owners: ReadonlySet<SlotOwnership> = new Set([
+const owningStates: ReadonlySet<SlotOwnership> = new Set([
   SlotOwnership.frozen,
   SlotOwnership.filling,
   SlotOwnership.draining,
@@ -56,26 +56,26 @@ interface OpenView {
   readonly id: string;
   readonly shard: number;
   readonly moment: Moment;
-  usedMs: number;
+  lastUsedMs: number;
 }
 
 export class BackupService {
   /** The open views by id, in least-recently-used order. */
   private readonly views = new Map<string, OpenView>();
   private readonly options: BackupServiceOptions;
-  private readonly stop: Cancel;
+  private readonly stopTimer: Cancel;
   /**
    * The start time is part of every view id, so that an id from an earlier process is never
    * mistaken for a current one.
    */
   private readonly startedMs: number;
-  private opened = 0;
+  private viewsOpened = 0;
 
   constructor(options: BackupServiceOptions) {
     this.options = options;
     this.startedMs = options.clock.wallMs();
-    this.stop = options.clock.every(lookEveryMs, () => {
-      this.endIdle();
+    this.stopTimer = options.clock.every(idleCheckIntervalMs, () => {
+      this.closeIdleViews();
     });
   }
 
@@ -90,78 +90,78 @@ export class BackupService {
       Read: (request) => this.read(request as ReadViewRequest),
       Close: async (request) => {
         const view = this.views.get((request as ViewRequest).viewId);
-        if (view !== undefined) this.end(view);
+        if (view !== undefined) this.closeView(view);
         return Promise.resolve({});
       },
     };
   }
 
   close(): void {
-    this.stop();
-    for (const view of this.views.values()) this.end(view);
+    this.stopTimer();
+    for (const view of this.views.values()) this.closeView(view);
   }
 
   private async open({ shardId }: OpenViewRequest): Promise<OpenViewReply> {
     const { clock, shard: shardOf, isDiskFull } = this.options;
-    if (isDiskFull()) throw diskFull();
+    if (isDiskFull()) throw diskFullError();
     const shard = shardOf(shardId);
     if (shard === undefined) throw invalid(`this node has no replica of shard ${shardId}`);
     const moment = await shard.openMoment();
-    const id = `${this.startedMs}-${++this.opened}`;
-    this.views.set(id, { id, shard: shardId, moment, usedMs: clock.monotonicMs() });
-    const ofShard = [...this.views.values()].filter((view) => view.shard === shardId);
-    for (const view of ofShard.slice(0, -viewsMax)) this.end(view);
+    const id = `${this.startedMs}-${++this.viewsOpened}`;
+    this.views.set(id, { id, shard: shardId, moment, lastUsedMs: clock.monotonicMs() });
+    const shardViews = [...this.views.values()].filter((view) => view.shard === shardId);
+    for (const view of shardViews.slice(0, -viewsPerShardMax)) this.closeView(view);
     return { viewId: id };
   }
 
   private async release({ viewId }: ViewRequest): Promise<ReleaseViewReply> {
-    const { moment } = this.use(viewId);
+    const { moment } = this.touchView(viewId);
     const kept = await moment.release();
     const { logTimeMs, states, untouched } = moment;
     const heldMs = Math.ceil(moment.heldMs);
-    return { kept, logTimeMs, slots: Array.from(states, slotInView), untouched, heldMs };
+    return { kept, logTimeMs, slots: Array.from(states, toSlotInView), untouched, heldMs };
   }
 
   private async read({ viewId, slots, after }: ReadViewRequest): Promise<ReadViewReply> {
-    const { moment } = this.use(viewId);
+    const { moment } = this.touchView(viewId);
     const pause = timeSlice(this.options.clock);
     const parts: ReadViewReply['parts'] = [];
     let bytes = 0;
     for (const slot of slots) {
-      const part = moment.read(slotNumbered(slot), parts.length === 0 ? after : noBytes);
+      const part = moment.read(parseSlot(slot), parts.length === 0 ? after : noBytes);
       parts.push({ slot, ...part });
       bytes += part.records.byteLength;
-      if (!part.end || bytes >= replyBytes) break;
+      if (!part.end || bytes >= replyBytesTarget) break;
       await pause();
       // Look the view up again, which throws if it was closed during the pause.
-      this.use(viewId);
+      this.touchView(viewId);
     }
     return { parts };
   }
 
-  private use(id: string): OpenView {
+  private touchView(id: string): OpenView {
     const view = this.views.get(id);
-    if (view === undefined) throw ended();
-    view.usedMs = this.options.clock.monotonicMs();
+    if (view === undefined) throw viewClosedError();
+    view.lastUsedMs = this.options.clock.monotonicMs();
     this.views.delete(id);
     this.views.set(id, view);
     return view;
   }
 
-  private endIdle(): void {
+  private closeIdleViews(): void {
     const nowMs = this.options.clock.monotonicMs();
     const isDiskFull = this.views.size > 0 && this.options.isDiskFull();
     for (const view of this.views.values())
-      if (isDiskFull || nowMs - view.usedMs > idleMsMax) this.end(view);
+      if (isDiskFull || nowMs - view.lastUsedMs > idleMsMax) this.closeView(view);
   }
 
-  private end({ id, moment }: OpenView): void {
+  private closeView({ id, moment }: OpenView): void {
     this.views.delete(id);
     moment.close();
   }
 }
 
-function slotNumbered(number: number): Slot {
+function parseSlot(number: number): Slot {
   try {
     return anySlot(number);
   } catch (error) {
@@ -169,17 +169,17 @@ function slotNumbered(number: number): Slot {
   }
 }
 
-function slotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
+function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
   const { ownership, epoch, change, sum, migration, pins } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
-    ...{ slot, epoch, change, sum, owned: isServing(state) || owners.has(ownership) },
+    slot, epoch, change, sum, owned: isServing(state) || owningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),
   };
 }
 
-function diskFull(): KvError {
+function diskFullError(): KvError {
   return new KvError(
     'the disk of this node is nearly full, and a backup would keep old files on it: free space there, or let another ' +
       'node lead the shard',
@@ -187,7 +187,7 @@ function diskFull(): KvError {
   );
 }
 
-function ended(): KvError {
+function viewClosedError(): KvError {
   return new KvError(
     'this view has ended: the node was restarted, its disk became nearly full, the backup paused for an hour, or ' +
       'newer backups took its place: begin the backup again',

@@ -13,42 +13,42 @@ import type { KvError } from '../errors.js';
 import type { Expiring } from '../router/deadlines.js';
 import type { ExactId } from '../wire/exact-ids.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
-import { ReplyRoom } from './endpoints/reply-flow.js';
-import { fitted, replyBytesMaxOf, valueBytesOf } from './reply-size.js';
+import { ReplyBudget } from './endpoints/reply-flow.js';
+import { fitResultsToLimit, getReplyBytesMax, countValueBytes } from './reply-size.js';
 import { errorDetail, toKvError } from '../wire/status.js';
-import { deadlineError, deadlineOf } from './endpoints/unary-call.js';
+import { deadlineError, computeDeadline } from './endpoints/unary-call.js';
 import type { CallContext, CallTerms, UnaryDone } from '../router/unary.js';
 
 /**
  * The maximum number of batches in flight per stream. Further requests stay unread, which applies
  * backpressure.
  */
-const depthMax = 256;
+const batchesInFlightMax = 256;
 
 /**
  * Executes a batch and calls exactly one callback: `done` with the reply, or `reject` if the
  * request as a whole is invalid.
  */
-export type RunBatch = (
+export type BatchExecutor = (
   request: BatchRequest,
   call: CallContext,
   done: (reply: BatchReply) => void,
-  refuse: UnaryDone,
+  reject: UnaryDone,
 ) => void;
 
 export class BatchPipeline {
   private readonly terms: CallTerms;
-  private readonly run: RunBatch;
+  private readonly run: BatchExecutor;
   private readonly sink: PipelineSink;
-  private readonly room: ReplyRoom;
-  private readonly underWay = new Set<Promise<void>>();
-  private onBroken: (error: unknown) => void = () => undefined;
+  private readonly replyBudget: ReplyBudget;
+  private readonly inFlight = new Set<Promise<void>>();
+  private onStreamError: (error: unknown) => void = () => undefined;
 
-  constructor(terms: CallTerms, run: RunBatch, sink: PipelineSink) {
+  constructor(terms: CallTerms, run: BatchExecutor, sink: PipelineSink) {
     this.terms = terms;
     this.run = run;
     this.sink = sink;
-    this.room = new ReplyRoom(terms.limits);
+    this.replyBudget = new ReplyBudget(terms.limits);
   }
 
   /**
@@ -56,60 +56,63 @@ export class BatchPipeline {
    * for too long, even while waiting for the next request.
    */
   async serve(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const broken = new Promise<never>((_, reject) => {
-      this.onBroken = reject;
+    const streamFailed = new Promise<never>((_, reject) => {
+      this.onStreamError = reject;
     });
-    await Promise.race([this.answerAll(requests), broken]);
+    await Promise.race([this.serveBatches(requests), streamFailed]);
   }
 
-  private async answerAll(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
-    const { room, underWay } = this;
+  private async serveBatches(requests: AsyncIterable<BatchRequest & ExactId>): Promise<void> {
+    const { replyBudget, inFlight } = this;
     for await (const request of requests) {
-      const mayBeLarge = request.operations?.some(bringsValue) === true;
-      while (underWay.size > 0 && (underWay.size >= depthMax || !room.has(mayBeLarge)))
-        await Promise.race(underWay);
+      const mayBeLarge = request.operations?.some(returnsValue) === true;
+      while (
+        inFlight.size > 0 &&
+        (inFlight.size >= batchesInFlightMax || !replyBudget.hasCapacity(mayBeLarge))
+      )
+        await Promise.race(inFlight);
       // Start no more work if the client has disconnected or stopped reading.
       if (this.sink.ended) break;
-      const work = this.answer(request, mayBeLarge)
-        .catch(this.onBroken)
-        .finally(() => underWay.delete(work));
-      underWay.add(work);
+      const work = this.serveBatch(request, mayBeLarge)
+        .catch(this.onStreamError)
+        .finally(() => inFlight.delete(work));
+      inFlight.add(work);
     }
-    await Promise.all(underWay);
+    await Promise.all(inFlight);
   }
 
-  private async answer(request: BatchRequest & ExactId, mayBeLarge: boolean): Promise<void> {
-    const { room, sink } = this;
-    room.begin(mayBeLarge);
-    const reply = await this.replyTo(request);
-    const results = this.fitted(reply.results ?? [], request);
-    const bytes = bytesOf(results);
-    room.end(mayBeLarge, bytes);
+  private async serveBatch(request: BatchRequest & ExactId, mayBeLarge: boolean): Promise<void> {
+    const { replyBudget, sink } = this;
+    replyBudget.begin(mayBeLarge);
+    const reply = await this.executeBatch(request);
+    const results = this.fitResults(reply.results ?? [], request);
+    const bytes = sumValueBytes(results);
+    replyBudget.end(mayBeLarge, bytes);
     const { id = 0, exactId } = request;
     const named: BatchReply & ExactId = { ...reply, results, id, ...(exactId && { exactId }) };
     await sink.send(named);
-    room.taken(bytes);
+    replyBudget.releaseBytes(bytes);
   }
 
-  private fitted(
+  private fitResults(
     results: OperationResultMessage[],
     { header }: BatchRequest,
   ): OperationResultMessage[] {
-    const [bytes, bytesMax] = [bytesOf(results), replyBytesMaxOf(header, this.terms.limits)];
-    return bytes <= bytesMax ? results : fitted(results, { bytes, bytesMax });
+    const [bytes, bytesMax] = [sumValueBytes(results), getReplyBytesMax(header, this.terms.limits)];
+    return bytes <= bytesMax ? results : fitResultsToLimit(results, { bytes, bytesMax });
   }
 
-  private replyTo(request: BatchRequest): Promise<BatchReply> {
+  private executeBatch(request: BatchRequest): Promise<BatchReply> {
     const { clock, limits, deadlines } = this.terms;
     return new Promise((resolve) => {
       const timeoutMs = request.timeoutMs || undefined;
-      const deadlineMs = deadlineOf(timeoutMs, clock.monotonicMs(), limits);
+      const deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
       const call = new PipelineCall(deadlineMs, (reply) => {
         deadlines.leave(call);
         resolve(reply);
       });
       const failAll = (error: KvError): void => {
-        call.answer(allFailed(request, error));
+        call.answer(failAllOperations(request, error));
       };
       call.onExpire = failAll;
       deadlines.enter(call);
@@ -133,15 +136,15 @@ export class BatchPipeline {
   }
 }
 
-function bytesOf(results: readonly OperationResultMessage[]): number {
-  return results.reduce((sum, result) => sum + valueBytesOf(result), 0);
+function sumValueBytes(results: readonly OperationResultMessage[]): number {
+  return results.reduce((sum, result) => sum + countValueBytes(result), 0);
 }
 
-function bringsValue({ get, put, delete: remove }: OperationMessage): boolean {
+function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {
   return Boolean(get) || put?.returnPrevious === true || remove?.returnPrevious === true;
 }
 
-function allFailed(request: BatchRequest, error: KvError): BatchReply {
+function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
   const detail = errorDetail(error);
   return { results: (request.operations ?? []).map(() => ({ error: detail })) };
 }

@@ -35,14 +35,14 @@ import {
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import type { ApiLimits } from '../config/limits.js';
 import { levelOf, type Level } from '../router/read-level.js';
-import { fitted, replyBytesMaxOf } from './reply-size.js';
+import { fitResultsToLimit, getReplyBytesMax } from './reply-size.js';
 import { positionsOf, tokenFor, within, type Positions } from '../router/session-token.js';
 import { errorDetail, toKvError } from '../wire/status.js';
 import type { CallContext, CallTerms, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
 import { isWrite, bodyOf } from '../wire/operations.js';
 import type { WriteResults } from '../router/outcomes.js';
-import { askedBy } from './request-header.js';
+import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.batch;
 
@@ -52,9 +52,9 @@ interface Read {
 }
 
 /** An operation together with its index in the request and its routing slot. */
-interface Placed<T> {
-  readonly at: number;
-  readonly what: T;
+interface RoutedOperation<T> {
+  readonly index: number;
+  readonly operation: T;
   readonly key: Uint8Array;
   /** The hash slot of the key. */
   readonly home: Slot;
@@ -82,7 +82,7 @@ export class BatchService {
       done(invalid(`malformed protobuf: ${messageOf(error)}`), undefined);
       return;
     }
-    const bytesMax = replyBytesMaxOf(request.header, this.options.limits);
+    const bytesMax = getReplyBytesMax(request.header, this.options.limits);
     this.run(
       request,
       call,
@@ -91,7 +91,7 @@ export class BatchService {
         const bytes = encoded.length;
         if (bytes <= bytesMax) done(undefined, encoded);
         else {
-          const results = fitted(reply.results ?? [], { bytes, bytesMax });
+          const results = fitResultsToLimit(reply.results ?? [], { bytes, bytesMax });
           done(undefined, replyCodec.encode({ ...reply, results }));
         }
       },
@@ -115,16 +115,18 @@ export class BatchService {
     request: BatchRequest,
     call: CallContext,
     done: (reply: BatchReply) => void,
-    refuse: UnaryDone,
+    reject: UnaryDone,
   ): void {
     const operations = request.operations ?? [];
     const { batchLengthMax } = this.options.limits;
     if (operations.length === 0) {
-      refuse(invalid('the batch is empty: give at least one operation'), undefined);
+      reject(invalid('the batch is empty: give at least one operation'), undefined);
     } else if (operations.length > batchLengthMax) {
-      refuse(overLimit('number of operations', operations.length, batchLengthMax), undefined);
+      reject(overLimit('number of operations', operations.length, batchLengthMax), undefined);
     } else {
-      new BatchRun(this.options.dispatch, this.options.limits, request, call, done).start(refuse);
+      new BatchExecution(this.options.dispatch, this.options.limits, request, call, done).start(
+        reject,
+      );
     }
   }
 }
@@ -134,11 +136,11 @@ export class BatchService {
  * one which certainly failed cannot report `notApplied` for another that may have taken effect
  * (D04).
  */
-class ShareCall implements CallContext {
+class SubBatchCall implements CallContext {
   readonly room: ValueRoom;
   private readonly call: CallContext;
   private readonly onChange: (change: 1 | -1) => void;
-  private may = false;
+  private hasPossibleEffect = false;
 
   constructor(call: CallContext, room: ValueRoom, onChange: (change: 1 | -1) => void) {
     this.call = call;
@@ -159,13 +161,13 @@ class ShareCall implements CallContext {
   }
 
   get mayHaveApplied(): boolean {
-    return this.may;
+    return this.hasPossibleEffect;
   }
 
-  set mayHaveApplied(may: boolean) {
-    if (may === this.may) return;
-    this.may = may;
-    this.onChange(may ? 1 : -1);
+  set mayHaveApplied(hasPossibleEffect: boolean) {
+    if (hasPossibleEffect === this.hasPossibleEffect) return;
+    this.hasPossibleEffect = hasPossibleEffect;
+    this.onChange(hasPossibleEffect ? 1 : -1);
   }
 }
 
@@ -173,20 +175,20 @@ class ShareCall implements CallContext {
  * Executes one batch: dispatches its sub-batches, collects their results, and replies once every
  * operation has a result.
  */
-class BatchRun {
+class BatchExecution {
   private readonly results: (OperationResultMessage | undefined)[];
-  private missing: number;
+  private pendingResults: number;
   /** The retryable errors so far, from operations that may succeed later or on another node. */
-  private readonly passing: KvError[] = [];
-  private refuse: UnaryDone = () => undefined;
+  private readonly retryableErrors: KvError[] = [];
+  private reject: UnaryDone = () => undefined;
   private logTimeMs = 0;
-  private sharesThatMayHaveApplied = 0;
+  private maybeAppliedSubBatches = 0;
   /**
    * The byte budget for the values that reads return. Writes have a separate budget, because the
    * previous values that they return cannot be read again.
    */
   private readonly room: ValueRoom;
-  private readonly writeRoom: ValueRoom;
+  private readonly writeBudget: ValueRoom;
   /**
    * The slot positions from the batch's session token. `seen` collects the positions for the token
    * in the reply.
@@ -211,43 +213,43 @@ class BatchRun {
     this.limits = limits;
     this.request = request;
     this.operations = request.operations ?? [];
-    const bytesMax = replyBytesMaxOf(request.header, limits);
+    const bytesMax = getReplyBytesMax(request.header, limits);
     this.room = { bytesMax, bytes: 0 };
-    this.writeRoom = { bytesMax, bytes: 0 };
+    this.writeBudget = { bytesMax, bytes: 0 };
     this.call = call;
     this.done = done;
     this.results = new Array<OperationResultMessage | undefined>(this.operations.length);
-    this.missing = this.operations.length;
+    this.pendingResults = this.operations.length;
   }
 
-  start(refuse: UnaryDone): void {
-    this.refuse = refuse;
+  start(reject: UnaryDone): void {
+    this.reject = reject;
     try {
       this.positions = positionsOf(this.request.header, this.dispatch.clusterId);
     } catch (error) {
-      refuse(toKvError(error), undefined);
+      reject(toKvError(error), undefined);
       return;
     }
-    const writes: Placed<Write>[] = [];
-    const reads = new Map<string, Placed<Read>[]>();
-    for (const [at, message] of this.operations.entries()) {
+    const writes: RoutedOperation<Write>[] = [];
+    const reads = new Map<string, RoutedOperation<Read>[]>();
+    for (const [index, message] of this.operations.entries()) {
       try {
-        this.sort(at, message, writes, reads);
+        this.classifyOperation(index, message, writes, reads);
       } catch (error) {
-        this.fail(at, toKvError(error));
+        this.fail(index, toKvError(error));
       }
     }
-    for (const share of this.sharesOf(writes)) this.write(share);
-    for (const placed of reads.values()) {
-      for (const share of this.sharesOf(placed)) this.read(share);
+    for (const subBatch of this.splitByShard(writes)) this.write(subBatch);
+    for (const routed of reads.values()) {
+      for (const subBatch of this.splitByShard(routed)) this.read(subBatch);
     }
   }
 
-  private sort(
-    at: number,
+  private classifyOperation(
+    index: number,
     message: OperationMessage,
-    writes: Placed<Write>[],
-    reads: Map<string, Placed<Read>[]>,
+    writes: RoutedOperation<Write>[],
+    reads: Map<string, RoutedOperation<Read>[]>,
   ): void {
     const body = bodyIn(message);
     if (this.call.access !== undefined) checkOperation(this.call.access, body);
@@ -256,7 +258,7 @@ class BatchRun {
     const slot = this.dispatch.slotOf(key);
     const own = positionsOf(header, this.dispatch.clusterId, home);
     if (isWrite(body)) {
-      writes.push({ at, what: writeOf(body, this.limits), key, home, slot });
+      writes.push({ index, operation: writeOf(body, this.limits), key, home, slot });
       return;
     }
     checkKey(key, this.limits);
@@ -265,36 +267,38 @@ class BatchRun {
     const bounded = level.kind === 'stale' || level.kind === 'atLeast';
     const name = bounded ? `${level.kind} ${level.maxStalenessMs}` : level.kind;
     const group = reads.get(name);
-    const read = { at, what: { key, level }, key, home, slot };
+    const read = { index, operation: { key, level }, key, home, slot };
     if (group === undefined) reads.set(name, [read]);
     else group.push(read);
   }
 
   /** Splits operations into sub-batches by the shard that owns their slot. */
-  private sharesOf<T>(placed: readonly Placed<T>[]): readonly (readonly Placed<T>[])[] {
-    const shares = new Map<unknown, Placed<T>[]>();
-    for (const each of placed) {
+  private splitByShard<T>(
+    routed: readonly RoutedOperation<T>[],
+  ): readonly (readonly RoutedOperation<T>[])[] {
+    const subBatches = new Map<unknown, RoutedOperation<T>[]>();
+    for (const each of routed) {
       const owner = this.dispatch.ownerOf(each.slot);
-      const share = shares.get(owner);
-      if (share === undefined) shares.set(owner, [each]);
-      else share.push(each);
+      const subBatch = subBatches.get(owner);
+      if (subBatch === undefined) subBatches.set(owner, [each]);
+      else subBatch.push(each);
     }
-    return [...shares.values()];
+    return [...subBatches.values()];
   }
 
-  private write(share: readonly Placed<Write>[]): void {
-    const [first] = share;
+  private write(subBatch: readonly RoutedOperation<Write>[]): void {
+    const [first] = subBatch;
     if (first === undefined) return;
-    const request = Object.assign(this.asked(share, this.writeRoom), {
-      writes: share.map(({ what }) => what),
+    const request = Object.assign(this.asked(subBatch, this.writeBudget), {
+      writes: subBatch.map(({ operation }) => operation),
     });
     this.dispatch.write(request, (error, result) => {
-      if (error?.code === 'KV_DISK_FULL') this.writeWhatShrinks(share, error);
+      if (error?.code === 'KV_DISK_FULL') this.retryShrinkingWrites(subBatch, error);
       else if (error !== undefined)
-        this.failOrPart(share, error, (each) => {
+        this.failOrSplit(subBatch, error, (each) => {
           this.write(each);
         });
-      else if (result !== undefined) this.takeWritten(share, result);
+      else if (result !== undefined) this.collectWriteResults(subBatch, result);
     });
   }
 
@@ -302,39 +306,40 @@ class BatchRun {
    * Handles a full disk by failing only the writes that need space, and retrying the deletes, which
    * free space (R46).
    */
-  private writeWhatShrinks(share: readonly Placed<Write>[], error: KvError): void {
-    const grows = ({ what }: Placed<Write>): boolean => growsData(what.operation);
-    const refused = share.filter(grows);
+  private retryShrinkingWrites(subBatch: readonly RoutedOperation<Write>[], error: KvError): void {
+    const grows = ({ operation }: RoutedOperation<Write>): boolean =>
+      growsData(operation.operation);
+    const refused = subBatch.filter(grows);
     // If no write needs space, a remote node rejected even the deletes, so retrying would not help.
-    if (refused.length === 0) this.failShare(share, error);
+    if (refused.length === 0) this.failSubBatch(subBatch, error);
     else {
-      this.write(share.filter((each) => !grows(each)));
-      this.failShare(refused, error);
+      this.write(subBatch.filter((each) => !grows(each)));
+      this.failSubBatch(refused, error);
     }
   }
 
-  private takeWritten(
-    share: readonly Placed<Write>[],
+  private collectWriteResults(
+    subBatch: readonly RoutedOperation<Write>[],
     { results, logTimeMs, positionsOf: positionsAt }: WriteResults,
   ): void {
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
-    const misrouted: Placed<Write>[] = [];
-    for (const [n, placed] of share.entries()) {
-      const { at, key } = placed;
+    const misrouted: RoutedOperation<Write>[] = [];
+    for (const [n, routed] of subBatch.entries()) {
+      const { index, key } = routed;
       const result = results[n];
       if (result === undefined || result.kind === 'transaction')
-        this.fail(at, toKvError(new Error('a write of a batch has no result')));
+        this.fail(index, toKvError(new Error('a write of a batch has no result')));
       else if (result.kind !== 'failed')
-        this.set(
-          at,
+        this.setResult(
+          index,
           resultMessage(
             result,
-            this.headerAt(at, () => positionsAt(key)),
+            this.buildResultHeader(index, () => positionsAt(key)),
           ),
         );
-      else if (!this.isSentOn(placed, result.error, misrouted)) this.fail(at, result.error);
+      else if (!this.rerouteIfMoved(routed, result.error, misrouted)) this.fail(index, result.error);
     }
-    for (const each of bySlot(misrouted)) this.write(each);
+    for (const each of groupBySlot(misrouted)) this.write(each);
   }
 
   /**
@@ -342,10 +347,14 @@ class BatchRun {
    * `misrouted` and returns true. This handles single operations; a sub-batch that is misrouted as
    * a whole fails with one error.
    */
-  private isSentOn<T>(placed: Placed<T>, error: KvError, misrouted: Placed<T>[]): boolean {
+  private rerouteIfMoved<T>(
+    routed: RoutedOperation<T>,
+    error: KvError,
+    misrouted: RoutedOperation<T>[],
+  ): boolean {
     if (!isPassing(error)) return false;
-    this.aim(placed, this.explained(error, placed).fields);
-    misrouted.push(placed);
+    this.reroute(routed, this.addRoutingHint(error, routed).fields);
+    misrouted.push(routed);
     return true;
   }
 
@@ -353,45 +362,48 @@ class BatchRun {
    * Executes a sub-batch of reads that share a consistency level. Their session tokens are merged,
    * so that the read satisfies all of them.
    */
-  private read(share: readonly Placed<Read>[]): void {
-    const [first] = share;
+  private read(subBatch: readonly RoutedOperation<Read>[]): void {
+    const [first] = subBatch;
     if (first === undefined) return;
-    const request = Object.assign(this.asked(share, this.room), {
-      keys: share.map(({ what }) => what.key),
-      level: joined(share.map(({ what }) => what.level)),
+    const request = Object.assign(this.asked(subBatch, this.room), {
+      keys: subBatch.map(({ operation }) => operation.key),
+      level: mergeReadLevels(subBatch.map(({ operation }) => operation.level)),
     });
     this.dispatch.read(request, (error, result) => {
       // Retry the reads one by one, so that only the read with the mismatched session token fails.
-      if (error?.code === 'KV_TOKEN_MISMATCH' && share.length > 1)
-        for (const each of share) this.read([each]);
+      if (error?.code === 'KV_TOKEN_MISMATCH' && subBatch.length > 1)
+        for (const each of subBatch) this.read([each]);
       else if (error !== undefined)
-        this.failOrPart(share, error, (each) => {
+        this.failOrSplit(subBatch, error, (each) => {
           this.read(each);
         });
-      else if (result !== undefined) this.takeRead(share, result);
+      else if (result !== undefined) this.collectReadResults(subBatch, result);
     });
   }
 
-  private takeRead(share: readonly Placed<Read>[], result: ReadResult): void {
+  private collectReadResults(subBatch: readonly RoutedOperation<Read>[], result: ReadResult): void {
     const { values, positionsAt, logTimeMs, refused } = result;
     this.logTimeMs = Math.max(this.logTimeMs, logTimeMs);
-    const misrouted: Placed<Read>[] = [];
-    for (const [n, placed] of share.entries()) {
+    const misrouted: RoutedOperation<Read>[] = [];
+    for (const [n, routed] of subBatch.entries()) {
       const error = refused.get(n);
       if (error === undefined) {
-        const header = this.headerAt(placed.at, () => positionsAt(n));
-        this.set(placed.at, resultMessage({ kind: 'get', kv: values[n] }, header));
-      } else if (!this.isSentOn(placed, error, misrouted)) this.fail(placed.at, error);
+        const header = this.buildResultHeader(routed.index, () => positionsAt(n));
+        this.setResult(routed.index, resultMessage({ kind: 'get', kv: values[n] }, header));
+      } else if (!this.rerouteIfMoved(routed, error, misrouted)) this.fail(routed.index, error);
     }
-    for (const each of bySlot(misrouted)) this.read(each);
+    for (const each of groupBySlot(misrouted)) this.read(each);
   }
 
   /**
    * Records an operation's slot positions for the batch's session token. Returns a header with a
    * token of its own if the operation requested one.
    */
-  private headerAt(at: number, seen: () => readonly SlotPosition[]): ReplyHeader | undefined {
-    const header = bodyOf(this.operations[at] ?? {})?.request.header;
+  private buildResultHeader(
+    index: number,
+    seen: () => readonly SlotPosition[],
+  ): ReplyHeader | undefined {
+    const header = bodyOf(this.operations[index] ?? {})?.request.header;
     const ofBatch = this.request.header?.returnToken === true;
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
@@ -402,48 +414,49 @@ class BatchRun {
 
   /** Builds the request fields that all operations of a sub-batch share. */
   private asked(
-    share: readonly Placed<unknown>[],
+    subBatch: readonly RoutedOperation<unknown>[],
     room: ValueRoom,
   ): Asked & { readonly destination: Destination; readonly severalSlots: boolean } {
-    const [first] = share;
+    const [first] = subBatch;
     const { header } = this.request;
-    const call = new ShareCall(this.call, room, (change) => {
-      this.sharesThatMayHaveApplied += change;
-      this.call.mayHaveApplied = this.sharesThatMayHaveApplied > 0;
+    const call = new SubBatchCall(this.call, room, (change) => {
+      this.maybeAppliedSubBatches += change;
+      this.call.mayHaveApplied = this.maybeAppliedSubBatches > 0;
     });
-    const asked = askedBy(header, call);
-    const wantPositions = asked.wantPositions || share.some(({ at }) => this.wantsToken(at));
+    const asked = readRequestOptions(header, call);
+    const wantPositions =
+      asked.wantPositions || subBatch.some(({ index }) => this.wantsToken(index));
     const destination = {
       home: first?.home ?? (0 as Slot),
       slot: () => first?.slot ?? (0 as Slot),
     };
-    const severalSlots = share.some(({ slot }) => slot !== first?.slot);
+    const severalSlots = subBatch.some(({ slot }) => slot !== first?.slot);
     return Object.assign(asked, { wantPositions, destination, severalSlots });
   }
 
-  private wantsToken(at: number): boolean {
-    return bodyOf(this.operations[at] ?? {})?.request.header?.returnToken === true;
+  private wantsToken(index: number): boolean {
+    return bodyOf(this.operations[index] ?? {})?.request.header?.returnToken === true;
   }
 
   /**
    * Handles the failure of a whole sub-batch. After a routing error its slots may have different
    * owners, so it is split by slot and retried.
    */
-  private failOrPart<T>(
-    share: readonly Placed<T>[],
+  private failOrSplit<T>(
+    subBatch: readonly RoutedOperation<T>[],
     error: KvError,
-    again: (share: readonly Placed<T>[]) => void,
+    again: (subBatch: readonly RoutedOperation<T>[]) => void,
   ): void {
-    const parts = isMisrouting(error) ? bySlot(share) : [];
+    const parts = isMisrouting(error) ? groupBySlot(subBatch) : [];
     if (parts.length > 1) for (const each of parts) again(each);
-    else this.failShare(share, error);
+    else this.failSubBatch(subBatch, error);
   }
 
-  private failShare(share: readonly Placed<unknown>[], error: KvError): void {
-    for (const placed of share) this.fail(placed.at, this.explained(error, placed));
+  private failSubBatch(subBatch: readonly RoutedOperation<unknown>[], error: KvError): void {
+    for (const routed of subBatch) this.fail(routed.index, this.addRoutingHint(error, routed));
   }
 
-  private explained(error: KvError, { home, slot }: Placed<unknown>): KvError {
+  private addRoutingHint(error: KvError, { home, slot }: RoutedOperation<unknown>): KvError {
     return this.dispatch.explain(error, { home, slot: () => slot });
   }
 
@@ -451,24 +464,24 @@ class BatchRun {
    * Updates an operation's slot from the routing hint in an error, or else from the current
    * topology.
    */
-  private aim(placed: Placed<unknown>, said: Parameters<Dispatch['hinted']>[1]): void {
-    placed.slot = this.dispatch.hinted(placed.home, said) ?? this.dispatch.slotOf(placed.key);
+  private reroute(routed: RoutedOperation<unknown>, hint: Parameters<Dispatch['hinted']>[1]): void {
+    routed.slot = this.dispatch.hinted(routed.home, hint) ?? this.dispatch.slotOf(routed.key);
   }
 
-  private fail(at: number, error: KvError): void {
-    if (isPassing(error)) this.passing.push(error);
-    this.set(at, { error: errorDetail(error) });
+  private fail(index: number, error: KvError): void {
+    if (isPassing(error)) this.retryableErrors.push(error);
+    this.setResult(index, { error: errorDetail(error) });
   }
 
-  private set(at: number, result: OperationResultMessage): void {
-    this.results[at] = result;
-    this.missing -= 1;
-    if (this.missing > 0) return;
-    const [error] = this.passing;
+  private setResult(index: number, result: OperationResultMessage): void {
+    this.results[index] = result;
+    this.pendingResults -= 1;
+    if (this.pendingResults > 0) return;
+    const [error] = this.retryableErrors;
     // If every operation of a forwarded batch failed with a retryable error, fail the whole RPC, so
     // that the forwarding node reroutes or waits (D41).
-    if (this.call.forwarded && this.passing.length === this.operations.length) {
-      this.refuse(error, undefined);
+    if (this.call.forwarded && this.retryableErrors.length === this.operations.length) {
+      this.reject(error, undefined);
       return;
     }
     const header: ReplyHeader = {
@@ -480,9 +493,11 @@ class BatchRun {
   }
 }
 
-function bySlot<T>(share: readonly Placed<T>[]): readonly (readonly Placed<T>[])[] {
-  const slots = new Map<Slot, Placed<T>[]>();
-  for (const each of share) {
+function groupBySlot<T>(
+  subBatch: readonly RoutedOperation<T>[],
+): readonly (readonly RoutedOperation<T>[])[] {
+  const slots = new Map<Slot, RoutedOperation<T>[]>();
+  for (const each of subBatch) {
     const others = slots.get(each.slot);
     if (others === undefined) slots.set(each.slot, [each]);
     else others.push(each);
@@ -493,7 +508,7 @@ function bySlot<T>(share: readonly Placed<T>[]): readonly (readonly Placed<T>[])
 /**
  * Merges read levels of the same kind and staleness bound into one level that satisfies them all.
  */
-function joined(levels: readonly Level[]): Level {
+function mergeReadLevels(levels: readonly Level[]): Level {
   const [first = { kind: 'linearizable' }] = levels;
   if (first.kind !== 'atLeast') return first;
   const positions = new Map<Slot, SlotPosition>();

@@ -22,21 +22,21 @@ import type { Dispatch } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
 import { levelOf } from '../router/read-level.js';
-import { fitted, replyBytesMaxOf } from './reply-size.js';
+import { fitResultsToLimit, getReplyBytesMax } from './reply-size.js';
 import { positionsOf, tokenFor } from '../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../router/unary.js';
 import type { WriteKind, WriteBody } from '../wire/operations.js';
 import { rpc } from '../wire/rpc.js';
 import { writeKinds } from '../wire/operations.js';
 import type { WriteOutcome } from '../router/outcomes.js';
-import { askedBy } from './request-header.js';
+import { readRequestOptions } from './request-header.js';
 import { refusalError } from '../router/rejections.js';
 
 /**
  * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
  * internal one.
  */
-function decoded<T extends object>(
+function decodeRequest<T extends object>(
   { request }: Pick<Call<T, object>, 'request'>,
   bytes: Uint8Array,
 ): T {
@@ -48,7 +48,7 @@ function decoded<T extends object>(
 }
 
 /** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
-function guard(method: UnaryMethod): UnaryMethod {
+function catchErrors(method: UnaryMethod): UnaryMethod {
   return (bytes, call, done) => {
     try {
       method(bytes, call, done);
@@ -81,22 +81,24 @@ export class KvService {
   constructor(options: { readonly dispatch: Dispatch; readonly limits: ApiLimits }) {
     this.dispatch = options.dispatch;
     this.limits = options.limits;
-    const guarded = (method: UnaryMethod): UnaryMethod => guard(method.bind(this));
+    const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.get)],
       [rpc.txn.path, guarded(this.txn)],
-      ...writeKinds.map((kind) => [writeCalls[kind].path, guarded(this.single(kind))] as const),
+      ...writeKinds.map(
+        (kind) => [writeCalls[kind].path, guarded(this.createWriteHandler(kind))] as const,
+      ),
     ]);
   }
 
   private get(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
-    const request = decoded(rpc.get, bytes);
+    const request = decodeRequest(rpc.get, bytes);
     checkKey(request.key, this.limits);
     const mayRead = call.access === undefined || checkGet(call.access, request);
     const destination = this.dispatch.destinationOf(request.key);
     const positions = positionsOf(request.header, this.dispatch.clusterId, destination.home);
     const level = levelOf(request, positions);
-    const { redirect, mapVersion, wantPositions } = askedBy(request.header, call);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
     this.dispatch.read(
       {
         // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
@@ -129,12 +131,12 @@ export class KvService {
   }
 
   /** Creates the handler of the Put, Delete or Increment RPC. */
-  private single(kind: WriteKind): UnaryMethod {
+  private createWriteHandler(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeCalls[kind];
     const encode: WriteCall['reply'] = (result, header) =>
       reply.encode(resultMessage(expectKind(result, kind), header)[kind] ?? {});
     return (bytes, call, done) => {
-      const request = decoded(codecs, bytes);
+      const request = decodeRequest(codecs, bytes);
       const body = { kind, request } as WriteBody;
       const write = writeOf(body, this.limits);
       if (call.access !== undefined) checkOperation(call.access, body);
@@ -143,7 +145,7 @@ export class KvService {
   }
 
   private txn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
-    const request = decoded(rpc.txn, bytes);
+    const request = decodeRequest(rpc.txn, bytes);
     const operation = transactionOf(request, this.limits);
     if (call.access !== undefined) checkTransaction(call.access, request);
     const keys = transactionKeys(operation);
@@ -151,7 +153,7 @@ export class KvService {
     // Check only the hash slots here. The shard checks whether some of the keys are pinned.
     if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
       throw refusalError('tooManySlots');
-    const bytesMax = replyBytesMaxOf(request.header, this.limits);
+    const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.room = { bytesMax, bytes: 0 };
     this.write(
       call,
@@ -167,20 +169,23 @@ export class KvService {
           const bytes = encoded.length;
           return bytes <= bytesMax
             ? encoded
-            : rpc.txn.reply.encode({ ...reply, results: fitted(messages, { bytes, bytesMax }) });
+            : rpc.txn.reply.encode({
+                ...reply,
+                results: fitResultsToLimit(messages, { bytes, bytesMax }),
+              });
         },
       },
       done,
     );
   }
 
-  private write(call: CallContext, called: WriteCall, done: UnaryDone): void {
-    const { header, write, key, reply } = called;
+  private write(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
+    const { header, write, key, reply } = writeCall;
     // A write ignores the positions in a session token, but must still reject a token from another
     // cluster.
     positionsOf(header, this.dispatch.clusterId);
     const destination = this.dispatch.destinationOf(key);
-    const { redirect, mapVersion, wantPositions } = askedBy(header, call);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
     this.dispatch.write(
       { call, redirect, mapVersion, wantPositions, destination, writes: [write] },
       (error, result) => {

@@ -13,7 +13,7 @@ const { request: requests, reply: replies } = rpc.stepMigration;
 export function stepMigrationMethod({ StepMigration: step }: AdminMethods): UnaryMethod {
   return (bytes, call, done) => {
     call.mayHaveApplied = true;
-    carryOut(bytes, call.forwarded).then(
+    executeStep(bytes, call.forwarded).then(
       (reply) => {
         done(undefined, reply);
       },
@@ -23,7 +23,7 @@ export function stepMigrationMethod({ StepMigration: step }: AdminMethods): Unar
     );
   };
 
-  async function carryOut(bytes: Uint8Array, forwarded: boolean): Promise<Uint8Array> {
+  async function executeStep(bytes: Uint8Array, forwarded: boolean): Promise<Uint8Array> {
     const reply = await step?.(requests.decode(bytes), forwarded);
     // The cast is safe, because the StepMigration handler always returns this reply type.
     return replies.encode(reply as StepMigrationReply);

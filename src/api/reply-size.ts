@@ -16,7 +16,7 @@ const errorBytesMax = 250;
  * Returns the largest reply that the client accepts. gRPC clients accept 4 MiB by default. A client
  * that sends a map version is a QuorateClient or behaves like one, and accepts more.
  */
-export function replyBytesMaxOf(
+export function getReplyBytesMax(
   header: RequestHeader | null | undefined,
   { replyBytesMax, largeReplyBytesMax }: ApiLimits,
 ): number {
@@ -24,7 +24,7 @@ export function replyBytesMaxOf(
 }
 
 /** Returns the size of the value in an operation's result, or 0 if it has none. */
-export function valueBytesOf(result: OperationResultMessage): number {
+export function countValueBytes(result: OperationResultMessage): number {
   const body = resultOf(result);
   return (body && recordOf(body))?.value.length ?? 0;
 }
@@ -34,24 +34,26 @@ export function valueBytesOf(result: OperationResultMessage): number {
  * replaced first, because they can be repeated, starting from the last. `bytes` is the size of the
  * reply with all values.
  */
-export function fitted(
+export function fitResultsToLimit(
   results: readonly OperationResultMessage[],
   { bytes, bytesMax }: { readonly bytes: number; readonly bytesMax: number },
 ): OperationResultMessage[] {
   const left = [...results];
   let excess = bytes - bytesMax;
-  for (const isTurn of [isRead, isWrite])
+  for (const isCandidate of [isRead, isWrite])
     for (let at = left.length - 1; at >= 0 && excess > 0; at--) {
       const result = left[at] ?? {};
-      const saved = valueBytesOf(result) - errorBytesMax;
-      if (saved <= 0 || !isTurn(result)) continue;
-      left[at] = { error: errorDetail(leftOut(ownerOf(result), { size: bytes, limit: bytesMax })) };
+      const saved = countValueBytes(result) - errorBytesMax;
+      if (saved <= 0 || !isCandidate(result)) continue;
+      left[at] = {
+        error: errorDetail(leftOut(classifyResult(result), { size: bytes, limit: bytesMax })),
+      };
       excess -= saved;
     }
   return left;
 }
 
-function ownerOf({ get, put, delete: del }: OperationResultMessage): ValueOwner {
+function classifyResult({ get, put, delete: del }: OperationResultMessage): ValueOwner {
   if (get) return 'read';
   return (put ?? del)?.applied === true ? 'applied' : 'notApplied';
 }

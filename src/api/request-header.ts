@@ -4,7 +4,10 @@ import type { Asked } from '../router/dispatch.js';
 import type { CallContext } from '../router/unary.js';
 
 /** Extracts the routing and session token options from a request's header. */
-export function askedBy(header: RequestHeader | null | undefined, call: CallContext): Asked {
+export function readRequestOptions(
+  header: RequestHeader | null | undefined,
+  call: CallContext,
+): Asked {
   return {
     call,
     redirect: header?.redirect === true,

@@ -20,7 +20,7 @@ import { toKvError } from '../wire/status.js';
 import { deadlineError } from './endpoints/unary-call.js';
 import type { CallContext, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
-import { askedBy } from './request-header.js';
+import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
 
@@ -48,24 +48,24 @@ export class ScanService {
    */
   readonly unaryPage: UnaryMethod = (bytes, call, done) => {
     try {
-      const request = decoded(bytes);
-      checkPrefix(request, call.access);
+      const request = decodeRequest(bytes);
+      checkReadPermission(request, call.access);
       const lengthMax = Math.min(request.limit || pageLengthMax, pageLengthMax);
-      this.page({ ...this.firstPage(request), lengthMax }, request, call, (error, page) => {
+      this.page({ ...this.parseFirstPage(request), lengthMax }, request, call, (error, page) => {
         if (page === undefined) done(error, undefined);
-        else done(undefined, replyCodec.encode(this.replyOf(page, request)));
+        else done(undefined, replyCodec.encode(this.buildReply(page, request)));
       });
     } catch (error) {
       done(toKvError(error), undefined);
     }
   };
 
-  private replyOf(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
+  private buildReply(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
     const { kvs, cursor, done, positions, logTimeMs, leftOut = 0 } = page;
     const { dispatch } = this.options;
     const token = tokenFor(asked, dispatch.clusterId, () => positions);
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs, ...token };
-    const next = cursor.byteLength === 0 ? {} : { nextSlot: this.slotBehind(cursor) };
+    const next = cursor.byteLength === 0 ? {} : { nextSlot: this.findNextSlot(cursor) };
     return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
   }
 
@@ -73,7 +73,7 @@ export class ScanService {
    * Returns the slot at which the scan continues after `cursor`. That is a pin if the next keys are
    * pinned.
    */
-  private slotBehind(cursor: Uint8Array): Slot {
+  private findNextSlot(cursor: Uint8Array): Slot {
     return this.options.dispatch.slotBehind({ cursor, slot: undefined, afterKey: undefined });
   }
 
@@ -82,22 +82,22 @@ export class ScanService {
    * Rejects with KvError.
    */
   async scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void> {
-    let page = this.firstPage(request);
+    let page = this.parseFirstPage(request);
     let left = request.limit ?? 0;
     while (!sink.ended) {
-      checkPrefix(request, sink.access());
+      checkReadPermission(request, sink.access());
       const lengthMax = left === 0 ? pageLengthMax : Math.min(left, pageLengthMax);
       const found = await this.read({ ...page, lengthMax }, request);
       const { kvs, cursor, done } = found;
       const limited = left > 0 && kvs.length >= left;
       left = Math.max(0, left - kvs.length);
-      await sink.send(this.replyOf({ ...found, done: done || limited }, request));
+      await sink.send(this.buildReply({ ...found, done: done || limited }, request));
       if (done || limited) return;
       page = { ...page, cursor, afterKey: undefined };
     }
   }
 
-  private firstPage(request: ScanRequest): Omit<ScanPageRequest, 'lengthMax'> {
+  private parseFirstPage(request: ScanRequest): Omit<ScanPageRequest, 'lengthMax'> {
     const cursor = request.cursor?.byteLength === 0 ? undefined : request.cursor;
     const afterKey = request.afterKey?.byteLength === 0 ? undefined : request.afterKey;
     if (cursor !== undefined && afterKey !== undefined) {
@@ -113,7 +113,7 @@ export class ScanService {
       request.pageBytes === undefined || request.pageBytes === 0
         ? pageBytesDefault
         : request.pageBytes;
-    const slot = slotOfRequest(request.slot);
+    const slot = parseSlot(request.slot);
     const positions = positionsOf(request.header, this.options.dispatch.clusterId);
     return {
       prefix: request.prefix ?? new Uint8Array(),
@@ -148,16 +148,16 @@ export class ScanService {
     call: CallContext,
     done: (error: KvError | undefined, page: ScanPage | undefined) => void,
   ): void {
-    this.options.dispatch.scan({ ...askedBy(header, call), page }, done);
+    this.options.dispatch.scan({ ...readRequestOptions(header, call), page }, done);
   }
 }
 
 /** Throws KvError unless the user has read permission for every key with the scan's prefix. */
-function checkPrefix({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
+function checkReadPermission({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
   access?.requireKey('read', prefix ?? new Uint8Array());
 }
 
-function decoded(bytes: Uint8Array): ScanRequest {
+function decodeRequest(bytes: Uint8Array): ScanRequest {
   try {
     return requestCodec.decode(bytes);
   } catch (error) {
@@ -165,7 +165,7 @@ function decoded(bytes: Uint8Array): ScanRequest {
   }
 }
 
-function slotOfRequest(value: number | null | undefined): Slot | undefined {
+function parseSlot(value: number | null | undefined): Slot | undefined {
   if (value === null || value === undefined) return undefined;
   if (value < slotCount) return slot(value);
   throw invalid(`slot must be an integer from 0 to ${slotCount - 1}, got ${value}`);

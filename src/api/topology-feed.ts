@@ -19,27 +19,27 @@ import { clusterHeader, identityOf } from '../router/cluster-guard.js';
 import type { NodeLink } from '../router/node-link.js';
 
 /** The interval between checks of whether to start, stop or rotate the watch. */
-const lookEveryMs = 500;
+const checkIntervalMs = 500;
 /**
  * How long one node is watched before switching to the next, because the watched node may be
  * partitioned without knowing it.
  */
-const turnMs = 15_000;
+const watchRotationMs = 15_000;
 /**
  * The shorter rotation interval used while no topology is known. The watched node may have none
  * either, or take 5 s to say so.
  */
-const firstTurnMs = 6000;
+const initialRotationMs = 6000;
 /**
  * The minimum delay between polls triggered by a newer map version. It doubles after each poll that
  * finds nothing newer.
  */
-const askMsMin = 250;
-const askMsMax = 30_000;
+const pollDelayMsMin = 250;
+const pollDelayMsMax = 30_000;
 /** The interval between periodic polls. The first one runs soon after startup. */
-const unaskedEveryMs = 10_000;
+const periodicPollIntervalMs = 10_000;
 /** The maximum number of nodes contacted in one poll. */
-const askedMax = 3;
+const nodesPerPollMax = 3;
 
 export interface TopologyFeedOptions {
   readonly clock: Clock;
@@ -52,13 +52,13 @@ export interface TopologyFeedOptions {
    * The client addresses of the other initial nodes, which are contacted while no topology is
    * known.
    */
-  readonly firstAddresses: readonly string[];
+  readonly initialAddresses: readonly string[];
   readonly view: ClusterView;
   readonly link: Pick<NodeLink, 'topology'>;
   /**
    * Returns true if this node's own metadata replica receives updates, so that no watch is needed.
    */
-  readonly isInformed: () => boolean;
+  readonly hasLocalSource: () => boolean;
   readonly onTopology: (topology: Topology) => void;
   /** Replaces the HTTP/2 implementation of the watch, for the simulator and tests. */
   readonly watch?: typeof watchTopology;
@@ -66,31 +66,31 @@ export interface TopologyFeedOptions {
 
 export class TopologyFeed {
   private readonly options: TopologyFeedOptions;
-  private turn = 0;
+  private rotation = 0;
   /** Cancels the current watch. It is undefined while no node is watched. */
   private stopWatch: Cancel | undefined;
   private watchedSinceMs = 0;
-  private readonly stopLooking: Cancel;
-  private asking = false;
-  private askMs = askMsMin;
-  private nextAskMs = 0;
-  private nextUnaskedMs = 0;
+  private readonly stopTimer: Cancel;
+  private isPolling = false;
+  private pollDelayMs = pollDelayMsMin;
+  private nextPollMs = 0;
+  private nextPeriodicPollMs = 0;
   private closed = false;
   /**
    * The last topology that a patch failed to apply to. While it is current, the feed requests the
    * full topology instead of patches.
    */
-  private unfit: Topology | undefined;
+  private failedPatchBase: Topology | undefined;
   /**
    * The problems already logged, by source, so that each is logged once. A watch's entry is cleared
    * when it works again.
    */
-  private readonly troubles = new Map<string, string>();
+  private readonly loggedProblems = new Map<string, string>();
 
   constructor(options: TopologyFeedOptions) {
     this.options = options;
-    this.stopLooking = options.clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopTimer = options.clock.every(checkIntervalMs, () => {
+      this.checkWatch();
     });
   }
 
@@ -100,27 +100,30 @@ export class TopologyFeed {
    */
   onMapVersion(version: number): void {
     const { view, clock } = this.options;
-    if (version <= view.version || this.asking || this.closed) return;
-    if (clock.monotonicMs() < this.nextAskMs) return;
-    void this.askForNewer();
+    if (version <= view.version || this.isPolling || this.closed) return;
+    if (clock.monotonicMs() < this.nextPollMs) return;
+    void this.pollWithBackoff();
   }
 
   close(): void {
     this.closed = true;
-    this.stopLooking();
+    this.stopTimer();
     this.endWatch();
   }
 
-  private look(): void {
+  private checkWatch(): void {
     const watched = this.stopWatch !== undefined;
-    this.askUnasked();
-    if (this.options.isInformed()) this.endWatch();
-    else if (!watched || this.options.clock.monotonicMs() - this.watchedSinceMs > this.turnMs)
+    this.pollIfDue();
+    if (this.options.hasLocalSource()) this.endWatch();
+    else if (
+      !watched ||
+      this.options.clock.monotonicMs() - this.watchedSinceMs > this.watchRotationMs
+    )
       this.watchNext();
   }
 
-  private get turnMs(): number {
-    return this.options.view.version === 0 ? firstTurnMs : turnMs;
+  private get watchRotationMs(): number {
+    return this.options.view.version === 0 ? initialRotationMs : watchRotationMs;
   }
 
   private endWatch(): void {
@@ -136,18 +139,18 @@ export class TopologyFeed {
     this.watchedSinceMs = clock.monotonicMs();
     const onEnd = (reason: string): void => {
       this.stopWatch = undefined;
-      if (this.troubles.get(endpoint) === reason) return;
-      this.troubles.set(endpoint, reason);
-      log('warn', { endpoint, reason }, 'the watch of the topology ended: trying another node');
+      if (this.loggedProblems.get(endpoint) === reason) return;
+      this.loggedProblems.set(endpoint, reason);
+      log('warn', { endpoint, reason }, 'the topology watch ended: trying another node');
     };
     // Track the topology of this watch separately, because its patches build on what it sent, even
     // if the view is updated from elsewhere.
-    let told = view.topology;
+    let watchedTopology = view.topology;
     this.stopWatch = watch({
       endpoint,
       request: {
-        fromVersion: told.version,
-        fromDigest: this.digestToName(told),
+        fromVersion: watchedTopology.version,
+        fromDigest: this.getRequestDigest(watchedTopology),
         withDocument: true,
         withChanges: true,
       },
@@ -156,9 +159,9 @@ export class TopologyFeed {
       holdsProcess: true,
       onEvent: (event) => {
         try {
-          told = this.read(told, event);
-          this.take(told);
-          this.troubles.delete(endpoint);
+          watchedTopology = this.applyEvent(watchedTopology, event);
+          this.adoptTopology(watchedTopology);
+          this.loggedProblems.delete(endpoint);
         } catch (error) {
           this.endWatch();
           onEnd(`its reply cannot be read: ${String(error)}`);
@@ -173,37 +176,37 @@ export class TopologyFeed {
    * others could end up watching each other in a cycle.
    */
   private nextSource(): string | undefined {
-    const { view, firstAddresses } = this.options;
+    const { view, initialAddresses } = this.options;
     const sources =
       view.version === 0
-        ? firstAddresses
-        : this.addressesOf(view.topology.metadata.map(({ node }) => node));
-    return sources[this.turn++ % Math.max(1, sources.length)];
+        ? initialAddresses
+        : this.toClientAddresses(view.topology.metadata.map(({ node }) => node));
+    return sources[this.rotation++ % Math.max(1, sources.length)];
   }
 
   /**
    * Returns the digest to send with a request, or 0 to request the full topology instead of
    * patches.
    */
-  private digestToName(known: Topology): number {
-    return known.version === 0 || known === this.unfit ? 0 : digestTopology(known);
+  private getRequestDigest(known: Topology): number {
+    return known.version === 0 || known === this.failedPatchBase ? 0 : digestTopology(known);
   }
 
   /**
    * Returns the topology that results from applying a watch event to `known`. Throws if the
    * document or a patch is corrupt or does not apply.
    */
-  private read(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
+  private applyEvent(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
     if (topology) return parseTopology(topology.document);
     try {
       return patches.reduce(applyPatch, known);
     } catch (error) {
-      this.unfit = known;
+      this.failedPatchBase = known;
       throw error;
     }
   }
 
-  private take(document: Topology): void {
+  private adoptTopology(document: Topology): void {
     const { view, clusterId, onTopology } = this.options;
     if (document.version <= view.version) return;
     // Ignore another cluster's topology: that cluster may have taken over a former node's address.
@@ -222,41 +225,43 @@ export class TopologyFeed {
     const { node, directoryId, log } = this.options;
     const known = findNode(topology, node)?.directoryId;
     if (known === directoryId) return true;
-    const trouble = 'the cluster knows another data directory of this node, or none';
-    if (!this.troubles.has(trouble))
-      log('error', { known, directoryId }, `${trouble}: was its disk wiped? Add it as a new node`);
-    this.troubles.set(trouble, '');
+    const problem = 'the cluster knows another data directory of this node, or none';
+    if (!this.loggedProblems.has(problem))
+      log('error', { known, directoryId }, `${problem}: was its disk wiped? Add it as a new node`);
+    this.loggedProblems.set(problem, '');
     return false;
   }
 
-  private askUnasked(): void {
+  private pollIfDue(): void {
     const nowMs = this.options.clock.monotonicMs();
-    if (nowMs < this.nextUnaskedMs) return;
-    this.nextUnaskedMs = nowMs + unaskedEveryMs;
-    void this.ask();
+    if (nowMs < this.nextPeriodicPollMs) return;
+    this.nextPeriodicPollMs = nowMs + periodicPollIntervalMs;
+    void this.poll();
   }
 
   /** Polls for a newer topology, and backs off exponentially while no node has one. */
-  private async askForNewer(): Promise<void> {
+  private async pollWithBackoff(): Promise<void> {
     const { clock } = this.options;
-    this.asking = true;
-    const isNewer = await this.ask();
-    this.asking = false;
-    this.askMs = isNewer ? askMsMin : Math.min(askMsMax, this.askMs * 2);
-    this.nextAskMs = clock.monotonicMs() + this.askMs;
+    this.isPolling = true;
+    const isNewer = await this.poll();
+    this.isPolling = false;
+    this.pollDelayMs = isNewer ? pollDelayMsMin : Math.min(pollDelayMsMax, this.pollDelayMs * 2);
+    this.nextPollMs = clock.monotonicMs() + this.pollDelayMs;
   }
 
   /** Asks a few other nodes for a newer topology. Returns true if the view was updated. */
-  private async ask(): Promise<boolean> {
+  private async poll(): Promise<boolean> {
     const { view, link } = this.options;
     const known = view.topology;
     const before = known.version;
-    for (const address of this.others()) {
+    for (const address of this.choosePollTargets()) {
       try {
-        const topology = await link.topology(address, before, this.digestToName(known));
+        const topology = await link.topology(address, before, this.getRequestDigest(known));
         const { version, patches = [] } = topology;
         if (version > view.version)
-          this.take(this.read(known, patches.length > 0 ? { patches } : { topology }));
+          this.adoptTopology(
+            this.applyEvent(known, patches.length > 0 ? { patches } : { topology }),
+          );
       } catch {
         // The node is unreachable or its reply is unusable, so try the next one.
       }
@@ -269,19 +274,19 @@ export class TopologyFeed {
    * Returns the addresses for one poll. The list starts with the metadata nodes, and successive
    * polls rotate through it.
    */
-  private others(): readonly string[] {
-    const { view, firstAddresses } = this.options;
+  private choosePollTargets(): readonly string[] {
+    const { view, initialAddresses } = this.options;
     const { metadata, nodes } = view.topology;
     const present = nodes.filter(({ state }) => state !== 'removed').map(({ id }) => id);
     const addresses =
       view.version === 0
-        ? firstAddresses
-        : this.addressesOf([...metadata.map((each) => each.node), ...present]);
-    const first = addresses.length <= askedMax ? 0 : this.turn++ % addresses.length;
-    return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, askedMax);
+        ? initialAddresses
+        : this.toClientAddresses([...metadata.map((each) => each.node), ...present]);
+    const first = addresses.length <= nodesPerPollMax ? 0 : this.rotation++ % addresses.length;
+    return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, nodesPerPollMax);
   }
 
-  private addressesOf(nodes: readonly number[]): readonly string[] {
+  private toClientAddresses(nodes: readonly number[]): readonly string[] {
     const { view, node: own } = this.options;
     return [...new Set(nodes)]
       .filter((node) => node !== own)

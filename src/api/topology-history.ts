@@ -13,20 +13,20 @@ import {
   type TopologyPatch,
 } from '../meta/topology-patch.js';
 import { emptyTopology, type Topology } from '../meta/topology.js';
-import { routingReply } from './admin-service.js';
+import { buildRoutingReply } from './admin-service.js';
 
 /**
  * The maximum number of changes kept. A node that catches up copies the topology's lists once per
  * change.
  */
-export const stepsMax = 128;
+export const deltasMax = 128;
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
 /**
  * The change between two consecutive topologies of this node, which may be several versions apart.
  */
-export interface Step {
+export interface TopologyDelta {
   readonly fromVersion: number;
   readonly fromDigest: number;
   readonly records: number;
@@ -40,39 +40,39 @@ export interface Step {
 export class TopologyHistory {
   private newest: Topology = emptyTopology;
   /** The consecutive changes, oldest first. The last one leads to `newest`. */
-  private steps: Step[] = [];
+  private deltas: TopologyDelta[] = [];
 
   /** Records the change from the previous topology to this one. */
-  follow(topology: Topology): void {
+  record(topology: Topology): void {
     const before = this.newest;
     if (topology === before) return;
     this.newest = topology;
     // Start a new history after the first topology or a forced recovery of the metadata group,
     // because both change every shard.
     if (before.version === 0 || before.generation !== topology.generation) {
-      this.steps = [];
+      this.deltas = [];
       return;
     }
-    this.steps.push(stepBetween(before, topology));
+    this.deltas.push(buildDelta(before, topology));
     // Keep no more records than the topology has, since the full topology would then be the smaller
     // message.
     const recordsMax = countTopologyRecords(topology);
-    let records = this.steps.reduce((sum, step) => sum + step.records, 0);
-    while (this.steps.length > stepsMax || records > recordsMax)
-      records -= this.steps.shift()?.records ?? 0;
+    let records = this.deltas.reduce((sum, delta) => sum + delta.records, 0);
+    while (this.deltas.length > deltasMax || records > recordsMax)
+      records -= this.deltas.shift()?.records ?? 0;
   }
 
   /**
    * Returns the changes from an earlier topology to the current one, or undefined if the full
    * topology must be sent.
    */
-  since(version: number, digest: number): readonly Step[] | undefined {
-    const at = this.steps.findLastIndex(({ fromVersion }) => fromVersion === version);
-    return this.steps[at]?.fromDigest === digest ? this.steps.slice(at) : undefined;
+  since(version: number, digest: number): readonly TopologyDelta[] | undefined {
+    const at = this.deltas.findLastIndex(({ fromVersion }) => fromVersion === version);
+    return this.deltas[at]?.fromDigest === digest ? this.deltas.slice(at) : undefined;
   }
 }
 
-function stepBetween(before: Topology, after: Topology): Step {
+function buildDelta(before: Topology, after: Topology): TopologyDelta {
   const patch = diffTopologies(before, after);
   const text = JSON.stringify(patch);
   return {
@@ -81,34 +81,34 @@ function stepBetween(before: Topology, after: Topology): Step {
     records: countPatchRecords(patch),
     patch: text,
     forNodes: eventCodec.encode({ patches: [text] }),
-    forClients: eventCodec.encode({ changes: [routingChange(before, after, patch)] }),
+    forClients: eventCodec.encode({ changes: [toRoutingChange(before, after, patch)] }),
   };
 }
 
 /**
  * Converts a topology patch to the change message for clients, which has only routing information.
  */
-function routingChange(
+function toRoutingChange(
   before: Topology,
   after: Topology,
   { edits }: TopologyPatch,
 ): TopologyChange {
   return {
     fromVersion: before.version,
-    changed: routingReply({
+    changed: buildRoutingReply({
       ...after,
       nodes: listInserted(edits.nodes),
       shards: listInserted(edits.shards),
       slots: listInserted(edits.slots),
       pins: listInserted(edits.pins),
     }),
-    removedNodes: goneKeys(before.nodes, edits.nodes, ({ id }) => id),
-    removedShards: goneKeys(before.shards, edits.shards, ({ id }) => id),
-    removedPins: goneKeys(before.pins, edits.pins, ({ slot }) => slot),
+    removedNodes: listRemovedKeys(before.nodes, edits.nodes, ({ id }) => id),
+    removedShards: listRemovedKeys(before.shards, edits.shards, ({ id }) => id),
+    removedPins: listRemovedKeys(before.pins, edits.pins, ({ slot }) => slot),
   };
 }
 
-function goneKeys<T>(
+function listRemovedKeys<T>(
   before: readonly T[],
   edits: readonly ListEdit<T>[],
   keyOf: (record: T) => number,

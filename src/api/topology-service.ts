@@ -13,13 +13,13 @@ import { KvError } from '../errors.js';
 import { digestTopology } from '../meta/topology-patch.js';
 import type { Topology } from '../meta/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
-import { routingReply, topologyReply } from './admin-service.js';
+import { buildRoutingReply, buildTopologyReply } from './admin-service.js';
 import type { ReplySink } from './endpoints/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';
 
 const heartbeatMs = 2000;
 /** The interval between checks for leader changes. */
-const lookEveryMs = 100;
+const leaderCheckIntervalMs = 100;
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
@@ -64,7 +64,7 @@ export class TopologyService {
   private change = 0;
   private sinceHeartbeatMs = 0;
   /** Cancels the leader check timer, which runs only while there are watchers. */
-  private stopLooking: Cancel | undefined;
+  private stopLeaderCheck: Cancel | undefined;
   /**
    * The current topology, encoded once for all watchers. Index 0 is without the JSON document, and
    * index 1 with it.
@@ -77,7 +77,7 @@ export class TopologyService {
 
   constructor(options: TopologyServiceOptions) {
     this.options = options;
-    this.history.follow(options.topology());
+    this.history.record(options.topology());
   }
 
   /**
@@ -85,7 +85,7 @@ export class TopologyService {
    * change.
    */
   onTopology(): void {
-    this.history.follow(this.options.topology());
+    this.history.record(this.options.topology());
     this.wakeAll();
   }
 
@@ -103,7 +103,7 @@ export class TopologyService {
    */
   async watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void> {
     const { watchersMax, onMapVersion, clock } = this.options;
-    if (this.watchers.size >= watchersMax) throw tooMany(watchersMax);
+    if (this.watchers.size >= watchersMax) throw tooManyWatchersError(watchersMax);
     const version = request.fromVersion ?? 0;
     onMapVersion(version);
     const { withDocument = false, withChanges = false, fromDigest: digest = 0 } = request;
@@ -116,18 +116,18 @@ export class TopologyService {
       change: 0,
       wake: undefined,
     };
-    this.findLeaders();
+    this.refreshLeaders();
     this.watchers.add(watcher);
-    this.stopLooking ??= clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopLeaderCheck ??= clock.every(leaderCheckIntervalMs, () => {
+      this.checkLeaders();
     });
     try {
       while (!sink.ended && !this.closed) {
         // Authenticate again before each event. This throws if the user has been removed.
         sink.access();
-        await sink.flush(this.eventFor(watcher));
+        await sink.flush(this.buildEvent(watcher));
         // If something changed while the event was being sent, send the next one without waiting.
-        if (this.hasNews(watcher)) continue;
+        if (this.hasUpdates(watcher)) continue;
         await new Promise<void>((resolve) => {
           watcher.wake = resolve;
         });
@@ -136,8 +136,8 @@ export class TopologyService {
     } finally {
       this.watchers.delete(watcher);
       if (this.watchers.size === 0) {
-        this.stopLooking?.();
-        this.stopLooking = undefined;
+        this.stopLeaderCheck?.();
+        this.stopLeaderCheck = undefined;
       }
     }
   }
@@ -148,16 +148,16 @@ export class TopologyService {
     this.wakeAll();
   }
 
-  private look(): void {
-    this.sinceHeartbeatMs += lookEveryMs;
+  private checkLeaders(): void {
+    this.sinceHeartbeatMs += leaderCheckIntervalMs;
     const due = this.sinceHeartbeatMs >= heartbeatMs;
     if (due) this.sinceHeartbeatMs = 0;
-    if (this.findLeaders() || due) this.wakeAll();
+    if (this.refreshLeaders() || due) this.wakeAll();
     else for (const { sink, wake } of this.watchers) if (sink.ended) wake?.();
   }
 
   /** Updates the known shard leaders, and returns true if any has changed. */
-  private findLeaders(): boolean {
+  private refreshLeaders(): boolean {
     const before = this.change;
     for (const leader of this.options.leaders()) {
       const known = this.leaders.get(leader.shard);
@@ -172,23 +172,23 @@ export class TopologyService {
     for (const { wake } of this.watchers) wake?.();
   }
 
-  private hasNews({ version, change }: Watcher): boolean {
+  private hasUpdates({ version, change }: Watcher): boolean {
     return this.options.topology().version > version || this.change > change;
   }
 
-  private eventFor(watcher: Watcher): Uint8Array {
+  private buildEvent(watcher: Watcher): Uint8Array {
     const topology = this.options.topology();
     const { version } = topology;
     const rest = { leaders: this.leadersSince(watcher.change), version, heartbeatMs };
     watcher.change = this.change;
     if (version <= watcher.version) return eventCodec.encode(rest);
-    const news = this.newsFor(watcher);
+    const updates = this.encodeUpdates(watcher);
     const digest = digestTopology(topology);
     watcher.version = version;
     watcher.digest = digest;
     // Concatenated protobuf messages decode as one merged message, so the cached encodings can be
     // reused.
-    return Buffer.concat([...news, eventCodec.encode({ ...rest, digest })]);
+    return Buffer.concat([...updates, eventCodec.encode({ ...rest, digest })]);
   }
 
   private leadersSince(known: number): ShardLeader[] {
@@ -198,23 +198,28 @@ export class TopologyService {
       .map(({ shard, node, term }) => ({ shardId: shard, nodeId: node, term }));
   }
 
-  private newsFor({ withChanges, withDocument, version, digest }: Watcher): readonly Uint8Array[] {
+  private encodeUpdates({
+    withChanges,
+    withDocument,
+    version,
+    digest,
+  }: Watcher): readonly Uint8Array[] {
     const steps = withChanges ? this.history.since(version, digest) : undefined;
-    if (steps === undefined) return [this.topologyBytes(withDocument)];
+    if (steps === undefined) return [this.encodeTopology(withDocument)];
     return steps.map((step) => (withDocument ? step.forNodes : step.forClients));
   }
 
-  private topologyBytes(withDocument: boolean): Uint8Array {
+  private encodeTopology(withDocument: boolean): Uint8Array {
     const topology = this.options.topology();
     if (this.encoded.version !== topology.version)
       this.encoded = { version: topology.version, bytes: [] };
     const { bytes } = this.encoded;
-    const reply = withDocument ? topologyReply : routingReply;
+    const reply = withDocument ? buildTopologyReply : buildRoutingReply;
     return (bytes[Number(withDocument)] ??= eventCodec.encode({ topology: reply(topology) }));
   }
 }
 
-function tooMany(watchersMax: number): KvError {
+function tooManyWatchersError(watchersMax: number): KvError {
   return new KvError(`this node has ${watchersMax} watchers already: ask another node`, {
     code: 'KV_OVERLOADED',
     outcome: 'notApplied',

@@ -112,7 +112,7 @@ export class Controller {
     this.isRoundRunning = true;
     this.runRound()
       .catch((error: unknown) => {
-        log('error', { error: messageOf(error) }, 'a round of the metadata leader failed');
+        log('error', { error: messageOf(error) }, 'a controller round failed');
       })
       .finally(() => {
         this.isRoundRunning = false;
@@ -128,7 +128,7 @@ export class Controller {
     log(
       'warn',
       { ms: Math.round(ms) },
-      'the metadata leader stalled: it measures the down-time of nodes from now on',
+      'the metadata leader stalled: restarting failure detection',
     );
     this.resetObservations();
   }

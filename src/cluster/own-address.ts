@@ -46,11 +46,11 @@ export class AddressAnnouncer {
       });
       if (levelError !== undefined) throw levelError;
       await proposeMetaCommand({ kind: 'moveNode', ...own });
-      log('info', { ...own }, 'told the cluster the new addresses of this node');
+      log('info', { ...own }, 'announced the new addresses of this node');
     } catch (error) {
       const reason = messageOf(error);
       if (reason !== this.lastLoggedError)
-        log('warn', { ...own, reason }, 'the cluster knows other addresses of this node');
+        log('warn', { ...own, reason }, 'cannot announce the new addresses of this node yet');
       this.lastLoggedError = reason;
     } finally {
       this.isAnnouncing = false;

@@ -68,7 +68,7 @@ function checkTlsForPermissions(
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
   if (!enabled || hasTls || present.length < 2) return;
   throw invalid(
-    'rights need TLS between the nodes: start each node with --tls, then run quorate auth enable',
+    'permissions require TLS between the nodes: start each node with --tls, then run quorate auth enable',
   );
 }
 
@@ -140,7 +140,7 @@ function checkNodeLevels(
   const reasons = [
     ...old.map(
       ({ id, supported }) =>
-        `node ${id} runs a program that knows level ${supported}: install a newer one`,
+        `node ${id} runs a binary that supports level ${supported}: install a newer one`,
     ),
     ...disconnected.map(({ id }) => `node ${id} is not connected: start it, or remove it`),
   ];

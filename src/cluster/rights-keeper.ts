@@ -70,8 +70,8 @@ export class PermissionCache {
    */
   get current(): Permissions {
     if (this.isCurrent) return this.known;
-    throw new KvError('this node does not have the newest rights of users yet: ask another node', {
-      ...{ code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200 },
+    throw new KvError('this node does not have the latest permissions yet: ask another node', {
+      code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200,
     });
   }
 
@@ -120,7 +120,7 @@ export class PermissionCache {
       }
       if (this.isCurrent) break;
       if (attempt === attemptsBeforeWarning)
-        log('warn', { reason }, 'cannot get the changed rights of users: the last copy is in use');
+        log('warn', { reason }, 'cannot fetch the changed permissions: using the last copy');
       await new Promise<void>((resolve) => {
         clock.after(fetchRetryMs, resolve);
       });

@@ -480,7 +480,7 @@ export function decodeMetaCommand(bytes: Uint8Array): DecodedCommand {
   } catch (error) {
     const reason = messageOf(error);
     throw new Error(
-      'this program does not know a metadata command in the log (it knows versions up to ' +
+      'this binary does not know a metadata command in the log (it knows versions up to ' +
         `${commandVersion}): upgrade this node.\n${reason}`,
       { cause: error },
     );

@@ -218,7 +218,7 @@ export function decodePermissions(
     } else if (kind === 'role') roles.push(roleSchema.parse(value));
     else if (kind === 'user') users.push(userSchema.parse(value));
     else if (kind === 'token') tokens.push(tokenSchema.parse(value));
-    else throw new Error(`this program does not know the record '${name}' of rights: upgrade it`);
+    else throw new Error(`this binary does not know the record '${name}' of rights: upgrade it`);
   }
   return { ...header, roles, users, tokens };
 }

@@ -4,7 +4,11 @@
  */
 import { Caller } from '../auth/access.js';
 import { identityOf } from '../router/cluster-guard.js';
-import { ClientListener, methodName, type OpenPort } from '../api/endpoints/client-listener.js';
+import {
+  ClientListener,
+  methodName,
+  type ListeningPort,
+} from '../api/endpoints/client-listener.js';
 import { GrpcEndpoint } from '../api/endpoints/grpc-endpoint.js';
 import {
   createGrpcServer,
@@ -45,7 +49,7 @@ export class ClientPort {
   private readonly options: ClientPortOptions;
   private readonly loopDelay: LoopDelayWindow;
   private grpc: GrpcServer | undefined;
-  private listener: OpenPort | undefined;
+  private listener: ListeningPort | undefined;
   private httpEndpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
@@ -87,7 +91,7 @@ export class ClientPort {
     this.listener = await open({
       ...resolveListenAddress(config, config.clientAddress),
       terms: {
-        ...{ limits, clock, deadlines, accessControl },
+        limits, clock, deadlines, accessControl,
         cluster: () => identityOf(components.view.topology),
       },
       unaryMethods: new Map([
@@ -103,8 +107,9 @@ export class ClientPort {
     this.httpEndpoint = await HttpEndpoint.open({
       address: config.httpAddress,
       metrics: this.createMetrics(),
-      notReady: () => (this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason()),
-      admit: (authorization) => {
+      notReadyReason: () =>
+        this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason(),
+      authenticate: (authorization) => {
         new Caller(accessControl, () => undefined).access(authorization);
       },
       tls: infrastructure.tls.ports,
@@ -133,7 +138,7 @@ export class ClientPort {
   markNotServing(): void {
     this.isShuttingDown = true;
     this.stopHealth();
-    this.grpc?.health.leave();
+    this.grpc?.health.markNotServing();
   }
 
   /** Closes all listeners, after giving in-flight RPCs a short time to finish. */
@@ -149,7 +154,7 @@ export class ClientPort {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
-    const watching = (): number => this.grpc?.health.watching ?? 0;
+    const watching = (): number => this.grpc?.health.watcherCount ?? 0;
     const source = createMetricsSource(infrastructure, {
       loopDelay: this.loopDelay,
       queues: () => {

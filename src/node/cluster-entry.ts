@@ -96,7 +96,7 @@ export class ClusterAdmission {
 
 function binaryTooOldError(supportedLevel: number, clusterLevel: number): KvError {
   return invalid(
-    `this cluster has level ${clusterLevel}, and the program of this node knows level ${supportedLevel} (TOO_OLD): ` +
-      'install the program of the other nodes',
+    `this cluster has level ${clusterLevel}, but the binary of this node supports only level ${supportedLevel} (TOO_OLD): ` +
+      'install the version that the other nodes run',
   );
 }

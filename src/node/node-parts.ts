@@ -35,7 +35,7 @@ const diskFullWarning =
   'most of its replicas have such disks; free space in the data directory, or lower --disk-reserve-mib';
 
 const permissionsWithoutTlsWarning =
-  'users need rights here, and this node has no TLS: tokens can be read on their way, and other nodes do not know it; ' +
+  'permissions are enabled, but this node has no TLS: tokens are sent in plaintext, and other nodes cannot authenticate it; ' +
   'start it with --tls';
 
 export interface NodeComponents {

@@ -115,12 +115,12 @@ export class NodeTls {
     const { problem, expiry } = this.credentials ?? {};
     if (problem !== undefined) found.push(`${peersRejectWarning}: ${problem}`);
     if (this.daysLeft < expiryWarningDays) {
-      const ends = `ends in ${Math.max(0, Math.floor(this.daysLeft))} days`;
+      const expires = `expires in ${Math.max(0, Math.floor(this.daysLeft))} days`;
       const text =
         expiry?.ca === undefined
-          ? `the certificate in ${tls} ${ends}: make a new one with \`quorate cert node\``
-          : `the CA '${expiry.ca}' of the certificate in ${tls} ${ends}: renew the CA and the certificate`;
-      found.push(`${text}, the node takes it without a restart`);
+          ? `the certificate in ${tls} ${expires}: make a new one with \`quorate cert node\``
+          : `the CA '${expiry.ca}' of the certificate in ${tls} ${expires}: renew the CA and the certificate`;
+      found.push(`${text}, the node reloads it without a restart`);
     }
     return found;
   }

@@ -3,7 +3,7 @@
  * storage and transport, components.ts the replicas and the cluster view, and client-port.ts the
  * listeners. This file adds the background tasks, such as the controller and the migration drivers.
  */
-import { adminMethods } from '../api/admin-service.js';
+import { createAdminMethods } from '../api/admin-service.js';
 import { BackupService } from '../api/backup-service.js';
 import { ClusterAdmission } from './cluster-entry.js';
 import { LeaderCalls } from '../router/leader-calls.js';
@@ -173,12 +173,12 @@ export class QuorateNode {
       node,
       clusterId: config.clusterId,
       directoryId: Buffer.from(infrastructure.identity.directoryId).toString('hex'),
-      firstAddresses: config.initialCluster
+      initialAddresses: config.initialCluster
         .filter((member) => member.node !== node)
         .map(({ client }) => formatAddress(client)),
       view,
       link,
-      isInformed: () => metadata.hasKnownLeader,
+      hasLocalSource: () => metadata.hasKnownLeader,
       onTopology,
       watch: (options) => platform.watchTopology({ ...options, dial: tls.dial }),
     });
@@ -277,10 +277,10 @@ export class QuorateNode {
     const { status, metadataCalls } = this;
     const { identity } = infrastructure;
     const admission = new ClusterAdmission({ config, identity, metadataCalls, view });
-    const methods = adminMethods({
+    const methods = createAdminMethods({
       groups: () => this.replicas.groups(),
       leaderCalls: this.leaderCalls,
-      node: () => status.nodeStatus(),
+      nodeStatus: () => status.nodeStatus(),
       topology: () => view.topology,
       patchesSince: (version, digest) => this.topologies.patchesSince(version, digest),
       rights: () => permissions.current,

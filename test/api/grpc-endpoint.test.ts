@@ -10,7 +10,7 @@ describe('the internal connection to grpc-js', () => {
   it('opens a new session before its stream ids run out', async () => {
     const endpoint = new GrpcEndpoint({
       server: new Server(),
-      openServer: new Server(),
+      publicServer: new Server(),
       streamsMax: 4,
     });
     const call = async (): Promise<unknown> => {

@@ -146,7 +146,7 @@ describe('gRPC health', () => {
     stage.health.update(true, [restoring]);
     stage.health.update(true, [whole]);
     expect(await next()).to.equal('SERVING');
-    stage.health.leave();
+    stage.health.markNotServing();
     expect(await next()).to.equal('NOT_SERVING');
     stage.health.update(true, []);
     expect(await next()).to.equal('SERVICE_UNKNOWN');

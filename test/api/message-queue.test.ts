@@ -16,9 +16,9 @@ describe('the queue of a streaming request', () => {
           if (rest.length === 0) break;
           queue.push(rest.subarray(0, length));
           rest = rest.subarray(length);
-          if (takes) taken.push(queue.take());
+          if (takes) taken.push(queue.takeMessage());
         }
-        taken.push(...messages.map(() => queue.take()));
+        taken.push(...messages.map(() => queue.takeMessage()));
         expect(taken.filter(Boolean)).to.deep.equal(messages);
         expect(queue.bytes).to.equal(0);
       }),

@@ -121,7 +121,7 @@ for (const kind of ['http2', 'lean'] as const) {
       const [goodbye] = peer.of(FrameType.GOAWAY);
       expect(goodbye?.payload.readUInt32BE(4)).to.equal(ErrorCode.ENHANCE_YOUR_CALM);
       expect(goodbye?.payload.subarray(8).toString()).to.match(
-        /^too many calls given up: the limit .* 3[03] more each second; use longer deadlines/,
+        /^too many cancelled calls: the limit .* 3[03] more each second; use longer deadlines/,
       );
     });
 

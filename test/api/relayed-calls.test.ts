@@ -5,7 +5,7 @@ import { constants, type ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { socketPair } from '../../src/api/endpoints/socket-pair.js';
+import { createSocketPair } from '../../src/api/endpoints/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { KiB } from '../../src/bytes.js';
 import { errorOfStatus } from '../../src/wire/status.js';
@@ -140,7 +140,7 @@ describe('the socket of the session with grpc-js', () => {
     it(`falls back to a directory with a name of ${name.length} bytes, and leaves nothing there`, async () => {
       const data = join(directory, name);
       mkdirSync(data);
-      const outside = socketPair([join(directory, 'missing'), data], (inside) =>
+      const outside = createSocketPair([join(directory, 'missing'), data], (inside) =>
         inside.write('hi'),
       );
       expect(String(await once(outside, 'data'))).to.equal('hi');
@@ -151,6 +151,8 @@ describe('the socket of the session with grpc-js', () => {
     });
 
   it('names the remedy when no directory takes it', () => {
-    expect(() => socketPair([join(directory, 'missing')], () => undefined)).to.throw('set TMPDIR');
+    expect(() => createSocketPair([join(directory, 'missing')], () => undefined)).to.throw(
+      'set TMPDIR',
+    );
   });
 });

@@ -4,13 +4,13 @@ import type { ClientHttp2Session } from 'node:http2';
 import { Socket } from 'node:net';
 import { gzipSync } from 'node:zlib';
 import { expect } from 'chai';
-import { congestionLookMs, Entrance } from '../../src/api/endpoints/entrance.js';
-import { openStreamsMax } from '../../src/api/endpoints/grpc-endpoint.js';
-import { openRequestMsMax } from '../../src/api/endpoints/relayed-request.js';
+import { congestionCheckIntervalMs, AuthInterceptor } from '../../src/api/endpoints/entrance.js';
+import { publicStreamsMax } from '../../src/api/endpoints/grpc-endpoint.js';
+import { publicRequestTimeoutMs } from '../../src/api/endpoints/relayed-request.js';
 import {
   anonymousCallsMax,
-  refusalWaitMs,
-  stalledMs,
+  rejectionDelayMsMax,
+  stalledAfterMs,
 } from '../../src/api/endpoints/request-budget.js';
 import { KiB } from '../../src/bytes.js';
 import { defaultLimits } from '../../src/config/limits.js';
@@ -49,7 +49,7 @@ for (const kind of endpointKinds)
     beforeEach(async () => {
       clock = new ManualClock();
       port = await openPort({
-        ...{ kind, clock, accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }) },
+        kind, clock, accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }),
         limits: { unfinishedBytesMax: 250 * KiB, stepBytesMax: 0, requestBytesMax: 200 * KiB },
         unaryMethods: new Map([[rpc.put.path, (_, __, done) => done(undefined, Buffer.alloc(0))]]),
         streamMethods: {
@@ -96,7 +96,7 @@ for (const kind of endpointKinds)
         const next = (): RawCall => new RawCall(other, path, large, { ...login, ...headers });
         expect(await statusOf(next())).to.equal(evicted);
         expect(await statusOf(new RawCall(other, rpc.put.path, empty, login))).to.equal(ok);
-        clock.jump(stalledMs);
+        clock.jump(stalledAfterMs);
         expect(await statusOf(next())).to.equal(ok);
         expect(await statusOf(first)).to.equal(evicted);
         second.end(large.subarray(-1));
@@ -135,7 +135,7 @@ for (const kind of endpointKinds)
         (body) => new RawCall(session, watch, body),
       );
       await waitUntil('the watch has begun', () => (watcher?.bytes ?? 0) > 0);
-      clock.jump(openRequestMsMax);
+      clock.jump(publicRequestTimeoutMs);
       await waitUntil('the deadline', () => unfinished?.status === deadline);
       expect(watcher?.stream.closed).to.equal(false);
     });
@@ -162,8 +162,8 @@ for (const kind of endpointKinds)
           const origin = { identity: '', isUser: false, isAnonymous };
           port.grpcEndpoint.request({ ':path': check }, origin)?.on('error', () => undefined);
         };
-        for (let n = 0; n < openStreamsMax; n++) request(true);
-        expect(() => request(true)).to.throw('too many calls without a login');
+        for (let n = 0; n < publicStreamsMax; n++) request(true);
+        expect(() => request(true)).to.throw('too many unauthenticated calls');
         expect(() => request(false)).not.to.throw();
       });
 
@@ -174,7 +174,7 @@ for (const kind of endpointKinds)
       expect([slow.status, endless.status]).to.deep.equal([undefined, undefined]);
       slow.end(large);
       expect(await statusOf(slow)).to.equal(unauthenticated);
-      clock.jump(refusalWaitMs);
+      clock.jump(rejectionDelayMsMax);
       expect(await statusOf(endless)).to.equal(unauthenticated);
     });
 
@@ -206,12 +206,12 @@ describe('a connection whose client leaves its socket unread', () => {
         deadlines: new Deadlines(clock),
       };
       const state = { isCongested: false, isClosed: false };
-      new Entrance(terms, new Socket(), {
-        leave: () => undefined,
+      new AuthInterceptor(terms, new Socket(), {
+        sendGoaway: () => undefined,
         destroy: () => (state.isClosed = true),
         isCongested: () => state.isCongested,
-      }).enter({ path, authorization, cluster: undefined });
-      for (state.isCongested of looks) clock.jump(congestionLookMs);
+      }).authorize({ path, authorization, cluster: undefined });
+      for (state.isCongested of looks) clock.jump(congestionCheckIntervalMs);
       expect(state.isClosed).to.equal(isClosed);
     });
 });

@@ -3,7 +3,11 @@ import { Socket } from 'node:net';
 import { expect } from 'chai';
 import type { Identity } from '../../src/auth/identity.js';
 import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../src/router/unary.js';
-import { Entrance, identityHeader, identityIn } from '../../src/api/endpoints/entrance.js';
+import {
+  AuthInterceptor,
+  identityHeader,
+  decodeIdentity,
+} from '../../src/api/endpoints/entrance.js';
 import { rpc } from '../../src/wire/rpc.js';
 import { rightsOf, TestControl, tokenOf } from '../auth/sample-permissions.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall } from './client-port.js';
@@ -25,7 +29,7 @@ for (const kind of endpointKinds)
         done(undefined, new Uint8Array());
       };
       const port = await openPort({
-        ...{ kind, accessControl: control },
+        kind, accessControl: control,
         unaryMethods: new Map([[rpc.get.path, get]]),
         adminMethods: {
           TransferLeader: (_, forwarded) => {
@@ -101,12 +105,12 @@ for (const kind of endpointKinds)
         accessControl: new TestControl({ rights, identity }),
       } as unknown as CallTerms;
       const connection = {
-        leave: () => undefined,
+        sendGoaway: () => undefined,
         destroy: () => undefined,
         isCongested: () => false,
       };
-      const entrance = new Entrance(terms, new Socket(), connection);
-      expect(identityIn(entrance.identity)).to.deep.equal(identity);
+      const entrance = new AuthInterceptor(terms, new Socket(), connection);
+      expect(decodeIdentity(entrance.identity)).to.deep.equal(identity);
     });
 
     it('trust what only nodes may say when a node says it', async () => {
@@ -129,7 +133,7 @@ for (const kind of endpointKinds)
         done(undefined, new Uint8Array());
       };
       const port = await openPort({
-        ...{ kind, accessControl: control, unaryMethods: new Map([[rpc.put.path, put]]) },
+        kind, accessControl: control, unaryMethods: new Map([[rpc.put.path, put]]),
         adminMethods: { TransferLeader: () => Promise.resolve({ changes: ++changes }) },
       });
       const session = connectTo(port.port);

@@ -2,7 +2,7 @@ import { deepStrictEqual } from 'node:assert';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import type { WatchEvent } from '../../proto/messages.js';
-import { routingReply } from '../../src/api/admin-service.js';
+import { buildRoutingReply } from '../../src/api/admin-service.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import type { MetaCommand } from '../../src/meta/commands.js';
 import { applyEdits, diffLists } from '../../src/meta/list-edits.js';
@@ -117,7 +117,7 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
     }
     deepStrictEqual(node.view.topology, topology);
     const whole = new Routes(['seed:1']);
-    whole.useTopology(routingReply(topology));
+    whole.useTopology(buildRoutingReply(topology));
     deepStrictEqual(waysOf(routes, [before, topology]), waysOf(whole, [before, topology]));
   }
   expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { stepsMax } from '../../src/api/topology-history.js';
+import { deltasMax } from '../../src/api/topology-history.js';
 import { QuorateClient } from '../../src/client/index.js';
 import { digestTopology } from '../../src/meta/topology-patch.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology.js';
@@ -52,7 +52,7 @@ describe('changes of the topology, sent to a node', () => {
   });
 
   for (const [why, shards, most] of [
-    ['too many', 256, stepsMax],
+    ['too many', 256, deltasMax],
     ['larger than it', 4, 6],
   ] as const)
     it(`give way to the whole topology when they are ${why}`, async () => {

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
 import type { TopologyReply } from '../../proto/messages.js';
-import { topologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
 import type { Topology } from '../../src/meta/topology.js';
@@ -34,7 +34,7 @@ class Stage {
       node: 9,
       clusterId: 'prod',
       directoryId: '',
-      firstAddresses: [],
+      initialAddresses: [],
       view: this.view,
       link: {
         topology: (address, knownVersion = 0) => {
@@ -44,7 +44,7 @@ class Stage {
           );
         },
       },
-      isInformed: () => this.isInformed,
+      hasLocalSource: () => this.isInformed,
       onTopology: (topology) => {
         this.view.update(topology);
       },
@@ -89,7 +89,7 @@ describe('a node that asks others for the topology', () => {
   });
 
   it('asks only when it hears of a newer version', async () => {
-    stage.answers.set('one', () => topologyReply(stage.topology(7)));
+    stage.answers.set('one', () => buildTopologyReply(stage.topology(7)));
     expect(await stage.name(5)).to.deep.equal([]);
     expect(await stage.name(7)).to.deep.equal(['one']);
     expect(stage.view.version).to.equal(7);
@@ -97,14 +97,14 @@ describe('a node that asks others for the topology', () => {
 
   it('asks the next node if one is unreachable, has nothing new, or sends an invalid document', async () => {
     stage.answers.set('one', unreachable);
-    stage.answers.set('two', () => ({ ...topologyReply(stage.topology(7)), document: '{' }));
-    stage.answers.set('three', () => topologyReply(stage.topology(6)));
+    stage.answers.set('two', () => ({ ...buildTopologyReply(stage.topology(7)), document: '{' }));
+    stage.answers.set('three', () => buildTopologyReply(stage.topology(6)));
     expect(await stage.name(7)).to.deep.equal(['one', 'two', 'three']);
     expect(stage.view.version).to.equal(6);
   });
 
   it('doubles the pause after each round that finds no newer topology', async () => {
-    const known = topologyReply(stage.topology(5));
+    const known = buildTopologyReply(stage.topology(5));
     for (const address of ['one', 'two', 'three']) stage.answers.set(address, () => known);
     const rounds: number[] = [];
     for (let ms = 0; ms < 120_000; ms += 50) {
@@ -123,9 +123,9 @@ describe('a node that asks others for the topology', () => {
       await stage.name(7);
       stage.clock.stall(30_000);
     }
-    stage.answers.set('one', () => topologyReply(stage.topology(7)));
+    stage.answers.set('one', () => buildTopologyReply(stage.topology(7)));
     await stage.name(7);
-    stage.answers.set('one', () => topologyReply(stage.topology(8)));
+    stage.answers.set('one', () => buildTopologyReply(stage.topology(8)));
     stage.clock.stall(250);
     await stage.name(8);
     expect(stage.view.version).to.equal(8);
@@ -133,8 +133,8 @@ describe('a node that asks others for the topology', () => {
 
   it('ignores topologies of another cluster, however new they are', async () => {
     const foreign = { ...stage.topology(1_000_000), clusterId: 'another' };
-    stage.answers.set('one', () => topologyReply(foreign));
-    stage.answers.set('two', () => topologyReply(stage.topology(7)));
+    stage.answers.set('one', () => buildTopologyReply(foreign));
+    stage.answers.set('two', () => buildTopologyReply(stage.topology(7)));
     expect(await stage.name(1_000_000)).to.deep.equal(['one', 'two']);
     expect([stage.view.version, stage.view.topology.clusterId]).to.deep.equal([7, 'prod']);
   });
@@ -164,7 +164,7 @@ describe('a node that watches the topology of others', function () {
   const send = (node: FakeNode, watcher: Watcher, topology: Topology): void => {
     const { version } = topology;
     // Seldom heard: time passes here in jumps, and no watch is to end by silence.
-    node.tell(watcher, { topology: topologyReply(topology), version, heartbeatMs: 3_600_000 });
+    node.tell(watcher, { topology: buildTopologyReply(topology), version, heartbeatMs: 3_600_000 });
   };
 
   it('watches a node of the metadata group, and the next one if that is unreachable', async () => {
@@ -210,7 +210,10 @@ describe('a node that watches the topology of others', function () {
     } = await start((each, watcher, node) => {
       const addresses = [one.endpoint, two.endpoint];
       if (node === one) {
-        const reply = { ...topologyReply(each.topology(9, addresses)), document: '{"version": 9' };
+        const reply = {
+          ...buildTopologyReply(each.topology(9, addresses)),
+          document: '{"version": 9',
+        };
         node.tell(watcher, { topology: reply, version: 9 });
       } else {
         send(node, watcher, { ...each.topology(9_000, addresses), clusterId: 'another' });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { TopologyReply } from '../../proto/messages.js';
-import { topologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
 import type { Topology } from '../../src/meta/topology.js';
@@ -30,17 +30,17 @@ function feedAt(
     node: 2,
     clusterId: known.clusterId,
     directoryId: ownDirectory,
-    firstAddresses: ['node-3:7400', 'node-1:7400'],
+    initialAddresses: ['node-3:7400', 'node-1:7400'],
     view,
     link: {
       topology: (address): Promise<TopologyReply> => {
         asked.push(address);
         return address === 'node-1:7400'
-          ? Promise.resolve(topologyReply(there))
+          ? Promise.resolve(buildTopologyReply(there))
           : Promise.reject(new Error('does not answer'));
       },
     },
-    isInformed: () => true,
+    hasLocalSource: () => true,
     onTopology: (topology) => {
       view.update(topology);
     },
@@ -120,10 +120,10 @@ describe('the topology that a node gets from others', () => {
       node: 2,
       clusterId: known.clusterId,
       directoryId: directoryOf(2),
-      firstAddresses: [],
+      initialAddresses: [],
       view,
       link: { topology: () => Promise.reject(new Error('does not answer')) },
-      isInformed: () => false,
+      hasLocalSource: () => false,
       onTopology: () => undefined,
       watch: ({ onEvent, onEnd }) => {
         if (isUp) onEvent({});

@@ -1,7 +1,7 @@
 /** A node that serves its topology, and a node that follows it. All messages pass through their bytes. */
 import { codecOf } from '../../proto/definitions.js';
 import type { TopologyReply, WatchEvent, WatchRequest } from '../../proto/messages.js';
-import { newsReply } from '../../src/api/admin-service.js';
+import { buildTopologyUpdate } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { TopologyService } from '../../src/api/topology-service.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
@@ -69,7 +69,7 @@ export class Source {
       patchesSince: this.service.patchesSince.bind(this.service),
     };
     const bytes = replyCodec.encode(
-      newsReply(source, this.isOld ? { knownVersion } : { knownVersion, knownDigest }),
+      buildTopologyUpdate(source, this.isOld ? { knownVersion } : { knownVersion, knownDigest }),
     );
     const reply = replyCodec.decode(bytes);
     this.note(reply.document === '' ? (reply.patches?.length ?? 0) : 'whole', bytes);
@@ -100,7 +100,7 @@ export class Follower {
       node: 99,
       clusterId: known.clusterId,
       directoryId: '',
-      firstAddresses: [],
+      initialAddresses: [],
       view: this.view,
       link: {
         topology: (_address, version, digest) =>
@@ -108,7 +108,7 @@ export class Follower {
             ? Promise.resolve(this.asked.get(version, digest))
             : Promise.reject(new Error('does not answer')),
       },
-      isInformed: () => false,
+      hasLocalSource: () => false,
       onTopology: (topology) => {
         this.view.update(topology);
       },

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { topologyReply } from '../../src/api/admin-service.js';
+import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
 import { changePermissions } from '../../src/meta/rights.js';
@@ -11,7 +11,7 @@ describe('the first rights of a cluster', () => {
     let rights: Permissions = emptyPermissions;
     let failing: PermissionCommand['kind'] | undefined = 'setUser';
     const client: Parameters<typeof startRights>[0] = {
-      topology: () => Promise.resolve(topologyReply({ ...emptyTopology, level: 4 })),
+      topology: () => Promise.resolve(buildTopologyReply({ ...emptyTopology, level: 4 })),
       status: () => Promise.reject(new Error('the cluster has no nodes')),
       rights: () => Promise.resolve(rights),
       changeCluster: (command) => {
@@ -34,7 +34,7 @@ describe('the first rights of a cluster', () => {
   });
 
   it('do not come to a cluster that is in use, where clients have no tokens', async () => {
-    const topology = topologyReply({ ...emptyTopology, level: 4 });
+    const topology = buildTopologyReply({ ...emptyTopology, level: 4 });
     const shard = { shardId: 1, replicas: [1], nodes: [1], replication: 1 };
     const figures = { keys: 1, bytes: 9, operationsPerSecond: 0, slots: [], exports: [] };
     const refused = (): Promise<never> => Promise.reject(new Error('it is in use'));

@@ -163,7 +163,7 @@ describe('the controller of the cluster', () => {
       await stage.pass(1);
       expect(stage.stateOf(2)).to.equal('suspect');
       expect(stage.warnings).to.deep.equal([
-        'the metadata leader stalled: it measures the down-time of nodes from now on',
+        'the metadata leader stalled: restarting failure detection',
       ]);
       await stage.pass(9);
       expect(stage.stateOf(2)).to.equal('suspect');

@@ -69,7 +69,7 @@ describe('D16: the metadata leader proposes', () => {
     const old = refusal(setLevel, cluster, { 1: 4, 2: 3 });
     expect(old.code).to.equal('KV_INVALID');
     expect(old.message)
-      .to.contain('node 2 runs a program that knows level 3: install a newer one')
+      .to.contain('node 2 runs a binary that supports level 3: install a newer one')
       .and.to.contain('node 3 is not connected: start it, or remove it');
     const silent = refusal(setLevel, cluster, { 1: 4, 2: 4 });
     expect(silent.code, 'it may connect in a moment').to.equal('KV_UNAVAILABLE');

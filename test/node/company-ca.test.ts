@@ -56,7 +56,7 @@ describe("a node with a certificate of a company's CA", () => {
 
   it('warns before an intermediate or the root CA expires', async () => {
     await install(await sign('brief', { by: root, days: 5.5 }), [root]);
-    assert.match((await start()).status().warnings.join(), /CA 'CN=brief' .* ends in 5 days/);
+    assert.match((await start()).status().warnings.join(), /CA 'CN=brief' .* expires in 5 days/);
     await install(await sign('long', { by: otherRoot, days: 400 }), [otherRoot]);
     assert.equal(Math.round((await start()).daysLeft), 1);
   });

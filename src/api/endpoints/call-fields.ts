@@ -5,14 +5,15 @@
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { forwardedHeader } from '../../router/unary.js';
 import type { RequestHead } from '../http2/request-head.js';
-import type { Arrival } from './entrance.js';
+import type { IncomingCall } from './entrance.js';
 import type { CallHead } from './unary-call.js';
 
-export interface CallFields extends Arrival, Pick<CallHead, 'timeout' | 'encoding' | 'forwarded'> {
+export interface CallFields
+  extends IncomingCall, Pick<CallHead, 'timeout' | 'encoding' | 'forwarded'> {
   readonly contentType: string | undefined;
 }
 
-export function callFieldsOf({ path, fields }: RequestHead): CallFields {
+export function extractCallFields({ path, fields }: RequestHead): CallFields {
   let contentType, timeout, encoding, cluster, authorization;
   let forwarded = false;
   for (const { name, value, isRegular } of fields) {

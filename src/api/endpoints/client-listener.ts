@@ -16,12 +16,12 @@ import { tlsRequiredMessage, type TlsPorts } from '../../auth/accept.js';
 import type { ConnectionBudget } from '../../auth/connection-budget.js';
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { toKvError } from '../../wire/status.js';
-import { Entrance, type ClosableConnection } from './entrance.js';
+import { AuthInterceptor, type ClosableConnection } from './entrance.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { ErrorCode, goawayFrame, settingsFrame } from '../http2/frames.js';
-import { Allowance, tooManyResets } from '../http2/limits.js';
+import { TokenBucket, describeResetLimit } from '../http2/limits.js';
 import { RequestBudget } from './request-budget.js';
-import { endCalmly, single, UnaryEndpoint } from './unary-endpoint.js';
+import { closeForOverload, firstHeaderValue, UnaryEndpoint } from './unary-endpoint.js';
 import type { CallTerms, UnaryMethods } from '../../router/unary.js';
 import type { StreamMethods } from './stream-methods.js';
 
@@ -66,7 +66,7 @@ export interface ClientListenerOptions {
 }
 
 /** A listening gRPC client port. */
-export interface OpenPort {
+export interface ListeningPort {
   readonly port: number;
   readonly connections: number;
   readonly requestBudget: RequestBudget;
@@ -79,18 +79,18 @@ export interface OpenPort {
 
 interface OpenSession {
   /** Limits the rate at which this client may reset streams. */
-  readonly resets: Allowance;
-  readonly entrance: Entrance;
+  readonly resets: TokenBucket;
+  readonly interceptor: AuthInterceptor;
 }
 
-export class ClientListener implements OpenPort {
+export class ClientListener implements ListeningPort {
   readonly requestBudget: RequestBudget;
   private readonly server: Http2Server;
   /**
    * The server that owns the listening socket: `server` itself, or the TLS front end that passes
    * connections to it.
    */
-  private readonly front: Server;
+  private readonly listeningServer: Server;
   private readonly sessions = new Map<Http2Session, OpenSession>();
   private readonly sockets = new Set<Socket>();
   private readonly options: ClientListenerOptions;
@@ -107,7 +107,7 @@ export class ClientListener implements OpenPort {
       // The memory in MiB that nghttp2 may use per connection. Above it, new streams are refused.
       maxSessionMemory: 128,
     });
-    this.front = clientFront(this.server, options, socketOptions);
+    this.listeningServer = createListeningServer(this.server, options, socketOptions);
     this.accept();
   }
 
@@ -117,13 +117,13 @@ export class ClientListener implements OpenPort {
    */
   static async open(options: ClientListenerOptions): Promise<ClientListener> {
     const listener = new ClientListener(options);
-    await listen(listener.front, options);
+    await listen(listener.listeningServer, options);
     return listener;
   }
 
   get port(): number {
     // The cast is safe, because a listening TCP server always has an AddressInfo.
-    return (this.front.address() as AddressInfo).port;
+    return (this.listeningServer.address() as AddressInfo).port;
   }
 
   get connections(): number {
@@ -137,7 +137,7 @@ export class ClientListener implements OpenPort {
         // NO_ERROR, which gRPC clients report as an internal error.
         for (const socket of this.sockets) socket.destroy();
       });
-      this.front.close(() => {
+      this.listeningServer.close(() => {
         cancel();
         resolve();
       });
@@ -156,8 +156,8 @@ export class ClientListener implements OpenPort {
     });
     this.server.on('session', (session) => {
       this.sessions.set(session, {
-        resets: new Allowance(resetsMax, terms.clock),
-        entrance: new Entrance(terms, session.socket, closableOf(session)),
+        resets: new TokenBucket(resetsMax, terms.clock),
+        interceptor: new AuthInterceptor(terms, session.socket, toClosableConnection(session)),
       });
       session.setLocalWindowSize(8 * 1024 * 1024);
       session.on('error', () => {
@@ -170,33 +170,37 @@ export class ClientListener implements OpenPort {
     });
     this.server.on('stream', (stream, headers) => {
       const path = headers[':path'] ?? '';
-      const ended = onCall(path);
+      const recordStatus = onCall(path);
       const { session } = stream;
       stream.once('close', () => {
-        ended(codeOf(stream));
+        recordStatus(getSentStatus(stream));
         if (stream.rstCode !== constants.NGHTTP2_NO_ERROR) this.countReset(session);
       });
-      const entrance = session && this.sessions.get(session)?.entrance;
+      const interceptor = session && this.sessions.get(session)?.interceptor;
       // The connection has already closed.
-      if (entrance === undefined) return;
-      const arrival = {
+      if (interceptor === undefined) return;
+      const incoming = {
         path,
-        cluster: single(headers[clusterHeader]),
+        cluster: firstHeaderValue(headers[clusterHeader]),
         authorization: headers.authorization,
       };
       try {
-        const access = entrance.enter(arrival);
+        const access = interceptor.authorize(incoming);
         const method = unaryMethods.get(path);
-        const accessNow = access && (() => entrance.enter(arrival));
+        const reauthorize = access && (() => interceptor.authorize(incoming));
         if (method !== undefined) {
-          unaryEndpoint.accept(stream, headers, method, { access, accessNow });
+          unaryEndpoint.accept(stream, headers, method, { access, reauthorize });
           return;
         }
-        const isAnonymous = entrance.isAnonymous(arrival);
-        const origin = { identity: entrance.identity, isUser: access !== undefined, isAnonymous };
+        const isAnonymous = interceptor.isAnonymous(incoming);
+        const origin = {
+          identity: interceptor.identity,
+          isUser: access !== undefined,
+          isAnonymous,
+        };
         grpcEndpoint.accept(stream, headers, origin, { terms, budget, path, isAnonymous });
       } catch (error) {
-        unaryEndpoint.refuse(stream, path, toKvError(error));
+        unaryEndpoint.rejectCall(stream, path, toKvError(error));
       }
     });
   }
@@ -209,14 +213,14 @@ export class ClientListener implements OpenPort {
     // Do not count the streams that are reset because their connection has closed.
     if (session === undefined || session.destroyed) return;
     if (this.sessions.get(session)?.resets.take() !== false) return;
-    endCalmly(session, tooManyResets(resetsMax));
+    closeForOverload(session, describeResetLimit(resetsMax));
   }
 }
 
-function closableOf(session: Http2Session): ClosableConnection {
+function toClosableConnection(session: Http2Session): ClosableConnection {
   let writtenBytes = 0;
   return {
-    leave: () => {
+    sendGoaway: () => {
       session.close();
     },
     destroy: () => {
@@ -233,7 +237,7 @@ function closableOf(session: Http2Session): ClosableConnection {
   };
 }
 
-const refusal = Buffer.concat([
+const tlsRequiredFrames = Buffer.concat([
   settingsFrame([]),
   goawayFrame(0, ErrorCode.INADEQUATE_SECURITY, tlsRequiredMessage),
 ]);
@@ -242,15 +246,20 @@ const refusal = Buffer.concat([
  * Returns the server that should listen on the port: a TLS front end for `server`, or `server`
  * itself without TLS.
  */
-export function clientFront(
+export function createListeningServer(
   server: Server,
   { tls, budget }: ClientListenerOptions,
   sockets: ServerOpts,
 ): Server {
-  const terms = { sockets, callers: 'anyone', protocols: ['h2'], refusal } as const;
-  const front = tls?.createListener(server, terms) ?? server;
-  budget?.watch(front);
-  return front;
+  const terms = {
+    sockets,
+    callers: 'anyone',
+    protocols: ['h2'],
+    refusal: tlsRequiredFrames,
+  } as const;
+  const listeningServer = tls?.createListener(server, terms) ?? server;
+  budget?.watch(listeningServer);
+  return listeningServer;
 }
 
 /**
@@ -265,7 +274,7 @@ export function listen(
     // Keep this listener attached, so that a later accept error, such as running out of file
     // descriptors, does not crash the process.
     server.on('error', (error: NodeJS.ErrnoException) => {
-      reject(error.code === 'EADDRINUSE' ? portInUse(host, port, error) : error);
+      reject(error.code === 'EADDRINUSE' ? portInUseError(host, port, error) : error);
     });
     server.listen({ host, port, backlog: 1024 }, resolve);
   });
@@ -289,12 +298,12 @@ export function methodName(path: string): string {
  * Returns the name of the gRPC status sent on a stream. A stream without a status was cancelled by
  * the client.
  */
-function codeOf({ sentHeaders, sentTrailers }: ServerHttp2Stream): string {
+function getSentStatus({ sentHeaders, sentTrailers }: ServerHttp2Stream): string {
   const code = sentTrailers?.['grpc-status'] ?? sentHeaders?.['grpc-status'];
   return code === undefined ? 'CANCELLED' : (statusCodes[Number(code)] ?? 'UNKNOWN');
 }
 
-function portInUse(host: string, port: number, cause: Error): Error {
+function portInUseError(host: string, port: number, cause: Error): Error {
   return new Error(
     `client address ${host}:${port} is in use by another process: ` +
       'stop it, or choose another port with --client-address',

@@ -25,28 +25,28 @@ export function decompress(
 ): void {
   const algorithm = Object.hasOwn(algorithms, encoding) ? algorithms[encoding] : undefined;
   if (algorithm === undefined) {
-    done(unknownEncoding(encoding), bytes);
+    done(unknownEncodingError(encoding), bytes);
     return;
   }
   algorithm(bytes, { maxOutputLength: bytesMax }, (error, message) => {
     if (error === null) done(undefined, message);
     else if ('code' in error && error.code === 'ERR_BUFFER_TOO_LARGE')
-      done(tooLargeInside(bytesMax), bytes);
+      done(decompressedTooLargeError(bytesMax), bytes);
     else
       done(invalid(`the message is not ${encoding}, as its header says: ${error.message}`), bytes);
   });
 }
 
-function unknownEncoding(encoding: string): KvError {
+function unknownEncodingError(encoding: string): KvError {
   return new KvError(
     `a request compressed with '${encoding.slice(0, 64)}': this server takes ${acceptedEncodings}`,
     { code: 'KV_UNIMPLEMENTED', outcome: 'notApplied' },
   );
 }
 
-function tooLargeInside(limit: number): KvError {
+function decompressedTooLargeError(limit: number): KvError {
   return new KvError(
-    `request is more than ${limit} bytes without its compression, which is the limit`,
+    `request is more than ${limit} bytes after decompression, which is the limit`,
     {
       code: 'KV_TOO_LARGE',
       outcome: 'notApplied',

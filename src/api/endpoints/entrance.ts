@@ -17,7 +17,7 @@ import type { CallTerms } from '../../router/unary.js';
  */
 export const identityHeader = 'x-quorate-identity';
 
-export interface Arrival {
+export interface IncomingCall {
   readonly path: string;
   /** The cluster identity that the caller expects, if it sent one. */
   readonly cluster: string | undefined;
@@ -27,7 +27,7 @@ export interface Arrival {
 
 export interface ClosableConnection {
   /** Sends GOAWAY, so that the client opens a new connection for further calls. */
-  leave(): void;
+  sendGoaway(): void;
   destroy(): void;
   /** Returns true if replies are backed up because the client does not read its socket. */
   isCongested(): boolean;
@@ -43,17 +43,17 @@ const expiredGraceMs = 5000;
  * The interval between congestion checks of an unauthenticated connection. Two consecutive
  * congested checks close the connection.
  */
-export const congestionLookMs = 1000;
+export const congestionCheckIntervalMs = 1000;
 
-export class Entrance {
+export class AuthInterceptor {
   private readonly terms: CallTerms;
   private readonly caller: Caller | undefined;
   private readonly socket: Socket;
   private readonly connection: ClosableConnection;
   private isAdmitted = false;
-  private isLeaving = false;
+  private isClosing = false;
   private hasLoggedIn = false;
-  private stopLooking: Cancel | undefined;
+  private stopCongestionCheck: Cancel | undefined;
 
   constructor(terms: CallTerms, socket: Socket, connection: ClosableConnection) {
     const { accessControl } = terms;
@@ -71,26 +71,29 @@ export class Entrance {
    * Authorizes a call and returns the caller's permissions, or undefined if the caller is
    * unrestricted. Throws KvError if the call is denied.
    */
-  enter({ path, cluster, authorization }: Arrival): UserPermissions | undefined {
+  authorize({ path, cluster, authorization }: IncomingCall): UserPermissions | undefined {
     if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
-      this.stopLooking ??= this.watchCongestion();
-    const foreign =
+      this.stopCongestionCheck ??= this.watchCongestion();
+    const clusterError =
       cluster === undefined ? undefined : wrongCluster(cluster, this.terms.cluster?.());
-    if (foreign !== undefined) throw foreign;
+    if (clusterError !== undefined) throw clusterError;
     if (this.caller === undefined || isOpen(path)) return undefined;
-    const access = this.logIn(this.caller, authorization);
+    const access = this.authenticate(this.caller, authorization);
     if (access !== undefined) checkCall(access, path);
     return access;
   }
 
-  private logIn(caller: Caller, authorization: string | undefined): UserPermissions | undefined {
+  private authenticate(
+    caller: Caller,
+    authorization: string | undefined,
+  ): UserPermissions | undefined {
     try {
       const access = caller.access(authorization);
       if (!this.isAdmitted) this.admit();
       return access;
     } catch (error) {
       const isRejected = authorization === undefined && caller.getIdentity()?.kind === 'rejected';
-      if (isRejected || error instanceof CertificateExpired) this.leave();
+      if (isRejected || error instanceof CertificateExpired) this.forceReconnect();
       throw error;
     }
   }
@@ -101,7 +104,7 @@ export class Entrance {
    */
   private admit(): void {
     this.hasLoggedIn = true;
-    this.stopLooking?.();
+    this.stopCongestionCheck?.();
     const holder = this.caller?.getIdentity()?.kind === 'node' ? 'node' : 'client';
     const budget = this.terms.accessControl?.options.budget;
     this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
@@ -113,7 +116,7 @@ export class Entrance {
    */
   private watchCongestion(): Cancel {
     let wasCongested = false;
-    const stop = this.terms.clock.every(congestionLookMs, () => {
+    const stop = this.terms.clock.every(congestionCheckIntervalMs, () => {
       const isCongested = this.connection.isCongested();
       if (wasCongested && isCongested) this.connection.destroy();
       wasCongested = isCongested;
@@ -126,10 +129,10 @@ export class Entrance {
    * Sends GOAWAY and closes the connection after a grace period, even if streams remain open. A
    * client can present a renewed certificate only on a new connection.
    */
-  private leave(): void {
-    if (this.isLeaving) return;
-    this.isLeaving = true;
-    this.connection.leave();
+  private forceReconnect(): void {
+    if (this.isClosing) return;
+    this.isClosing = true;
+    this.connection.sendGoaway();
     const cancel = this.terms.clock.after(expiredGraceMs, () => {
       this.connection.destroy();
     });
@@ -140,7 +143,7 @@ export class Entrance {
    * Returns true if an admitted call has no valid credentials although the cluster requires them.
    * Only health and reflection calls are admitted that way.
    */
-  isAnonymous({ path, authorization }: Arrival): boolean {
+  isAnonymous({ path, authorization }: IncomingCall): boolean {
     const { caller, terms } = this;
     if (caller === undefined || terms.accessControl?.isEnabled !== true || !isOpen(path))
       return false;
@@ -149,17 +152,17 @@ export class Entrance {
 
   /** The caller's TLS identity, encoded for `identityHeader`. */
   get identity(): string {
-    return textOf(this.caller?.getIdentity());
+    return encodeIdentity(this.caller?.getIdentity());
   }
 }
 
-function textOf(identity: Identity | undefined): string {
+function encodeIdentity(identity: Identity | undefined): string {
   if (identity === undefined || identity.kind === 'rejected') return '';
   const name = identity.kind === 'user' ? identity.name : '';
   return `${identity.kind}:${identity.expiresAtMs ?? Infinity}:${name}`;
 }
 
-export function identityIn(text: string | undefined): Identity | undefined {
+export function decodeIdentity(text: string | undefined): Identity | undefined {
   const [kind, expires, name = ''] = text?.split(':') ?? [];
   const expiresAtMs = Number(expires);
   if (kind === 'node') return { kind, expiresAtMs };

@@ -14,10 +14,10 @@ import { forwardedHeader } from '../../router/unary.js';
 import { parseTimeoutMs } from '../../wire/grpc-frame.js';
 import { identityHeader } from './entrance.js';
 import type { GrpcServer } from './grpc-server.js';
-import { InnerSession } from './inner-session.js';
+import { LoopbackSession } from './inner-session.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { refusalFields } from './unary-call.js';
-import { answerAtOnce } from './unary-endpoint.js';
+import { errorResponseFields } from './unary-call.js';
+import { respondWithHeadersOnly } from './unary-endpoint.js';
 
 const unavailableTrailers = {
   ':status': 200,
@@ -27,7 +27,7 @@ const unavailableTrailers = {
 } as const;
 
 /** Copies received headers into a plain object that can be sent on another HTTP/2 session. */
-function onward(headers: IncomingHttpHeaders): OutgoingHttpHeaders {
+function copyHeaders(headers: IncomingHttpHeaders): OutgoingHttpHeaders {
   const copy: OutgoingHttpHeaders = {};
   for (const name of Object.keys(headers)) copy[name] = headers[name];
   return copy;
@@ -40,7 +40,7 @@ function onward(headers: IncomingHttpHeaders): OutgoingHttpHeaders {
 const sessionStreamsMax = 2 ** 29;
 
 /** Describes the caller of a relayed call. */
-export interface Origin {
+export interface CallOrigin {
   readonly identity: string;
   /** True if the caller is a user with restricted permissions, as opposed to another node. */
   readonly isUser: boolean;
@@ -56,9 +56,9 @@ const timeoutHoursMax = 24 * 24;
  * Eviction alone is not enough: an evicted call takes several event-loop ticks to close, and each
  * connection can open a thousand new calls per tick.
  */
-export const openStreamsMax = 2048;
+export const publicStreamsMax = 2048;
 
-export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'openServer'> {
+export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'publicServer'> {
   /**
    * The fallback location for the sessions' Unix sockets, used if the temporary directory is not
    * writable.
@@ -70,9 +70,9 @@ export interface GrpcEndpointOptions extends Pick<GrpcServer, 'server' | 'openSe
 export class GrpcEndpoint {
   private readonly options: GrpcEndpointOptions;
   /** The session that currently accepts new streams, for each grpc-js server. */
-  private readonly current = new Map<Server, InnerSession>();
+  private readonly current = new Map<Server, LoopbackSession>();
   /** All open sessions, including replaced ones that are still finishing their streams. */
-  private readonly sessions = new Set<InnerSession>();
+  private readonly sessions = new Set<LoopbackSession>();
 
   constructor(options: GrpcEndpointOptions) {
     this.options = options;
@@ -83,8 +83,8 @@ export class GrpcEndpoint {
    * remedy.
    */
   open(): void {
-    this.sessionWith(this.options.server);
-    this.sessionWith(this.options.openServer);
+    this.getSession(this.options.server);
+    this.getSession(this.options.publicServer);
   }
 
   /**
@@ -94,30 +94,30 @@ export class GrpcEndpoint {
   accept(
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
-    origin: Origin,
+    origin: CallOrigin,
     limits: RelayedRequestOptions,
   ): void {
     stream.on('error', () => {
       // Nothing to do here, because a 'close' event always follows.
     });
-    const inner = this.request(onward(headers), origin);
-    if (inner === undefined) {
+    const upstream = this.request(copyHeaders(headers), origin);
+    if (upstream === undefined) {
       stream.close(constants.NGHTTP2_PROTOCOL_ERROR);
       return;
     }
     const request = new RelayedRequest(limits, (error) => {
-      this.cancel(inner);
+      this.cancel(upstream);
       if (stream.closed || stream.destroyed) return;
       if (stream.headersSent) stream.close(constants.NGHTTP2_ENHANCE_YOUR_CALM);
-      else answerAtOnce(stream, { ':status': 200, ...refusalFields(error) });
+      else respondWithHeadersOnly(stream, { ':status': 200, ...errorResponseFields(error) });
     });
     stream.on('close', () => {
       request.close();
-      this.cancel(inner);
+      this.cancel(upstream);
     });
-    passRequest(stream, inner, request);
-    passResponse(inner, stream);
-    passEnd(inner, stream);
+    relayRequest(stream, upstream, request);
+    relayResponse(upstream, stream);
+    relayClose(upstream, stream);
   }
 
   /**
@@ -128,16 +128,16 @@ export class GrpcEndpoint {
    */
   request(
     headers: OutgoingHttpHeaders,
-    { identity, isUser, isAnonymous = false }: Origin,
+    { identity, isUser, isAnonymous = false }: CallOrigin,
   ): ClientHttp2Stream | undefined {
     headers[identityHeader] = identity;
     if (isUser) headers[forwardedHeader] = undefined;
     const timeoutMs = parseTimeoutMs(headers['grpc-timeout']?.toString()) ?? 0;
     if (timeoutMs > timeoutHoursMax * 3_600_000) headers['grpc-timeout'] = `${timeoutHoursMax}H`;
-    const { server, openServer } = this.options;
-    const session = this.sessionWith(isOpen(String(headers[':path'])) ? openServer : server);
-    if (isAnonymous && session.openStreams >= openStreamsMax)
-      throw new KvError('too many calls without a login arrive at once: try again', {
+    const { server, publicServer } = this.options;
+    const session = this.getSession(isOpen(String(headers[':path'])) ? publicServer : server);
+    if (isAnonymous && session.openStreams >= publicStreamsMax)
+      throw new KvError('too many unauthenticated calls at once: try again', {
         code: 'KV_OVERLOADED',
         outcome: 'notApplied',
       });
@@ -149,28 +149,32 @@ export class GrpcEndpoint {
   }
 
   /** Cancels a stream returned by `request`, unless it has already closed. */
-  cancel(inner: ClientHttp2Stream): void {
-    inner.unpipe();
+  cancel(upstream: ClientHttp2Stream): void {
+    upstream.unpipe();
     for (const session of this.sessions)
-      if (session.client === inner.session) session.cancel(inner);
+      if (session.client === upstream.session) session.cancel(upstream);
   }
 
   /** Shuts down the grpc-js servers and aborts all streams in progress. */
   close(): void {
     for (const { client } of this.sessions) client.destroy();
     this.options.server.forceShutdown();
-    this.options.openServer.forceShutdown();
+    this.options.publicServer.forceShutdown();
   }
 
-  private sessionWith(server: Server): InnerSession {
-    const { openServer, dataDirectory, streamsMax = sessionStreamsMax } = this.options;
+  private getSession(server: Server): LoopbackSession {
+    const {
+      publicServer,
+      dataDirectory,
+      streamsMax = sessionStreamsMax,
+    } = this.options;
     const current = this.current.get(server);
     if (current !== undefined && current.streams >= streamsMax) current.client.close();
-    if (current?.takesCalls === true) return current;
+    if (current?.acceptsCalls === true) return current;
     try {
-      const session: InnerSession = new InnerSession({
+      const session: LoopbackSession = new LoopbackSession({
         server,
-        windowBytes: server === openServer ? 16 * KiB : MiB,
+        windowBytes: server === publicServer ? 16 * KiB : MiB,
         directories: dataDirectory === undefined ? [tmpdir()] : [tmpdir(), dataDirectory],
         onClosed: () => this.sessions.delete(session),
       });
@@ -183,40 +187,40 @@ export class GrpcEndpoint {
   }
 }
 
-function passRequest(
+function relayRequest(
   stream: ServerHttp2Stream,
-  inner: ClientHttp2Stream,
+  upstream: ClientHttp2Stream,
   request: RelayedRequest,
 ): void {
-  stream.on('data', (piece: Buffer) => {
-    if (!request.admit(piece) || !inner.writable) return;
+  stream.on('data', (chunk: Buffer) => {
+    if (!request.admit(chunk) || !upstream.writable) return;
     // Copy the chunk: it aliases the whole socket read buffer, which an unauthenticated caller must
     // not be able to keep alive.
-    if (request.isOpen) inner.write(copyOf(piece));
-    else if (!inner.write(piece)) stream.pause();
+    if (request.isPublic) upstream.write(copyOf(chunk));
+    else if (!upstream.write(chunk)) stream.pause();
   });
-  inner.on('drain', () => stream.resume());
-  inner.on('close', () => stream.resume());
+  upstream.on('drain', () => stream.resume());
+  upstream.on('close', () => stream.resume());
   stream.on('end', () => {
-    if (request.end() && !stream.aborted) inner.end();
+    if (request.end() && !stream.aborted) upstream.end();
   });
 }
 
-function passResponse(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void {
+function relayResponse(upstream: ClientHttp2Stream, stream: ServerHttp2Stream): void {
   let trailers: IncomingHttpHeaders | undefined;
-  inner.on('response', (headers, flags) => {
+  upstream.on('response', (headers, flags) => {
     if (stream.destroyed || stream.closed || stream.headersSent) return;
     if ((flags & constants.NGHTTP2_FLAG_END_STREAM) !== 0) {
-      answerAtOnce(stream, onward(headers));
+      respondWithHeadersOnly(stream, copyHeaders(headers));
       return;
     }
-    stream.respond(onward(headers), { waitForTrailers: true });
+    stream.respond(copyHeaders(headers), { waitForTrailers: true });
     stream.once('wantTrailers', () => {
-      stream.sendTrailers(onward(trailers ?? { 'grpc-status': '13' }));
+      stream.sendTrailers(copyHeaders(trailers ?? { 'grpc-status': '13' }));
     });
-    inner.pipe(stream);
+    upstream.pipe(stream);
   });
-  inner.on('trailers', (received) => {
+  upstream.on('trailers', (received) => {
     trailers = received;
   });
 }
@@ -225,14 +229,14 @@ function passResponse(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void
  * Propagates a failure or early close of the upstream stream to the client's stream. A stream that
  * ended normally is left alone.
  */
-function passEnd(inner: ClientHttp2Stream, stream: ServerHttp2Stream): void {
-  inner.on('error', () => {
+function relayClose(upstream: ClientHttp2Stream, stream: ServerHttp2Stream): void {
+  upstream.on('error', () => {
     if (!stream.headersSent && !stream.destroyed && !stream.closed)
       stream.respond(unavailableTrailers, { endStream: true });
   });
-  inner.on('close', () => {
+  upstream.on('close', () => {
     if (stream.closed || stream.destroyed || stream.writableEnded) return;
     if (!stream.headersSent) stream.respond(unavailableTrailers, { endStream: true });
-    else stream.close(inner.rstCode === 0 ? constants.NGHTTP2_INTERNAL_ERROR : inner.rstCode);
+    else stream.close(upstream.rstCode === 0 ? constants.NGHTTP2_INTERNAL_ERROR : upstream.rstCode);
   });
 }

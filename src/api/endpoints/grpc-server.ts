@@ -27,14 +27,14 @@ import type { Clock } from '../../observe/clock.js';
 import { checkCall } from '../../router/rpc-permissions.js';
 import type { Deadlines, Expiring } from '../../router/deadlines.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
-import { identityHeader, identityIn } from './entrance.js';
+import { identityHeader, decodeIdentity } from './entrance.js';
 import { readRequests } from './read-requests.js';
 import { Health } from './health.js';
 import { addReflection } from './reflection.js';
-import { openMessageBytesMax } from './relayed-request.js';
+import { publicMessageBytesMax } from './relayed-request.js';
 import type { ApiLimits } from '../../config/limits.js';
 import { statusTrailers, toKvError } from '../../wire/status.js';
-import { deadlineError, deadlineOf } from './unary-call.js';
+import { deadlineError, computeDeadline } from './unary-call.js';
 import {
   forwardedHeader,
   type CallContext,
@@ -42,9 +42,9 @@ import {
   type UnaryMethods,
 } from '../../router/unary.js';
 import {
-  messageBytesMaxOf,
+  getMessageBytesMax,
   scanUnreadMsMax,
-  unreadError,
+  slowClientError,
   unreadMsMax,
   type ReplySink,
   type StreamMethods,
@@ -79,7 +79,7 @@ export interface GrpcServer {
    * The server for health and reflection, which need no authentication. It accepts only small
    * messages, measured after decompression.
    */
-  readonly openServer: Server;
+  readonly publicServer: Server;
   readonly health: Health;
 }
 
@@ -89,37 +89,37 @@ export interface GrpcServer {
  */
 export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
   const server = new Server({
-    'grpc.max_receive_message_length': messageBytesMaxOf(options.limits),
+    'grpc.max_receive_message_length': getMessageBytesMax(options.limits),
     'grpc.max_send_message_length': -1,
   });
-  server.addService(rawUnary(serviceDefinition('KV')), kvImplementation(options));
+  server.addService(withRawUnaryMethods(serviceDefinition('KV')), kvImplementation(options));
   for (const service of ['Admin', 'Backup'] as const)
     server.addService(serviceDefinition(service), adminImplementation(options));
-  server.addService(rawReplies(serviceDefinition('Topology')), {
+  server.addService(withRawReplies(serviceDefinition('Topology')), {
     Watch: (call: ServerWritableStream<WatchRequest, Uint8Array>) => {
       const sink = new StreamSink<Uint8Array>(call, options);
-      void finish(call, options.streamMethods.watch(call.request, sink));
+      void finishStream(call, options.streamMethods.watch(call.request, sink));
     },
   });
   const health = new Health();
   health.update(false, []);
-  const openServer = new Server({ 'grpc.max_receive_message_length': openMessageBytesMax });
-  health.addTo(openServer);
-  addReflection(openServer, finish);
-  return { server, openServer, health };
+  const publicServer = new Server({ 'grpc.max_receive_message_length': publicMessageBytesMax });
+  health.addTo(publicServer);
+  addReflection(publicServer, finishStream);
+  return { server, publicServer, health };
 }
 
 /**
  * Returns a function that yields the caller's current permissions, based on the identity header
  * that the listener has set.
  */
-function accessOf(
+function createAccessCheck(
   metadata: Metadata,
   { accessControl }: GrpcServerOptions,
 ): () => UserPermissions | undefined {
   if (accessControl === undefined) return () => undefined;
   const first = (name: string): string | undefined => metadata.get(name)[0]?.toString();
-  const caller = new Caller(accessControl, () => identityIn(first(identityHeader)));
+  const caller = new Caller(accessControl, () => decodeIdentity(first(identityHeader)));
   const authorization = first('authorization');
   return () => caller.access(authorization);
 }
@@ -128,7 +128,7 @@ function accessOf(
  * Changes the unary methods of a service to take and return raw bytes. Their handlers do the
  * decoding, so that the fast path can share them.
  */
-function rawUnary(definition: ServiceDefinition): ServiceDefinition {
+function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] =>
       method.requestStream || method.responseStream
@@ -154,7 +154,7 @@ function withExactIds(method: MethodDefinition<object, object>): MethodDefinitio
 }
 
 /** Changes the methods of a service to send replies that are already encoded. */
-function rawReplies(definition: ServiceDefinition): ServiceDefinition {
+function withRawReplies(definition: ServiceDefinition): ServiceDefinition {
   const raw = Object.entries(definition).map(
     ([name, method]): [string, MethodDefinition<object, object>] => [
       name,
@@ -175,11 +175,11 @@ function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementat
   const implementation: UntypedServiceImplementation = {
     Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
       const sink = new StreamSink<ScanReply>(call, options, scanUnreadMsMax);
-      void finish(call, streamMethods.scan(call.request, sink));
+      void finishStream(call, streamMethods.scan(call.request, sink));
     },
     Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
       const sink = new StreamSink<BatchReply>(call, options);
-      void finish(call, streamMethods.pipeline(readRequests(call), sink));
+      void finishStream(call, streamMethods.pipeline(readRequests(call), sink));
     },
   };
   for (const [path, method] of options.unaryMethods) {
@@ -200,7 +200,7 @@ function unaryHandler(
     }
     options.deadlines.enter(context);
     try {
-      context.access = accessOf(call.metadata, options)();
+      context.access = createAccessCheck(call.metadata, options)();
     } catch (error) {
       context.answer(error, undefined);
       return;
@@ -231,12 +231,12 @@ class GrpcCall implements CallContext, Expiring {
     const deadline = call.getDeadline();
     const until = deadline instanceof Date ? deadline.getTime() : deadline;
     const timeoutMs = Number.isFinite(until) ? until - clock.wallMs() : undefined;
-    this.deadlineMs = deadlineOf(timeoutMs, clock.monotonicMs(), limits);
+    this.deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
     this.forwarded = call.metadata.get(forwardedHeader).length > 0;
     this.deadlines = deadlines;
     this.callback = callback;
     call.on('cancelled', () => {
-      this.leave();
+      this.markEnded();
     });
   }
 
@@ -245,12 +245,12 @@ class GrpcCall implements CallContext, Expiring {
   }
 
   answer(error: unknown, reply: Uint8Array | undefined): void {
-    if (!this.leave()) return;
-    if (error !== undefined) this.callback(failure(error));
+    if (!this.markEnded()) return;
+    if (error !== undefined) this.callback(toGrpcStatus(error));
     else this.callback(null, reply ?? new Uint8Array());
   }
 
-  private leave(): boolean {
+  private markEnded(): boolean {
     if (this.ended) return false;
     this.ended = true;
     this.deadlines.leave(this);
@@ -259,7 +259,7 @@ class GrpcCall implements CallContext, Expiring {
 }
 
 /** Converts any error to the status object that grpc-js expects. */
-function failure(error: unknown): { code: number; details: string; metadata: Metadata } {
+function toGrpcStatus(error: unknown): { code: number; details: string; metadata: Metadata } {
   const { code, message, details } = statusTrailers(toKvError(error));
   const metadata = new Metadata();
   metadata.set('grpc-status-details-bin', Buffer.from(details));
@@ -267,30 +267,34 @@ function failure(error: unknown): { code: number; details: string; metadata: Met
 }
 
 /** The operator RPCs that change the cluster, and are therefore written to the audit log. */
-const changing: ReadonlySet<string> = new Set(['InitCluster', 'ChangeCluster', 'TransferLeader']);
+const auditedMethods: ReadonlySet<string> = new Set([
+  'InitCluster',
+  'ChangeCluster',
+  'TransferLeader',
+]);
 
 function adminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
   const implementation: UntypedServiceImplementation = {};
   const { adminMethods, accessControl, onChange } = options;
   for (const [name, method] of Object.entries(adminMethods)) {
-    const carryOut = async (call: ServerUnaryCall<object, object>): Promise<object> => {
+    const execute = async (call: ServerUnaryCall<object, object>): Promise<object> => {
       const { metadata, request } = call;
       const isForwarded = metadata.get(forwardedHeader).length > 0;
       // Check the permissions again, because the request message may arrive long after its headers
       // were checked.
-      const access = accessOf(metadata, options)();
+      const access = createAccessCheck(metadata, options)();
       if (access !== undefined) checkCall(access, call.getPath());
-      if (accessControl?.isEnabled === true && changing.has(name) && !isForwarded)
+      if (accessControl?.isEnabled === true && auditedMethods.has(name) && !isForwarded)
         onChange?.(access?.user, name, request);
       return method(request, isForwarded);
     };
     const handler: handleUnaryCall<object, object> = (call, callback) => {
-      carryOut(call).then(
+      execute(call).then(
         (reply) => {
           callback(null, reply);
         },
         (error: unknown) => {
-          callback(failure(error));
+          callback(toGrpcStatus(error));
         },
       );
     };
@@ -307,16 +311,16 @@ class StreamSink<T extends object> implements ReplySink<T> {
   private readonly stream: ReplyStream<T>;
   private readonly deadlines: Deadlines;
   private readonly clock: Clock;
-  private readonly patienceMs: number;
+  private readonly unreadTimeoutMs: number;
   /** The number of replies that the stream has written so far. */
   private taken = 0;
 
-  constructor(stream: ReplyStream<T>, options: GrpcServerOptions, patienceMs = unreadMsMax) {
-    this.patienceMs = patienceMs;
+  constructor(stream: ReplyStream<T>, options: GrpcServerOptions, unreadTimeoutMs = unreadMsMax) {
+    this.unreadTimeoutMs = unreadTimeoutMs;
     this.stream = stream;
     this.deadlines = options.deadlines;
     this.clock = options.clock;
-    this.access = accessOf(stream.metadata, options);
+    this.access = createAccessCheck(stream.metadata, options);
     stream.on('cancelled', () => {
       this.ended = true;
     });
@@ -326,58 +330,58 @@ class StreamSink<T extends object> implements ReplySink<T> {
   }
 
   send(reply: T): Promise<void> {
-    if (this.ended || this.stream.write(reply, this.onTaken)) return Promise.resolve();
-    return this.untilRead((settle) => this.stream.once('drain', settle));
+    if (this.ended || this.stream.write(reply, this.onWritten)) return Promise.resolve();
+    return this.waitForReader((settle) => this.stream.once('drain', settle));
   }
 
-  private readonly onTaken = (): void => {
+  private readonly onWritten = (): void => {
     this.taken += 1;
   };
 
   flush(reply: T): Promise<void> {
     if (this.ended) return Promise.resolve();
-    return this.untilRead((settle) => this.stream.write(reply, settle));
+    return this.waitForReader((settle) => this.stream.write(reply, settle));
   }
 
   /**
    * Waits until the stream has capacity again. Rejects only after a full timeout in which no reply
    * was written, so a slow client that keeps reading is not cut off.
    */
-  private untilRead(begin: (settle: () => void) => void): Promise<void> {
+  private waitForReader(begin: (settle: () => void) => void): Promise<void> {
     return new Promise((resolve, reject) => {
       const settle = (): void => {
-        this.deadlines.leave(patience);
+        this.deadlines.leave(readTimeout);
         this.stream.removeListener('drain', settle);
         this.stream.removeListener('cancelled', settle);
         resolve();
       };
       let { taken } = this;
-      const patience = {
-        deadlineMs: this.clock.monotonicMs() + this.patienceMs,
+      const readTimeout = {
+        deadlineMs: this.clock.monotonicMs() + this.unreadTimeoutMs,
         expire: () => {
           if (this.taken > taken) {
             taken = this.taken;
-            patience.deadlineMs = this.clock.monotonicMs() + this.patienceMs;
-            this.deadlines.enter(patience);
+            readTimeout.deadlineMs = this.clock.monotonicMs() + this.unreadTimeoutMs;
+            this.deadlines.enter(readTimeout);
             return;
           }
           this.ended = true;
-          reject(unreadError(this.patienceMs));
+          reject(slowClientError(this.unreadTimeoutMs));
         },
       };
-      this.deadlines.enter(patience);
+      this.deadlines.enter(readTimeout);
       this.stream.once('cancelled', settle);
       begin(settle);
     });
   }
 }
 
-async function finish<T>(stream: ReplyStream<T>, work: Promise<void>): Promise<void> {
+async function finishStream<T>(stream: ReplyStream<T>, work: Promise<void>): Promise<void> {
   try {
     await work;
     stream.end();
   } catch (error) {
     // grpc-js sends an emitted error as the stream's final status.
-    stream.emit('error', failure(error));
+    stream.emit('error', toGrpcStatus(error));
   }
 }

@@ -74,7 +74,7 @@ export class Health {
   }
 
   /** The number of open Watch streams. */
-  get watching(): number {
+  get watcherCount(): number {
     return this.watchers.size;
   }
 
@@ -83,7 +83,7 @@ export class Health {
    * status of the node as a whole.
    */
   update(serving: boolean, replicas: readonly ReplicaState[]): void {
-    for (const name of nodeServices) this.set(name, statusOf(serving));
+    for (const name of nodeServices) this.set(name, toServingStatus(serving));
     for (const { id, isRestoring, leaderNode } of replicas)
       this.setShard(id, !isRestoring && leaderNode !== undefined);
     if (this.shards.size <= replicas.length) return;
@@ -92,7 +92,7 @@ export class Health {
   }
 
   /** Sets every service to NOT_SERVING, because the node is about to stop. */
-  leave(): void {
+  markNotServing(): void {
     for (const name of this.statuses.keys()) this.set(name, ServingStatus.notServing);
   }
 
@@ -113,7 +113,7 @@ export class Health {
     if (this.shards.get(id) === serves) return;
     if (serves === undefined) this.shards.delete(id);
     else this.shards.set(id, serves);
-    this.set(`shard/${id}`, serves === undefined ? undefined : statusOf(serves));
+    this.set(`shard/${id}`, serves === undefined ? undefined : toServingStatus(serves));
   }
 
   /** Sets a service's status and notifies its watchers. An undefined status removes the service. */
@@ -121,7 +121,7 @@ export class Health {
     if (this.statuses.get(name) === serves) return;
     if (serves === undefined) this.statuses.delete(name);
     else this.statuses.set(name, serves);
-    for (const call of this.watchers) if (call.request.service === name) this.tell(call);
+    for (const call of this.watchers) if (call.request.service === name) this.sendStatus(call);
   }
 
   private watch(call: WatchCall): void {
@@ -130,19 +130,19 @@ export class Health {
       return;
     }
     this.watchers.add(call);
-    const leave = (): void => {
+    const removeWatcher = (): void => {
       this.watchers.delete(call);
     };
-    call.on('cancelled', leave);
-    call.on('error', leave);
-    this.tell(call);
+    call.on('cancelled', removeWatcher);
+    call.on('error', removeWatcher);
+    this.sendStatus(call);
   }
 
-  private tell(call: WatchCall): void {
+  private sendStatus(call: WatchCall): void {
     call.write({ status: this.statuses.get(call.request.service) ?? ServingStatus.serviceUnknown });
   }
 }
 
-function statusOf(serves: boolean): ServingStatus {
+function toServingStatus(serves: boolean): ServingStatus {
   return serves ? ServingStatus.serving : ServingStatus.notServing;
 }

@@ -14,12 +14,12 @@ export interface HttpEndpointOptions {
   readonly address: Address;
   readonly metrics: Metrics;
   /** Returns the reason why the node cannot serve requests now, or undefined if it is ready. */
-  readonly notReady: () => string | undefined;
+  readonly notReadyReason: () => string | undefined;
   /**
    * Checks the `authorization` header of a metrics request. Throws KvError if permissions are
    * enabled and the user is unknown.
    */
-  readonly admit: (authorization: string | undefined) => void;
+  readonly authenticate: (authorization: string | undefined) => void;
   /** The TLS settings. Without them the port accepts only plaintext. */
   readonly tls?: TlsPorts | undefined;
   /**
@@ -29,7 +29,7 @@ export interface HttpEndpointOptions {
   readonly budget?: ConnectionBudget;
 }
 
-const refusal = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsRequiredMessage}: use https\n`;
+const tlsRequiredResponse = `HTTP/1.1 400 Bad Request\r\nconnection: close\r\n\r\n${tlsRequiredMessage}: use https\n`;
 
 /**
  * The maximum number of unanswered HTTP requests per connection. One socket read can deliver
@@ -53,13 +53,16 @@ function limitPipelining(server: Server): void {
 
 export class HttpEndpoint {
   /** The server that owns the listening socket: the HTTP server itself, or its TLS front end. */
-  private readonly front: NetServer;
+  private readonly listeningServer: NetServer;
   private readonly sockets = new Set<Socket>();
 
   private constructor(server: Server, tls: TlsPorts | undefined) {
-    this.front =
-      tls?.createListener(server, { sockets: { noDelay: true }, callers: 'browsers', refusal }) ??
-      server;
+    this.listeningServer =
+      tls?.createListener(server, {
+        sockets: { noDelay: true },
+        callers: 'browsers',
+        refusal: tlsRequiredResponse,
+      }) ?? server;
     limitPipelining(server);
     server.on('connection', (socket: Socket) => {
       this.sockets.add(socket);
@@ -74,12 +77,12 @@ export class HttpEndpoint {
   static async open({
     address,
     metrics,
-    notReady,
-    admit,
+    notReadyReason,
+    authenticate,
     tls,
     budget,
   }: HttpEndpointOptions): Promise<HttpEndpoint> {
-    const answer = async (
+    const handleRequest = async (
       path: string,
       authorization: string | undefined,
     ): Promise<{ status: number; type: string; body: string }> => {
@@ -90,7 +93,7 @@ export class HttpEndpoint {
       });
       if (path === '/metrics') {
         try {
-          admit(authorization);
+          authenticate(authorization);
         } catch (error) {
           return plain(401, messageOf(error));
         }
@@ -100,13 +103,13 @@ export class HttpEndpoint {
       // and writes, locally or by forwarding.
       if (path === '/healthz') return plain(200, 'ok');
       if (path === '/readyz') {
-        const reason = notReady();
+        const reason = notReadyReason();
         return reason === undefined ? plain(200, 'ready') : plain(503, reason);
       }
       return plain(404, 'see /metrics, /healthz, /readyz');
     };
     const server = createServer((request, response) => {
-      answer(pathOf(request.url), request.headers.authorization).then(
+      handleRequest(stripQuery(request.url), request.headers.authorization).then(
         ({ status, type, body }) => {
           // This header makes browsers prompt for credentials; the password is the token.
           if (status === 401) response.setHeader('www-authenticate', 'Basic realm="quorate"');
@@ -116,11 +119,11 @@ export class HttpEndpoint {
       );
     });
     const endpoint = new HttpEndpoint(server, tls);
-    budget?.watch(endpoint.front);
+    budget?.watch(endpoint.listeningServer);
     await new Promise<void>((resolve, reject) => {
       // Keep this listener attached, so that a later accept error, such as running out of file
       // descriptors, does not crash the process.
-      endpoint.front.on('error', (error: NodeJS.ErrnoException) => {
+      endpoint.listeningServer.on('error', (error: NodeJS.ErrnoException) => {
         reject(
           error.code === 'EADDRINUSE'
             ? new Error(
@@ -131,19 +134,19 @@ export class HttpEndpoint {
             : error,
         );
       });
-      endpoint.front.listen({ host: address.host, port: address.port }, resolve);
+      endpoint.listeningServer.listen({ host: address.host, port: address.port }, resolve);
     });
     return endpoint;
   }
 
   get port(): number {
     // The cast is safe, because a listening TCP server always has an AddressInfo.
-    return (this.front.address() as AddressInfo).port;
+    return (this.listeningServer.address() as AddressInfo).port;
   }
 
   close(): Promise<void> {
     return new Promise((resolve) => {
-      this.front.close(() => {
+      this.listeningServer.close(() => {
         resolve();
       });
       for (const socket of this.sockets) socket.destroy();
@@ -152,6 +155,6 @@ export class HttpEndpoint {
 }
 
 /** Removes the query string from a URL. Scrapers and probes may add one, and it is ignored. */
-function pathOf(target = '/'): string {
+function stripQuery(target = '/'): string {
   return target.replace(/\?.*$/s, '');
 }

@@ -10,9 +10,9 @@ import { EventEmitter } from 'node:events';
 import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { ServerCredentials, type Server } from '@grpc/grpc-js';
-import { socketPair } from './socket-pair.js';
+import { createSocketPair } from './socket-pair.js';
 
-export interface InnerSessionOptions {
+export interface LoopbackSessionOptions {
   /** The grpc-js server, with its services added and no port bound. */
   readonly server: Server;
   /**
@@ -24,7 +24,7 @@ export interface InnerSessionOptions {
   readonly onClosed: () => void;
 }
 
-export class InnerSession {
+export class LoopbackSession {
   readonly client: ClientHttp2Session;
   /** The total number of streams opened on this session. */
   streams = 0;
@@ -36,16 +36,16 @@ export class InnerSession {
   private readonly cancelled = new Set<number | undefined>();
 
   /** Connects the session. Throws if no Unix socket can be created. */
-  constructor({ server, windowBytes, directories, onClosed }: InnerSessionOptions) {
-    const socket = socketPair(directories, (inside) => {
+  constructor({ server, windowBytes, directories, onClosed }: LoopbackSessionOptions) {
+    const socket = createSocketPair(directories, (serverSocket) => {
       const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
       findNewestHttp2Server(server).on('stream', (stream: ServerHttp2Stream) => {
-        this.onArrival(stream);
+        this.onServerStream(stream);
       });
-      inside.once('close', () => {
+      serverSocket.once('close', () => {
         injector.destroy();
       });
-      injector.injectConnection(inside);
+      injector.injectConnection(serverSocket);
     });
     this.client = connect('http://localhost', {
       createConnection: () => socket,
@@ -61,7 +61,7 @@ export class InnerSession {
     this.client.on('close', onClosed);
   }
 
-  get takesCalls(): boolean {
+  get acceptsCalls(): boolean {
     return !this.client.destroyed && !this.client.closed;
   }
 
@@ -93,7 +93,7 @@ export class InnerSession {
     }
   }
 
-  private onArrival(stream: ServerHttp2Stream): void {
+  private onServerStream(stream: ServerHttp2Stream): void {
     const { id } = stream;
     this.serverEnds.set(id, stream);
     stream.once('close', () => this.serverEnds.delete(id));

@@ -8,37 +8,37 @@ import type { ClientHttp2Stream, OutgoingHttpHeaders } from 'node:http2';
 import { status as statusCodes } from '@grpc/grpc-js';
 import { KvError } from '../../errors.js';
 import type { UserPermissions } from '../../auth/access.js';
-import { callFieldsOf, type CallFields } from './call-fields.js';
+import { extractCallFields, type CallFields } from './call-fields.js';
 import {
-  clientFront,
+  createListeningServer,
   listen,
   socketOptions,
   type ClientListenerOptions,
-  type OpenPort,
+  type ListeningPort,
 } from './client-listener.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
 import { Slab } from '../http2/frame-sender.js';
 import { ErrorCode } from '../http2/frames.js';
-import { encodeBlock } from '../http2/hpack-encoder.js';
+import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
 import { defaultHttp2Limits, type Http2Limits } from '../http2/limits.js';
 import type { RequestHead } from '../http2/request-head.js';
 import { ServerConnection } from '../http2/server-connection.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
-import { streamsRequests } from './stream-methods.js';
-import { RequestParts } from './request-parts.js';
+import { isBidirectional } from './stream-methods.js';
+import { FragmentBudget } from './request-parts.js';
 import { grpcStatusOf, toKvError } from '../../wire/status.js';
-import { Entrance } from './entrance.js';
-import type { Origin } from './grpc-endpoint.js';
+import { AuthInterceptor } from './entrance.js';
+import type { CallOrigin } from './grpc-endpoint.js';
 import type { RelayedRequestOptions } from './relayed-request.js';
 import { StreamRelay } from './stream-relay.js';
 import {
-  foreignStatus,
-  refusalFields,
+  nonGrpcStatus,
+  errorResponseFields,
   replyContentType,
   UnaryCall,
-  type Answers,
+  type UnaryResponder,
 } from './unary-call.js';
 import type { UnaryMethod } from '../../router/unary.js';
 import { copyOf } from '../../bytes.js';
@@ -46,11 +46,11 @@ import { withSharedReads } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
 
-const okHead = encodeBlock([
+const okHeaders = encodeHeaderBlock([
   [':status', '200'],
   ['content-type', replyContentType],
 ]);
-const okTail = encodeBlock([['grpc-status', '0']]);
+const okTrailers = encodeHeaderBlock([['grpc-status', '0']]);
 
 /**
  * The socket buffer size in each direction, large enough for what a busy connection reads or writes
@@ -58,23 +58,23 @@ const okTail = encodeBlock([['grpc-status', '0']]);
  */
 const socketBufferBytes = 256 * 1024;
 /** The limit on the memory that tiny fragments of unfinished requests may use on one connection. */
-const partBytesMax = 64 * 1024 * 1024;
+const fragmentBytesMax = 64 * 1024 * 1024;
 
-interface ConnectionParts {
-  readonly parts: RequestParts;
+interface ConnectionContext {
+  readonly fragments: FragmentBudget;
   readonly flow: ReplyFlow;
-  readonly entrance: Entrance;
+  readonly interceptor: AuthInterceptor;
 }
 
-interface RelayOptions extends Pick<UnaryStreamOptions, 'parts' | 'ended'> {
-  readonly origin: Origin;
+interface RelayOptions extends Pick<UnaryStreamOptions, 'fragments' | 'recordStatus'> {
+  readonly origin: CallOrigin;
   readonly limits: RelayedRequestOptions;
 }
 
-export class LeanListener implements OpenPort {
+export class LeanListener implements ListeningPort {
   readonly requestBudget: RequestBudget;
   /** The server that owns the listening socket: the TCP server itself, or its TLS front end. */
-  private readonly front: Server;
+  private readonly listeningServer: Server;
   private readonly open = new Set<ServerConnection>();
   private readonly options: ClientListenerOptions;
   private readonly limits: Http2Limits;
@@ -89,7 +89,7 @@ export class LeanListener implements OpenPort {
     const server = createServer(sockets, (socket) => {
       this.accept(withSharedReads(socket));
     });
-    this.front = clientFront(server, options, sockets);
+    this.listeningServer = createListeningServer(server, options, sockets);
   }
 
   /**
@@ -98,13 +98,13 @@ export class LeanListener implements OpenPort {
    */
   static async open(options: ClientListenerOptions): Promise<LeanListener> {
     const listener = new LeanListener(options);
-    await listen(listener.front, options);
+    await listen(listener.listeningServer, options);
     return listener;
   }
 
   get port(): number {
     // The cast is safe, because a listening TCP server always has an AddressInfo.
-    return (this.front.address() as AddressInfo).port;
+    return (this.listeningServer.address() as AddressInfo).port;
   }
 
   get connections(): number {
@@ -116,21 +116,21 @@ export class LeanListener implements OpenPort {
       const cancel = this.options.terms.clock.after(graceMs, () => {
         for (const connection of this.open) connection.destroy();
       });
-      this.front.close(() => {
+      this.listeningServer.close(() => {
         cancel();
         resolve();
       });
-      for (const connection of this.open) connection.announceLeave();
+      for (const connection of this.open) connection.beginGracefulShutdown();
     });
     this.options.grpcEndpoint.close();
   }
 
   private accept(socket: Socket): void {
-    const parts = new RequestParts(partBytesMax);
+    const fragments = new FragmentBudget(fragmentBytesMax);
     const flow: ReplyFlow = new ReplyFlow(this.options.terms, {
-      takenBytes: () => connection.takenBytes,
-      cut: (reason) => {
-        connection.endCalmly(reason);
+      flushedBytes: () => connection.flushedBytes,
+      disconnect: (reason) => {
+        connection.closeForOverload(reason);
       },
     });
     const connection: ServerConnection = new ServerConnection({
@@ -138,107 +138,114 @@ export class LeanListener implements OpenPort {
       clock: this.options.terms.clock,
       limits: this.limits,
       slab: this.slab,
-      onStream: (stream, head) => this.onStream(stream, head, { parts, flow, entrance }),
+      onStream: (stream, head) => this.onStream(stream, head, { fragments, flow, interceptor }),
       onClosed: () => {
         this.open.delete(connection);
       },
     });
-    const entrance: Entrance = new Entrance(this.options.terms, socket, connection);
+    const interceptor: AuthInterceptor = new AuthInterceptor(
+      this.options.terms,
+      socket,
+      connection,
+    );
     this.open.add(connection);
   }
 
   private onStream(
     stream: ServerStream,
     head: RequestHead,
-    { parts, flow, entrance }: ConnectionParts,
+    { fragments, flow, interceptor }: ConnectionContext,
   ): StreamConsumer {
     const { unaryMethods, pipeline, terms, onCall } = this.options;
     const budget = this.requestBudget;
-    const ended = onCall(head.path);
-    const arrival = callFieldsOf(head);
+    const recordStatus = onCall(head.path);
+    const incoming = extractCallFields(head);
     let access: UserPermissions | undefined;
     try {
-      access = entrance.enter(arrival);
+      access = interceptor.authorize(incoming);
     } catch (error) {
-      return this.refuse(stream, head, toKvError(error), ended);
+      return this.rejectCall(stream, head, toKvError(error), recordStatus);
     }
     const method = unaryMethods.get(head.path);
     if (method === undefined) {
-      if (pipeline !== undefined && isPlainPipeline(head, arrival)) {
+      if (pipeline !== undefined && isPlainPipeline(head, incoming)) {
         const call = new PipelineStream({
           stream,
           terms,
           budget,
-          ended,
-          access: () => entrance.enter(arrival),
+          recordStatus,
+          access: () => interceptor.authorize(incoming),
         });
         void call.serve(pipeline);
         return call;
       }
-      const isAnonymous = entrance.isAnonymous(arrival);
-      const origin = { identity: entrance.identity, isUser: access !== undefined, isAnonymous };
+      const isAnonymous = interceptor.isAnonymous(incoming);
+      const origin = { identity: interceptor.identity, isUser: access !== undefined, isAnonymous };
       const limits = { terms, budget, path: head.path, isAnonymous };
-      return this.relay(stream, head, { parts, ended, origin, limits });
+      return this.relay(stream, head, { fragments, recordStatus, origin, limits });
     }
-    const foreign = foreignStatus(head.method, arrival.contentType);
-    if (foreign !== undefined) {
+    const httpStatus = nonGrpcStatus(head.method, incoming.contentType);
+    if (httpStatus !== undefined) {
       // Metrics count every call that ends without a gRPC status as cancelled.
-      ended('CANCELLED');
-      stream.end(encodeBlock([[':status', String(foreign)]]));
-      return ignoring(stream);
+      recordStatus('CANCELLED');
+      stream.end(encodeHeaderBlock([[':status', String(httpStatus)]]));
+      return discardRequest(stream);
     }
-    const unary = new UnaryStream({ stream, flow, budget, method, parts, ended });
+    const unary = new UnaryStream({ stream, flow, budget, method, fragments, recordStatus });
     unary.call.begin({
       path: head.path,
-      timeout: arrival.timeout,
-      encoding: arrival.encoding,
-      forwarded: arrival.forwarded,
+      timeout: incoming.timeout,
+      encoding: incoming.encoding,
+      forwarded: incoming.forwarded,
       access,
-      accessNow: access && (() => entrance.enter(arrival)),
+      reauthorize: access && (() => interceptor.authorize(incoming)),
     });
     return unary;
   }
 
-  private refuse(
+  private rejectCall(
     stream: ServerStream,
     { path }: RequestHead,
     error: KvError,
-    ended: (code: string) => void,
+    recordStatus: (code: string) => void,
   ): StreamConsumer {
-    ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    recordStatus(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
     const send = (): void => {
-      stream.end(refusalBlock(error));
+      stream.end(encodeErrorResponse(error));
     };
-    if (!streamsRequests(path)) return ignoring(stream, this.requestBudget.deferRefusal(send));
+    if (!isBidirectional(path))
+      return discardRequest(stream, this.requestBudget.deferRejection(send));
     send();
-    return ignoring(stream);
+    return discardRequest(stream);
   }
 
   private relay(
     stream: ServerStream,
     head: RequestHead,
-    { parts, ended, origin, limits }: RelayOptions,
+    { fragments, recordStatus, origin, limits }: RelayOptions,
   ): StreamConsumer {
     const endpoint = this.options.grpcEndpoint;
-    let inner: ClientHttp2Stream | undefined;
+    let upstream: ClientHttp2Stream | undefined;
     try {
-      inner = endpoint.request(onward(head), origin);
+      upstream = endpoint.request(toOutgoingHeaders(head), origin);
     } catch (error) {
-      return this.refuse(stream, head, toKvError(error), ended);
+      return this.rejectCall(stream, head, toKvError(error), recordStatus);
     }
-    if (inner === undefined) {
-      ended('CANCELLED');
+    if (upstream === undefined) {
+      recordStatus('CANCELLED');
       stream.reset(ErrorCode.PROTOCOL_ERROR);
-      return ignoring(stream);
+      return discardRequest(stream);
     }
     return new StreamRelay({
       stream,
-      inner,
+      upstream,
       endpoint,
       limits,
-      parts,
+      fragments,
       onStatus: (status) => {
-        ended(status === undefined ? 'CANCELLED' : (statusCodes[Number(status)] ?? 'UNKNOWN'));
+        recordStatus(
+          status === undefined ? 'CANCELLED' : (statusCodes[Number(status)] ?? 'UNKNOWN'),
+        );
       },
     });
   }
@@ -251,20 +258,20 @@ export class LeanListener implements OpenPort {
 function isPlainPipeline({ method, path }: RequestHead, fields: CallFields): boolean {
   const { timeout, encoding = 'identity', contentType } = fields;
   const isPlain = timeout === undefined && encoding === 'identity';
-  return path === rpc.pipeline.path && isPlain && foreignStatus(method, contentType) === undefined;
+  return path === rpc.pipeline.path && isPlain && nonGrpcStatus(method, contentType) === undefined;
 }
 
 /**
  * Returns a consumer that discards the rest of a rejected request. It calls `onEnd` when the
  * request ends or is aborted.
  */
-function ignoring(stream: ServerStream, onEnd = (): void => undefined): StreamConsumer {
+function discardRequest(stream: ServerStream, onEnd = (): void => undefined): StreamConsumer {
   return {
     onData: (bytes) => {
       stream.consumed(bytes.length);
     },
     onEnd,
-    onGone: onEnd,
+    onAborted: onEnd,
   };
 }
 
@@ -273,29 +280,29 @@ interface UnaryStreamOptions {
   readonly flow: ReplyFlow;
   readonly budget: RequestBudget;
   readonly method: UnaryMethod;
-  readonly parts: RequestParts;
-  readonly ended: (code: string) => void;
+  readonly fragments: FragmentBudget;
+  readonly recordStatus: (code: string) => void;
 }
 
 /**
  * Connects one HTTP/2 stream to a unary call: feeds it the request body, and sends its reply or
  * error.
  */
-class UnaryStream implements StreamConsumer, Answers {
+class UnaryStream implements StreamConsumer, UnaryResponder {
   readonly call: UnaryCall;
   private readonly stream: ServerStream;
-  private readonly parts: RequestParts;
-  private readonly ended: (code: string) => void;
+  private readonly fragments: FragmentBudget;
+  private readonly recordStatus: (code: string) => void;
   /** The cost that this call has charged to the connection's fragment budget. */
   private bytes = 0;
   private readonly budget: RequestBudget;
   /** Sends a rejection that was deferred until the end of the request. */
-  private sendRefusal: (() => void) | undefined;
+  private sendRejection: (() => void) | undefined;
 
-  constructor({ stream, flow, budget, method, parts, ended }: UnaryStreamOptions) {
+  constructor({ stream, flow, budget, method, fragments, recordStatus }: UnaryStreamOptions) {
     this.stream = stream;
-    this.parts = parts;
-    this.ended = ended;
+    this.fragments = fragments;
+    this.recordStatus = recordStatus;
     this.budget = budget;
     this.call = new UnaryCall(flow, budget, method, this);
   }
@@ -303,21 +310,21 @@ class UnaryStream implements StreamConsumer, Answers {
   onData(bytes: Buffer): void {
     this.stream.consumed(bytes.length);
     if (this.call.ended) return;
-    this.bytes += this.parts.keep(bytes.length);
+    this.bytes += this.fragments.charge(bytes.length);
     const isLast = this.stream.remoteEnded;
-    if (this.parts.isOver) this.call.fail(overloaded(this.parts));
+    if (this.fragments.isExceeded) this.call.fail(fragmentLimitError(this.fragments));
     else this.call.onData(isLast ? bytes : copyOf(bytes), isLast);
   }
 
   onEnd(): void {
     this.release();
-    this.sendRefusal?.();
+    this.sendRejection?.();
     this.call.onEnd();
   }
 
-  onGone(): void {
-    if (!this.call.ended) this.ended('CANCELLED');
-    this.sendRefusal?.();
+  onAborted(): void {
+    if (!this.call.ended) this.recordStatus('CANCELLED');
+    this.sendRejection?.();
     this.release();
     this.call.close();
   }
@@ -327,36 +334,36 @@ class UnaryStream implements StreamConsumer, Answers {
   }
 
   reply(message: Uint8Array): void {
-    this.ended('OK');
-    this.stream.sendHead(okHead);
+    this.recordStatus('OK');
+    this.stream.sendHeaders(okHeaders);
     this.stream.sendBody(frameMessage(message));
-    this.stream.end(okTail);
+    this.stream.end(okTrailers);
   }
 
-  refuse(error: KvError): void {
-    this.ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+  sendError(error: KvError): void {
+    this.recordStatus(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
     this.release();
-    this.stream.end(refusalBlock(error));
+    this.stream.end(encodeErrorResponse(error));
   }
 
-  refuseAfterRequest(error: KvError): void {
+  sendErrorAfterRequest(error: KvError): void {
     this.release();
-    this.sendRefusal = this.budget.deferRefusal(() => {
-      this.refuse(error);
+    this.sendRejection = this.budget.deferRejection(() => {
+      this.sendError(error);
     });
   }
 
   private release(): void {
-    this.parts.giveBack(this.bytes);
+    this.fragments.release(this.bytes);
     this.bytes = 0;
   }
 }
 
-function refusalBlock(error: KvError): ReturnType<typeof encodeBlock> {
-  return encodeBlock([[':status', '200'], ...Object.entries(refusalFields(error))]);
+function encodeErrorResponse(error: KvError): ReturnType<typeof encodeHeaderBlock> {
+  return encodeHeaderBlock([[':status', '200'], ...Object.entries(errorResponseFields(error))]);
 }
 
-function overloaded({ bytes: size, bytesMax: limit }: RequestParts): KvError {
+function fragmentLimitError({ bytes: size, bytesMax: limit }: FragmentBudget): KvError {
   return new KvError(
     `tiny frames of unfinished requests hold ${size} bytes on this connection, the limit is ${limit}: send larger frames`,
     { code: 'KV_OVERLOADED', outcome: 'notApplied', limit, size },
@@ -367,7 +374,7 @@ function overloaded({ bytes: size, bytesMax: limit }: RequestParts): KvError {
  * Converts header fields to the object that `node:http2` sends, joining repeated fields (RFC 9110,
  * 5.3). The object has no prototype, because a header may be named `constructor`.
  */
-function onward(head: RequestHead): OutgoingHttpHeaders {
+function toOutgoingHeaders(head: RequestHead): OutgoingHttpHeaders {
   const headers = Object.create(null) as OutgoingHttpHeaders;
   for (const { name, value } of head.fields) {
     const earlier = headers[name];

@@ -4,10 +4,10 @@
  */
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 
-const nothing = Buffer.alloc(0);
+const emptyBuffer = Buffer.alloc(0);
 
 export class MessageQueue {
-  private buffer = nothing;
+  private buffer = emptyBuffer;
   private start = 0;
   private end = 0;
 
@@ -16,24 +16,24 @@ export class MessageQueue {
   }
 
   /** The length of the next message, or 0 while its length prefix is incomplete. */
-  get nextBytes(): number {
+  get nextMessageBytes(): number {
     return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.start + 1);
   }
 
-  push(piece: Buffer): void {
-    if (this.end + piece.length > this.buffer.length)
-      this.moveTo(Buffer.allocUnsafe(2 * (this.bytes + piece.length)));
-    this.buffer.set(piece, this.end);
-    this.end += piece.length;
+  push(chunk: Buffer): void {
+    if (this.end + chunk.length > this.buffer.length)
+      this.moveTo(Buffer.allocUnsafe(2 * (this.bytes + chunk.length)));
+    this.buffer.set(chunk, this.end);
+    this.end += chunk.length;
   }
 
   /**
    * Removes and returns the next message if it is complete. The returned bytes are never
    * overwritten.
    */
-  take(): Buffer | undefined {
+  takeMessage(): Buffer | undefined {
     const from = this.start + framePrefixBytes;
-    const to = from + this.nextBytes;
+    const to = from + this.nextMessageBytes;
     if (to > this.end) return undefined;
     const message = this.buffer.subarray(from, to);
     this.start = to;
@@ -42,7 +42,7 @@ export class MessageQueue {
   }
 
   clear(): void {
-    this.moveTo(nothing);
+    this.moveTo(emptyBuffer);
   }
 
   private moveTo(buffer: Buffer<ArrayBuffer>): void {

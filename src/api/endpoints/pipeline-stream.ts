@@ -12,21 +12,21 @@ import type { CallTerms } from '../../router/unary.js';
 import { decodeBatch, encodeBatchReply } from '../../wire/exact-ids.js';
 import { frameMessage } from '../../wire/grpc-frame.js';
 import { toKvError } from '../../wire/status.js';
-import { encodeBlock } from '../http2/hpack-encoder.js';
+import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { acceptedEncodings } from './compression.js';
 import { MessageQueue } from './message-queue.js';
 import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
 import {
-  messageBytesMaxOf,
-  unreadError,
+  getMessageBytesMax,
+  slowClientError,
   unreadMsMax,
   type PipelineSink,
   type StreamMethods,
 } from './stream-methods.js';
 import { replyContentType, statusFields } from './unary-call.js';
 
-const headFields = [
+const responseHeaders = [
   [':status', '200'],
   ['content-type', replyContentType],
   ['grpc-accept-encoding', acceptedEncodings],
@@ -36,13 +36,13 @@ const headFields = [
  * `send` applies backpressure once this many replies are queued, as grpc-js does, and they also
  * exceed `queuedBytesMax`.
  */
-const waitingMax = 16;
-const waitingBytesMax = 32 * KiB;
+const queuedRepliesMax = 16;
+const queuedBytesMax = 32 * KiB;
 /**
  * The request loop yields to the event loop after this many batches. Rejected batches complete
  * without I/O, and could otherwise starve other work.
  */
-const batchesPerTurn = 256;
+const batchesPerTick = 256;
 
 export interface PipelineStreamOptions {
   readonly stream: ServerStream;
@@ -50,7 +50,7 @@ export interface PipelineStreamOptions {
   readonly budget: RequestBudget;
   readonly access: () => UserPermissions | undefined;
   /** Called once when the call ends, with the name of its gRPC status. */
-  readonly ended: (code: string) => void;
+  readonly recordStatus: (code: string) => void;
 }
 
 export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
@@ -60,15 +60,15 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   private readonly queue = new MessageQueue();
   /** The queued request bytes that have not been returned to the stream's flow-control window. */
   private heldBytes = 0;
-  private isWhole = false;
+  private isRequestComplete = false;
   /** The total size of the replies sent so far. */
   private replyBytes = 0;
-  private patience: Expiring | undefined;
+  private readTimeout: Expiring | undefined;
   private wake: (() => void) | undefined;
   /**
    * While backpressure applies, a promise that resolves once the client has read enough replies.
    */
-  private room: Promise<void> | undefined;
+  private drained: Promise<void> | undefined;
 
   constructor(options: PipelineStreamOptions) {
     this.options = options;
@@ -94,12 +94,12 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   }
 
   onEnd(): void {
-    this.isWhole = true;
+    this.isRequestComplete = true;
     this.wake?.();
   }
 
-  onGone(): void {
-    this.leave(statusCodes.CANCELLED);
+  onAborted(): void {
+    this.markEnded(statusCodes.CANCELLED);
   }
 
   evict(error: KvError): void {
@@ -109,53 +109,53 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
   send(reply: BatchReply): Promise<void> {
     const { stream } = this.options;
     if (this.ended) return Promise.resolve();
-    if (this.replyBytes === 0) stream.sendHead(encodeBlock(headFields));
+    if (this.replyBytes === 0) stream.sendHeaders(encodeHeaderBlock(responseHeaders));
     const framed = frameMessage(encodeBatchReply(reply));
     this.replyBytes += framed.length;
     stream.sendBody(framed);
-    if (stream.body.length >= waitingMax && stream.bodyBytes > waitingBytesMax)
-      this.room ??= this.untilRead();
-    return this.room ?? Promise.resolve();
+    if (stream.body.length >= queuedRepliesMax && stream.bodyBytes > queuedBytesMax)
+      this.drained ??= this.waitForReader();
+    return this.drained ?? Promise.resolve();
   }
 
   private async *requests(): AsyncGenerator<BatchRequest> {
     const { queue } = this;
     const { limits, clock } = this.options.terms;
-    const bytesMax = messageBytesMaxOf(limits);
+    const bytesMax = getMessageBytesMax(limits);
     // Check the queue and the call's state again after every wait, because either may have changed.
     for (let count = 1; !this.ended; count++) {
-      if (queue.nextBytes > bytesMax) {
-        this.finish(tooLargeFields(queue.nextBytes, bytesMax));
+      if (queue.nextMessageBytes > bytesMax) {
+        this.finish(tooLargeFields(queue.nextMessageBytes, bytesMax));
         return;
       }
-      const message = queue.take();
+      const message = queue.takeMessage();
       if (message !== undefined) this.options.budget.hold(this, queue.bytes);
       // While the next message is incomplete, reopen the whole window, because that message may be
       // larger than the window.
-      this.holdOnly(message === undefined ? 0 : queue.bytes);
-      if (message !== undefined) yield batchIn(message);
-      else if (this.isWhole) return;
+      this.releaseWindowDownTo(message === undefined ? 0 : queue.bytes);
+      if (message !== undefined) yield parseBatch(message);
+      else if (this.isRequestComplete) return;
       else await new Promise<void>((resolve) => (this.wake = resolve));
-      if (count % batchesPerTurn === 0)
+      if (count % batchesPerTick === 0)
         await new Promise<void>((resolve) => {
           clock.atEndOfTick(resolve);
         });
     }
   }
 
-  private holdOnly(bytes: number): void {
+  private releaseWindowDownTo(bytes: number): void {
     if (this.heldBytes <= bytes) return;
     this.options.stream.consumed(this.heldBytes - bytes);
     this.heldBytes = bytes;
   }
 
-  private untilRead(): Promise<void> {
+  private waitForReader(): Promise<void> {
     const { stream, terms } = this.options;
     return new Promise((resolve, reject) => {
-      this.watch(reject);
-      stream.onRoom = () => {
-        if (this.patience !== undefined) terms.deadlines.leave(this.patience);
-        this.room = undefined;
+      this.startReadTimeout(reject);
+      stream.onDrain = () => {
+        if (this.readTimeout !== undefined) terms.deadlines.leave(this.readTimeout);
+        this.drained = undefined;
         resolve();
       };
     });
@@ -165,42 +165,44 @@ export class PipelineStream implements StreamConsumer, PipelineSink, Evictable {
    * Calls `fail` if the client reads nothing for a full timeout. A slow client that keeps reading
    * is not cut off.
    */
-  private watch(fail: (error: Error) => void): void {
+  private startReadTimeout(fail: (error: Error) => void): void {
     const { stream, terms } = this.options;
     const taken = this.replyBytes - stream.bodyBytes;
-    this.patience = {
+    this.readTimeout = {
       deadlineMs: terms.clock.monotonicMs() + unreadMsMax,
       expire: () => {
-        if (this.replyBytes - stream.bodyBytes > taken) this.watch(fail);
-        else fail(unreadError(unreadMsMax));
+        if (this.replyBytes - stream.bodyBytes > taken) this.startReadTimeout(fail);
+        else fail(slowClientError(unreadMsMax));
       },
     };
-    terms.deadlines.enter(this.patience);
+    terms.deadlines.enter(this.readTimeout);
   }
 
   private finish(status: Readonly<Record<string, string>>): void {
-    if (!this.leave(Number(status['grpc-status']))) return;
+    if (!this.markEnded(Number(status['grpc-status']))) return;
     const fields = Object.entries(status);
-    this.options.stream.end(encodeBlock(this.replyBytes > 0 ? fields : [...headFields, ...fields]));
+    this.options.stream.end(
+      encodeHeaderBlock(this.replyBytes > 0 ? fields : [...responseHeaders, ...fields]),
+    );
   }
 
   /**
    * Ends the call and wakes everything that waits on it. Returns false if the call had already
    * ended.
    */
-  private leave(code: number): boolean {
+  private markEnded(code: number): boolean {
     if (this.ended) return false;
     this.ended = true;
-    this.options.ended(statusCodes[code] ?? 'UNKNOWN');
+    this.options.recordStatus(statusCodes[code] ?? 'UNKNOWN');
     this.queue.clear();
     this.options.budget.release(this);
-    this.options.stream.onRoom?.();
+    this.options.stream.onDrain?.();
     this.wake?.();
     return true;
   }
 }
 
-function batchIn(message: Buffer): BatchRequest {
+function parseBatch(message: Buffer): BatchRequest {
   try {
     return decodeBatch(message);
   } catch (cause) {

@@ -13,15 +13,15 @@ import { readRequests } from './read-requests.js';
 const versions = ['v1', 'v1alpha'] as const;
 
 /** Maps an encoded reflection request to its encoded reply. */
-type Answer = (request: Buffer) => Buffer;
+type ReflectionHandler = (request: Buffer) => Buffer;
 
 export function addReflection(
   server: Server,
   finish: (call: ServerDuplexStream<Buffer, Buffer>, work: Promise<void>) => Promise<void>,
 ): void {
-  let loaded: Promise<Answer> | undefined;
+  let loaded: Promise<ReflectionHandler> | undefined;
   const serve = async (call: ServerDuplexStream<Buffer, Buffer>): Promise<void> => {
-    const answer = await (loaded ??= loadAnswer());
+    const answer = await (loaded ??= loadReflectionHandler());
     for await (const request of readRequests<Buffer>(call))
       // Wait until each reply is written before reading the next request, because a reply can be a
       // thousand times larger than its request.
@@ -30,7 +30,7 @@ export function addReflection(
   for (const version of versions) {
     const path = `/grpc.reflection.${version}.ServerReflection/ServerReflectionInfo`;
     server.addService(
-      { ServerReflectionInfo: { path, ...encodedBothWays } },
+      { ServerReflectionInfo: { path, ...rawBidiMethod } },
       {
         ServerReflectionInfo: (call: ServerDuplexStream<Buffer, Buffer>) => {
           void finish(call, serve(call));
@@ -40,21 +40,21 @@ export function addReflection(
   }
 }
 
-const same = (bytes: Buffer): Buffer => bytes;
-const encodedBothWays: Omit<MethodDefinition<Buffer, Buffer>, 'path'> = {
+const passThrough = (bytes: Buffer): Buffer => bytes;
+const rawBidiMethod: Omit<MethodDefinition<Buffer, Buffer>, 'path'> = {
   requestStream: true,
   responseStream: true,
-  requestSerialize: same,
-  requestDeserialize: same,
-  responseSerialize: same,
-  responseDeserialize: same,
+  requestSerialize: passThrough,
+  requestDeserialize: passThrough,
+  responseSerialize: passThrough,
+  responseDeserialize: passThrough,
 };
 
-async function loadAnswer(): Promise<Answer> {
+async function loadReflectionHandler(): Promise<ReflectionHandler> {
   const { loadSync } = await import('@grpc/proto-loader');
   const { ReflectionV1Implementation } =
     await import('@grpc/reflection/build/src/implementations/reflection-v1.js');
-  const files = loadSync(describedFiles(), { includeDirs: [protoFolder], keepCase: true });
+  const files = loadSync(listProtoFiles(), { includeDirs: [protoFolder], keepCase: true });
   const { FileDescriptorProto } = (await import('protobufjs/ext/descriptor.js')).default;
   // All type definitions share one list of file descriptors, so patch each list only once.
   for (const encoded of new Set(Object.values(files).map((each) => each.fileDescriptorProtos))) {
@@ -100,7 +100,7 @@ function renameMapEntries(message: MessageDescriptor): void {
 }
 
 /** Returns the paths of the .proto files for all services on the client port. */
-function describedFiles(): string[] {
+function listProtoFiles(): string[] {
   const { resolve } = createRequire(import.meta.url);
   const library = resolve('@grpc/reflection');
   const own = versions.map((version) =>

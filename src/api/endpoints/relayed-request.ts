@@ -10,21 +10,21 @@ import type { CallTerms } from '../../router/unary.js';
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 import { rpc } from '../../wire/rpc.js';
 import { asPipelineError, type Evictable, type RequestBudget } from './request-budget.js';
-import { tooLarge } from './unary-call.js';
+import { tooLargeError } from './unary-call.js';
 
 /**
  * The size limit of one message in a public call. Public calls are health and reflection, which
  * need no authentication.
  */
-export const openMessageBytesMax = 4 * KiB;
+export const publicMessageBytesMax = 4 * KiB;
 /**
  * The limit on the total request size of a public call. Each message and each frame is charged an
  * extra `overheadBytes`.
  */
-const openCallBytesMax = 64 * KiB;
+const publicCallBytesMax = 64 * KiB;
 const overheadBytes = 128;
 /** A public call must deliver its next message, or end its request, within this time. */
-export const openRequestMsMax = 10_000;
+export const publicRequestTimeoutMs = 10_000;
 
 export interface RelayedRequestOptions {
   readonly terms: CallTerms;
@@ -39,10 +39,10 @@ export class RelayedRequest implements Evictable {
    * True for health and reflection calls, whose requests are small enough to relay without
    * backpressure.
    */
-  readonly isOpen: boolean;
+  readonly isPublic: boolean;
   deadlineMs = 0;
   private readonly options: RelayedRequestOptions;
-  private readonly refuse: (error: KvError) => void;
+  private readonly reject: (error: KvError) => void;
   private isClosed = false;
   private bytes = 0;
   /**
@@ -53,11 +53,11 @@ export class RelayedRequest implements Evictable {
   private announced = 0;
 
   /** `reject` must end the call. It is called at most once, and never from the constructor. */
-  constructor(options: RelayedRequestOptions, refuse: (error: KvError) => void) {
+  constructor(options: RelayedRequestOptions, reject: (error: KvError) => void) {
     this.options = options;
-    this.refuse = refuse;
-    this.isOpen = isOpen(options.path);
-    if (this.isOpen) this.renewDeadline();
+    this.reject = reject;
+    this.isPublic = isOpen(options.path);
+    if (this.isPublic) this.renewDeadline();
     if (options.isAnonymous) options.budget.addAnonymous(this);
   }
 
@@ -65,19 +65,19 @@ export class RelayedRequest implements Evictable {
    * Accounts for a chunk of the request. Returns false if the call has ended, in which case the
    * chunk must be dropped.
    */
-  admit(piece: Buffer): boolean {
+  admit(chunk: Buffer): boolean {
     if (this.isClosed) return false;
-    const messages = this.countMessages(piece);
-    this.bytes += piece.length;
-    if (!this.isOpen) {
+    const messages = this.countMessages(chunk);
+    this.bytes += chunk.length;
+    if (!this.isPublic) {
       // Charge a Pipeline only for its incomplete message. For other calls, grpc-js holds the whole
       // request until it ends.
       this.options.budget.hold(this, this.isPipeline ? this.messageBytes : this.bytes);
       return !this.isClosed;
     }
     this.bytes += (messages + 1) * overheadBytes;
-    if (this.bytes > openCallBytesMax)
-      this.evict(tooLarge('the request of this call', this.bytes, openCallBytesMax));
+    if (this.bytes > publicCallBytesMax)
+      this.evict(tooLargeError('the request of this call', this.bytes, publicCallBytesMax));
     else if (messages > 0) this.renewDeadline();
     return !this.isClosed;
   }
@@ -101,11 +101,11 @@ export class RelayedRequest implements Evictable {
 
   evict(error: KvError): void {
     this.close();
-    this.refuse(this.isPipeline ? asPipelineError(error) : error);
+    this.reject(this.isPipeline ? asPipelineError(error) : error);
   }
 
   expire(): void {
-    const text = `the request brought no message and no end for ${openRequestMsMax} ms`;
+    const text = `the request brought no message and no end for ${publicRequestTimeoutMs} ms`;
     this.evict(new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
   }
 
@@ -115,7 +115,7 @@ export class RelayedRequest implements Evictable {
 
   private renewDeadline(): void {
     const { clock, deadlines } = this.options.terms;
-    this.deadlineMs = clock.monotonicMs() + openRequestMsMax;
+    this.deadlineMs = clock.monotonicMs() + publicRequestTimeoutMs;
     deadlines.enter(this);
   }
 
@@ -123,15 +123,15 @@ export class RelayedRequest implements Evictable {
    * Tracks the gRPC length prefixes through a chunk, and returns the number of messages that end in
    * it.
    */
-  private countMessages(piece: Buffer): number {
+  private countMessages(chunk: Buffer): number {
     let messages = 0;
-    for (let at = 0; at < piece.length;) {
+    for (let at = 0; at < chunk.length;) {
       const isPrefix = this.messageBytes < framePrefixBytes;
       // Skip the first prefix byte, which is the compression flag. The other four are the length.
       if (isPrefix && this.messageBytes > 0)
-        this.announced = this.announced * 256 + piece.readUInt8(at);
+        this.announced = this.announced * 256 + chunk.readUInt8(at);
       const missing = framePrefixBytes + this.announced - this.messageBytes;
-      const taken = isPrefix ? 1 : Math.min(missing, piece.length - at);
+      const taken = isPrefix ? 1 : Math.min(missing, chunk.length - at);
       at += taken;
       this.messageBytes += taken;
       if (taken < missing) continue;

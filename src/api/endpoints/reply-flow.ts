@@ -14,15 +14,15 @@ import type { CallTerms } from '../../router/unary.js';
  */
 const runningMax = 256;
 /** The concurrency limit for a new connection, whose reply sizes are not known yet. */
-const runningAtFirst = 32;
+const initialRunningMax = 32;
 /**
  * Calls with small replies keep starting until the unread bytes reach this multiple of the limit.
  */
-const smallRoom = 4;
+const smallReplyFactor = 4;
 /** The weight of the latest reply in the exponential moving average of reply sizes. */
-const latestShare = 1 / 8;
+const latestReplyWeight = 1 / 8;
 
-export interface ReplyRoomLimits {
+export interface ReplyBudgetLimits {
   /** No further call that returns values starts while this many reply bytes are unread. */
   readonly unreadBytesMax: number;
 }
@@ -31,15 +31,15 @@ export interface ReplyRoomLimits {
  * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
  * calls will add.
  */
-export class ReplyRoom {
+export class ReplyBudget {
   unreadBytes = 0;
   private running = 0;
   private replyBytes: number;
   private readonly bytesMax: number;
 
-  constructor({ unreadBytesMax }: ReplyRoomLimits) {
+  constructor({ unreadBytesMax }: ReplyBudgetLimits) {
     this.bytesMax = unreadBytesMax;
-    this.replyBytes = unreadBytesMax / runningAtFirst;
+    this.replyBytes = unreadBytesMax / initialRunningMax;
   }
 
   get isFull(): boolean {
@@ -50,8 +50,8 @@ export class ReplyRoom {
    * Returns true if another call may start. `mayBeLarge` marks calls that return values; other
    * calls have a higher limit, because their replies are tiny.
    */
-  has(mayBeLarge: boolean): boolean {
-    if (!mayBeLarge) return this.unreadBytes < smallRoom * this.bytesMax;
+  hasCapacity(mayBeLarge: boolean): boolean {
+    if (!mayBeLarge) return this.unreadBytes < smallReplyFactor * this.bytesMax;
     const replyBytes = Math.max(this.replyBytes, this.bytesMax / runningMax);
     return this.unreadBytes + this.running * replyBytes < this.bytesMax;
   }
@@ -68,27 +68,27 @@ export class ReplyRoom {
     if (mayBeLarge) this.running -= 1;
     if (bytes === undefined) return;
     this.unreadBytes += bytes;
-    if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestShare;
+    if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestReplyWeight;
   }
 
   /** Records that reply bytes have been sent to the client or discarded. */
-  taken(bytes: number): void {
+  releaseBytes(bytes: number): void {
     this.unreadBytes -= bytes;
   }
 }
 
 /** A call whose start is delayed until the connection has capacity for its reply. */
-export interface FlowingCall {
+export interface ThrottledCall {
   readonly mayBeLarge: boolean;
   run(): void;
 }
 
 /** The connection on which the client reads its replies. */
-export interface Reader {
+export interface ClientConnection {
   /** Returns the total number of bytes sent to the client on this connection. */
-  readonly takenBytes: () => number;
+  readonly flushedBytes: () => number;
   /** Closes the connection and tells the client the reason. */
-  readonly cut: (reason: string) => void;
+  readonly disconnect: (reason: string) => void;
 }
 
 export class ReplyFlow {
@@ -98,26 +98,26 @@ export class ReplyFlow {
    * closed for slow reading, because that would affect all of that node's clients.
    */
   isFromNode = false;
-  private readonly reader: Reader;
-  private readonly room: ReplyRoom;
+  private readonly connection: ClientConnection;
+  private readonly budget: ReplyBudget;
   /**
    * The waiting calls in arrival order. There are two queues, so that calls with small replies do
    * not wait behind those with large ones.
    */
-  private readonly waiting = { large: new Set<FlowingCall>(), small: new Set<FlowingCall>() };
-  private isDue = false;
-  private patience: Expiring | undefined;
+  private readonly waiting = { large: new Set<ThrottledCall>(), small: new Set<ThrottledCall>() };
+  private isRunScheduled = false;
+  private readTimeout: Expiring | undefined;
 
-  constructor(terms: CallTerms, reader: Reader) {
+  constructor(terms: CallTerms, connection: ClientConnection) {
     this.terms = terms;
-    this.reader = reader;
-    this.room = new ReplyRoom(terms.limits);
+    this.connection = connection;
+    this.budget = new ReplyBudget(terms.limits);
   }
 
   /** Runs the call now, or as soon as there is capacity for its reply. */
-  begin(call: FlowingCall): void {
-    const line = this.lineOf(call);
-    if (line.size > 0 || !this.room.has(call.mayBeLarge)) line.add(call);
+  begin(call: ThrottledCall): void {
+    const queue = this.selectQueue(call);
+    if (queue.size > 0 || !this.budget.hasCapacity(call.mayBeLarge)) queue.add(call);
     else this.run(call);
   }
 
@@ -125,30 +125,30 @@ export class ReplyFlow {
    * Records the end of a call, including one that never started. `bytes` is the size of its reply,
    * if any.
    */
-  end(call: FlowingCall, bytes?: number): void {
-    const line = this.lineOf(call);
-    if (line.size > 0 && line.delete(call)) return;
-    this.room.end(call.mayBeLarge, bytes);
-    if (this.room.isFull) this.watch();
+  end(call: ThrottledCall, bytes?: number): void {
+    const queue = this.selectQueue(call);
+    if (queue.size > 0 && queue.delete(call)) return;
+    this.budget.end(call.mayBeLarge, bytes);
+    if (this.budget.isFull) this.startReadTimeout();
     this.runSoon();
   }
 
   /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
-  taken(bytes: number): void {
-    this.room.taken(bytes);
-    if (this.patience !== undefined && !this.room.isFull) {
-      this.terms.deadlines.leave(this.patience);
-      this.patience = undefined;
+  releaseBytes(bytes: number): void {
+    this.budget.releaseBytes(bytes);
+    if (this.readTimeout !== undefined && !this.budget.isFull) {
+      this.terms.deadlines.leave(this.readTimeout);
+      this.readTimeout = undefined;
     }
     this.runSoon();
   }
 
-  private lineOf({ mayBeLarge }: FlowingCall): Set<FlowingCall> {
+  private selectQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> {
     return mayBeLarge ? this.waiting.large : this.waiting.small;
   }
 
-  private run(call: FlowingCall): void {
-    this.room.begin(call.mayBeLarge);
+  private run(call: ThrottledCall): void {
+    this.budget.begin(call.mayBeLarge);
     call.run();
   }
 
@@ -158,14 +158,14 @@ export class ReplyFlow {
    */
   private runSoon(): void {
     const { large, small } = this.waiting;
-    if (this.isDue || large.size + small.size === 0) return;
-    this.isDue = true;
+    if (this.isRunScheduled || large.size + small.size === 0) return;
+    this.isRunScheduled = true;
     this.terms.clock.atEndOfTick(() => {
-      this.isDue = false;
-      for (const line of [small, large])
-        for (const call of line) {
-          if (!this.room.has(call.mayBeLarge)) break;
-          line.delete(call);
+      this.isRunScheduled = false;
+      for (const queue of [small, large])
+        for (const call of queue) {
+          if (!this.budget.hasCapacity(call.mayBeLarge)) break;
+          queue.delete(call);
           this.run(call);
         }
     });
@@ -174,20 +174,20 @@ export class ReplyFlow {
   /**
    * Starts a timer that disconnects the client if it reads nothing while its reply buffer is full.
    */
-  private watch(): void {
+  private startReadTimeout(): void {
     const { clock, deadlines, limits } = this.terms;
-    if (this.patience !== undefined || this.isFromNode) return;
-    const before = this.reader.takenBytes();
-    this.patience = {
+    if (this.readTimeout !== undefined || this.isFromNode) return;
+    const before = this.connection.flushedBytes();
+    this.readTimeout = {
       deadlineMs: clock.monotonicMs() + limits.unreadMsMax,
       expire: () => {
-        this.patience = undefined;
+        this.readTimeout = undefined;
         if (this.isFromNode) return;
-        if (this.reader.takenBytes() > before) this.watch();
-        else this.reader.cut(unreadReason(this.room.unreadBytes, limits.unreadMsMax));
+        if (this.connection.flushedBytes() > before) this.startReadTimeout();
+        else this.connection.disconnect(unreadReason(this.budget.unreadBytes, limits.unreadMsMax));
       },
     };
-    deadlines.enter(this.patience);
+    deadlines.enter(this.readTimeout);
   }
 }
 

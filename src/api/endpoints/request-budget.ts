@@ -19,15 +19,15 @@ export const anonymousCallsMax = 512;
  * A request that has received no data for this long counts as stalled, and is evicted first when
  * the budget is exhausted.
  */
-export const stalledMs = 1000;
+export const stalledAfterMs = 1000;
 /** Requests up to this size are not counted, because the call object itself uses more memory. */
 export const uncountedBytesMax = KiB;
 /**
  * How long a deferred rejection waits for the end of its request. The next constant limits how many
  * may wait at once.
  */
-export const refusalWaitMs = 1000;
-const waitingRefusalsMax = 1024;
+export const rejectionDelayMsMax = 1000;
+const deferredRejectionsMax = 1024;
 
 export interface Evictable {
   /** Fails the call and frees its memory. The budget has already released the call's share. */
@@ -43,7 +43,7 @@ export class RequestBudget {
   private readonly holders = new Map<Evictable, { bytes: number; sinceMs: number }>();
   /** The unauthenticated calls, oldest first. */
   private readonly anonymous = new Set<Evictable>();
-  private waitingRefusals = 0;
+  private deferredRejections = 0;
 
   constructor(terms: CallTerms) {
     this.terms = terms;
@@ -61,11 +61,11 @@ export class RequestBudget {
     this.holders.set(call, { bytes, sinceMs: now });
     this.bytes += bytes;
     if (this.bytes <= this.bytesMax) return;
-    const error = overloaded(
+    const error = overloadedError(
       `unfinished requests hold ${this.bytes} bytes on this node, the limit is ${this.bytesMax}: send fewer large requests at once`,
     );
     for (const [oldest, { sinceMs }] of this.holders) {
-      const evicted = now - sinceMs >= stalledMs ? oldest : call;
+      const evicted = now - sinceMs >= stalledAfterMs ? oldest : call;
       this.release(evicted);
       evicted.evict(error);
       if (this.bytes <= this.bytesMax) return;
@@ -91,8 +91,8 @@ export class RequestBudget {
     const [oldest = call] = this.anonymous;
     this.anonymous.delete(oldest);
     oldest.evict(
-      overloaded(
-        `this node takes ${anonymousCallsMax} calls at once from callers without a login: send a token or a certificate`,
+      overloadedError(
+        `this node takes ${anonymousCallsMax} unauthenticated calls at once: send a token or a certificate`,
       ),
     );
   }
@@ -106,25 +106,25 @@ export class RequestBudget {
    * earlier would require resetting the stream, and HAProxy then forwards the reset instead of the
    * reply. Returns the function to call when the request or the stream ends.
    */
-  deferRefusal(send: () => void): () => void {
+  deferRejection(send: () => void): () => void {
     const { clock, deadlines } = this.terms;
     let isSent = false;
     const sendOnce = (): void => {
       if (isSent) return;
       isSent = true;
-      this.waitingRefusals -= 1;
+      this.deferredRejections -= 1;
       deadlines.leave(wait);
       send();
     };
-    const wait = { deadlineMs: clock.monotonicMs() + refusalWaitMs, expire: sendOnce };
-    this.waitingRefusals += 1;
-    if (this.waitingRefusals > waitingRefusalsMax) sendOnce();
+    const wait = { deadlineMs: clock.monotonicMs() + rejectionDelayMsMax, expire: sendOnce };
+    this.deferredRejections += 1;
+    if (this.deferredRejections > deferredRejectionsMax) sendOnce();
     else deadlines.enter(wait);
     return sendOnce;
   }
 }
 
-function overloaded(message: string): KvError {
+function overloadedError(message: string): KvError {
   return new KvError(message, { code: 'KV_OVERLOADED', outcome: 'notApplied', retryAfterMs: 100 });
 }
 

@@ -8,9 +8,9 @@
  * The assumed memory overhead of each fragment. It matters because a request can arrive one byte at
  * a time.
  */
-const pieceBytes = 256;
+const fragmentOverheadBytes = 256;
 
-export class RequestParts {
+export class FragmentBudget {
   readonly bytesMax: number;
   bytes = 0;
 
@@ -18,7 +18,7 @@ export class RequestParts {
     this.bytesMax = bytesMax;
   }
 
-  get isOver(): boolean {
+  get isExceeded(): boolean {
     return this.bytes > this.bytesMax;
   }
 
@@ -26,13 +26,13 @@ export class RequestParts {
    * Charges a retained fragment to the budget. Returns its cost, which the caller must release when
    * it drops the fragment.
    */
-  keep(length: number): number {
-    const cost = length < pieceBytes ? length + pieceBytes : 0;
+  charge(length: number): number {
+    const cost = length < fragmentOverheadBytes ? length + fragmentOverheadBytes : 0;
     this.bytes += cost;
     return cost;
   }
 
-  giveBack(cost: number): void {
+  release(cost: number): void {
     this.bytes -= cost;
   }
 }

@@ -20,11 +20,14 @@ const pathBytesMax = 103;
  * socket file exists only until then, in a private directory created under the first usable entry
  * of `parents`. Throws if none is usable.
  */
-export function socketPair(parents: readonly string[], onInside: (socket: Socket) => void): Socket {
+export function createSocketPair(
+  parents: readonly string[],
+  onAccepted: (socket: Socket) => void,
+): Socket {
   const problems: string[] = [];
   for (const parent of parents) {
     try {
-      return socketPairIn(parent, onInside);
+      return createSocketPairIn(parent, onAccepted);
     } catch (error) {
       problems.push(`${parent} (${messageOf(error)})`);
     }
@@ -34,7 +37,7 @@ export function socketPair(parents: readonly string[], onInside: (socket: Socket
   );
 }
 
-function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socket {
+function createSocketPairIn(parent: string, onAccepted: (socket: Socket) => void): Socket {
   const directory = mkdtempSync(join(resolve(parent), 'quorate-'));
   let descriptor: number | undefined;
   // Clean up as soon as the connection is accepted. The server's 'close' event fires only when the
@@ -45,9 +48,9 @@ function socketPairIn(parent: string, onInside: (socket: Socket) => void): Socke
     descriptor = undefined;
     rmSync(directory, { recursive: true, force: true });
   };
-  const server = createServer((inside) => {
+  const server = createServer((accepted) => {
     stopListening();
-    onInside(inside);
+    onAccepted(accepted);
   });
   server.on('error', () => {
     // Nothing to do here: a listen failure is thrown below, and an accept failure closes the client

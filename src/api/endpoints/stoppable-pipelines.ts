@@ -8,13 +8,13 @@ import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { StreamMethods } from './stream-methods.js';
 
-const noMore = { done: true, value: undefined } as const;
+const endOfRequests = { done: true, value: undefined } as const;
 
-interface Running {
+interface ActivePipeline {
   /** True once the client has ended its side of the stream and all its batches have been read. */
-  isWhole: boolean;
+  isRequestComplete: boolean;
   /** Interrupts the wait for the next batch, as if the requests had ended. */
-  wake: (result: typeof noMore) => void;
+  wake: (result: typeof endOfRequests) => void;
   /** Fails the call without waiting for its running batches. */
   fail: (error: KvError) => void;
 }
@@ -22,7 +22,7 @@ interface Running {
 export class StoppablePipelines {
   private readonly method: StreamMethods['pipeline'];
   private readonly clock: Clock;
-  private readonly running = new Set<Running>();
+  private readonly running = new Set<ActivePipeline>();
   private isStopping = false;
 
   /**
@@ -35,17 +35,21 @@ export class StoppablePipelines {
   }
 
   readonly serve: StreamMethods['pipeline'] = async (requests, sink) => {
-    const call: Running = { isWhole: false, wake: () => undefined, fail: () => undefined };
+    const call: ActivePipeline = {
+      isRequestComplete: false,
+      wake: () => undefined,
+      fail: () => undefined,
+    };
     const source = requests[Symbol.asyncIterator]();
     // Avoid `Promise.race` with a shared stop promise, which would keep every batch of the stream
     // in memory.
     const next = (): Promise<IteratorResult<BatchRequest>> =>
       new Promise((resolve, reject) => {
         call.wake = resolve;
-        if (this.isStopping) resolve(noMore);
+        if (this.isStopping) resolve(endOfRequests);
         else
           source.next().then((result) => {
-            call.isWhole = result.done === true;
+            call.isRequestComplete = result.done === true;
             resolve(result);
           }, reject);
       });
@@ -58,7 +62,7 @@ export class StoppablePipelines {
     } finally {
       this.running.delete(call);
     }
-    if (this.isStopping && !call.isWhole)
+    if (this.isStopping && !call.isRequestComplete)
       throw new KvError(
         'the node is shutting down: batches without a reply were not applied; send them to another node',
         { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
@@ -71,7 +75,7 @@ export class StoppablePipelines {
    */
   stop(graceMs: number): void {
     this.isStopping = true;
-    for (const { wake } of this.running) wake(noMore);
+    for (const { wake } of this.running) wake(endOfRequests);
     if (this.running.size === 0) return;
     this.clock.after(graceMs, () => {
       const error = new KvError(

@@ -56,7 +56,7 @@ export const unreadMsMax = 30_000;
  */
 export const scanUnreadMsMax = 300_000;
 
-export function unreadError(ms: number): KvError {
+export function slowClientError(ms: number): KvError {
   return new KvError(
     `the client did not read replies for ${ms} ms: read faster, or continue after the last reply`,
     { code: 'KV_SLOW_CLIENT', outcome: 'unknown' },
@@ -66,11 +66,11 @@ export function unreadError(ms: number): KvError {
 /**
  * Returns true for bidirectional RPCs, whose client may wait for a reply before ending its request.
  */
-export function streamsRequests(path: string): boolean {
+export function isBidirectional(path: string): boolean {
   return path === rpc.pipeline.path || path.startsWith('/grpc.reflection.');
 }
 
 /** Returns the size limit of one gRPC message from a client. */
-export function messageBytesMaxOf({ requestBytesMax }: ApiLimits): number {
+export function getMessageBytesMax({ requestBytesMax }: ApiLimits): number {
   return requestBytesMax + 1024;
 }

@@ -3,28 +3,28 @@
  * backpressure, and passes on end of stream, trailers and cancellation.
  */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
-import { encodeBlock } from '../http2/hpack-encoder.js';
+import { encodeHeaderBlock } from '../http2/hpack-encoder.js';
 import { ErrorCode } from '../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
-import { type RequestParts } from './request-parts.js';
+import { type FragmentBudget } from './request-parts.js';
 import { copyOf } from '../../bytes.js';
 import type { KvError } from '../../errors.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
-import { refusalFields } from './unary-call.js';
+import { errorResponseFields } from './unary-call.js';
 
 /**
  * The relay stops reading from grpc-js while more than this many response bytes wait for the
  * client.
  */
-const waitingBytesMax = 64 * 1024;
+const queuedBytesMax = 64 * 1024;
 /**
  * Request chunks below this size are copied before they are queued, so that they do not keep the
  * receive buffer alive.
  */
-const scrapBytesMax = 8 * 1024;
+const smallChunkBytesMax = 8 * 1024;
 
-const unavailable = {
+const shuttingDownHeaders = {
   ':status': '200',
   'content-type': 'application/grpc+proto',
   'grpc-status': '14',
@@ -33,14 +33,14 @@ const unavailable = {
 
 export class StreamRelay implements StreamConsumer {
   private readonly stream: ServerStream;
-  private readonly inner: ClientHttp2Stream;
+  private readonly upstream: ClientHttp2Stream;
   private readonly endpoint: GrpcEndpoint;
   private readonly request: RelayedRequest;
-  private readonly parts: RequestParts;
+  private readonly fragments: FragmentBudget;
   private readonly onStatus: (status: string | undefined) => void;
   /** The cost that this relay has charged to the connection's fragment budget. */
-  private kept = 0;
-  private headSent = false;
+  private chargedBytes = 0;
+  private headersSent = false;
   /** True once the whole response body has been relayed. */
   private bodyEnded = false;
   private isSettled = false;
@@ -52,52 +52,52 @@ export class StreamRelay implements StreamConsumer {
    */
   constructor(options: {
     readonly stream: ServerStream;
-    readonly inner: ClientHttp2Stream;
+    readonly upstream: ClientHttp2Stream;
     readonly endpoint: GrpcEndpoint;
     readonly limits: RelayedRequestOptions;
-    readonly parts: RequestParts;
+    readonly fragments: FragmentBudget;
     readonly onStatus: (status: string | undefined) => void;
   }) {
     this.stream = options.stream;
-    this.inner = options.inner;
+    this.upstream = options.upstream;
     this.endpoint = options.endpoint;
     this.request = new RelayedRequest(options.limits, (error) => {
-      this.refuse(error);
+      this.reject(error);
     });
-    this.parts = options.parts;
+    this.fragments = options.fragments;
     this.onStatus = options.onStatus;
     this.listen();
   }
 
   onData(bytes: Buffer): void {
-    if (!this.request.admit(bytes) || this.inner.destroyed || this.inner.writableEnded) {
+    if (!this.request.admit(bytes) || this.upstream.destroyed || this.upstream.writableEnded) {
       this.stream.consumed(bytes.length);
       return;
     }
-    const cost = this.parts.keep(bytes.length);
-    this.kept += cost;
+    const cost = this.fragments.charge(bytes.length);
+    this.chargedBytes += cost;
     const { length } = bytes;
-    const waitsAsScrap = this.inner.writableLength > 0 && length < scrapBytesMax;
-    this.inner.write(waitsAsScrap ? copyOf(bytes) : bytes, () => {
-      this.giveBack(cost);
+    const shouldCopy = this.upstream.writableLength > 0 && length < smallChunkBytesMax;
+    this.upstream.write(shouldCopy ? copyOf(bytes) : bytes, () => {
+      this.releaseFragments(cost);
       this.stream.consumed(length);
     });
     // Reset the stream if tiny fragments arrive faster than grpc-js consumes them.
-    if (!this.parts.isOver) return;
+    if (!this.fragments.isExceeded) return;
     this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    this.onGone();
+    this.onAborted();
   }
 
   onEnd(): void {
-    if (this.request.end()) this.inner.end();
+    if (this.request.end()) this.upstream.end();
   }
 
-  onGone(): void {
+  onAborted(): void {
     this.request.close();
-    this.endpoint.cancel(this.inner);
+    this.endpoint.cancel(this.upstream);
     // Release the budget now. The upstream stream may take several ticks to close, and other calls
     // must not be rejected meanwhile.
-    this.giveBack(this.kept);
+    this.releaseFragments(this.chargedBytes);
     this.settle(undefined);
   }
 
@@ -107,58 +107,58 @@ export class StreamRelay implements StreamConsumer {
    */
   onSent(): void {
     this.request.close();
-    if (!this.inner.writableFinished) this.onGone();
+    if (!this.upstream.writableFinished) this.onAborted();
   }
 
   /**
    * Fails the call with an error status. If the response has already begun, the stream is reset
    * instead, because the status would queue behind replies that the client may never read.
    */
-  private refuse(error: KvError): void {
-    if (this.headSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
-    else this.finish({ ':status': '200', ...refusalFields(error) });
-    this.onGone();
+  private reject(error: KvError): void {
+    if (this.headersSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    else this.finish({ ':status': '200', ...errorResponseFields(error) });
+    this.onAborted();
   }
 
-  private giveBack(cost: number): void {
-    const given = Math.min(cost, this.kept);
-    this.kept -= given;
-    this.parts.giveBack(given);
+  private releaseFragments(cost: number): void {
+    const given = Math.min(cost, this.chargedBytes);
+    this.chargedBytes -= given;
+    this.fragments.release(given);
   }
 
   private listen(): void {
-    const { inner, stream } = this;
-    inner.on('response', (headers, flags) => {
+    const { upstream, stream } = this;
+    upstream.on('response', (headers, flags) => {
       this.onResponse(headers, (flags & constants.NGHTTP2_FLAG_END_STREAM) !== 0);
     });
-    inner.on('trailers', (trailers) => {
+    upstream.on('trailers', (trailers) => {
       this.trailers = trailers;
       if (this.bodyEnded) this.finish(trailers);
     });
-    inner.on('error', () => {
+    upstream.on('error', () => {
       // Nothing to do here, because a 'close' event always follows.
     });
-    inner.on('close', () => {
-      this.onInnerClosed();
+    upstream.on('close', () => {
+      this.onUpstreamClosed();
     });
-    stream.onRoom = () => {
-      inner.resume();
+    stream.onDrain = () => {
+      upstream.resume();
     };
   }
 
-  private onResponse(headers: IncomingHttpHeaders, isAll: boolean): void {
+  private onResponse(headers: IncomingHttpHeaders, isTrailersOnly: boolean): void {
     if (this.isSettled) return;
-    this.headSent = true;
-    if (isAll) {
+    this.headersSent = true;
+    if (isTrailersOnly) {
       this.finish(headers);
       return;
     }
-    this.stream.sendHead(encodeBlock(fieldsOf(headers)));
-    this.inner.on('data', (bytes: Buffer) => {
+    this.stream.sendHeaders(encodeHeaderBlock(toHeaderFields(headers)));
+    this.upstream.on('data', (bytes: Buffer) => {
       this.stream.sendBody(bytes);
-      if (this.stream.bodyBytes > waitingBytesMax) this.inner.pause();
+      if (this.stream.bodyBytes > queuedBytesMax) this.upstream.pause();
     });
-    this.inner.on('end', () => {
+    this.upstream.on('end', () => {
       this.bodyEnded = true;
       if (this.trailers !== undefined) this.finish(this.trailers);
     });
@@ -168,19 +168,20 @@ export class StreamRelay implements StreamConsumer {
    * Handles an upstream stream that closed without trailers. If no headers were sent yet, grpc-js
    * has either shut down or rejected the request for having too many header fields.
    */
-  private onInnerClosed(): void {
+  private onUpstreamClosed(): void {
     if (this.isSettled) return;
-    const { rstCode } = this.inner;
-    if (!this.headSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM) this.finish(unavailable);
+    const { rstCode } = this.upstream;
+    if (!this.headersSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM)
+      this.finish(shuttingDownHeaders);
     else {
       this.stream.reset(rstCode === 0 ? ErrorCode.INTERNAL_ERROR : rstCode);
-      this.onGone();
+      this.onAborted();
     }
   }
 
   private finish(last: IncomingHttpHeaders): void {
     if (this.isSettled) return;
-    this.stream.end(encodeBlock(fieldsOf(last)));
+    this.stream.end(encodeHeaderBlock(toHeaderFields(last)));
     const status = last['grpc-status'];
     this.settle(typeof status === 'string' ? status : undefined);
   }
@@ -192,7 +193,7 @@ export class StreamRelay implements StreamConsumer {
   }
 }
 
-function fieldsOf(headers: IncomingHttpHeaders): [string, string][] {
+function toHeaderFields(headers: IncomingHttpHeaders): [string, string][] {
   return Object.entries(headers).flatMap(([name, value]) =>
     (Array.isArray(value) ? value : [String(value)]).map((one): [string, string] => [name, one]),
   );

@@ -15,7 +15,7 @@ import {
   parseTimeoutMs,
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
-import type { FlowingCall, ReplyFlow } from './reply-flow.js';
+import type { ThrottledCall, ReplyFlow } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
 import { statusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
@@ -29,20 +29,24 @@ export const replyContentType = 'application/grpc+proto';
 export function deadlineError(mayHaveApplied: boolean): KvError {
   const outcome = mayHaveApplied ? 'unknown' : 'notApplied';
   const text = mayHaveApplied
-    ? 'deadline passed while the request was under way: it may have been applied; ' +
+    ? 'deadline passed while the request was in flight: it may have been applied; ' +
       'retry with the same session, or read'
-    : 'deadline passed before the request was carried out';
+    : 'deadline passed before the request was executed';
   return new KvError(text, { code: 'KV_DEADLINE', outcome });
 }
 
 /**
  * Converts a client's timeout to an absolute deadline, applying the default and maximum timeouts.
  */
-export function deadlineOf(timeoutMs: number | undefined, now: number, limits: ApiLimits): number {
+export function computeDeadline(
+  timeoutMs: number | undefined,
+  now: number,
+  limits: ApiLimits,
+): number {
   return now + Math.min(timeoutMs ?? limits.timeoutMsDefault, limits.timeoutMsMax);
 }
 
-export function tooLarge(what: string, size: number, limit: number): KvError {
+export function tooLargeError(what: string, size: number, limit: number): KvError {
   return new KvError(`${what} is ${size} bytes, the limit is ${limit}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
@@ -52,7 +56,7 @@ export function tooLarge(what: string, size: number, limit: number): KvError {
 }
 
 /** Returns the headers of a trailers-only error response. */
-export function refusalFields(error: KvError): Readonly<Record<string, string>> {
+export function errorResponseFields(error: KvError): Readonly<Record<string, string>> {
   return {
     'content-type': replyContentType,
     ...statusFields(error),
@@ -74,21 +78,21 @@ export function statusFields(error: KvError): Readonly<Record<string, string>> {
  * Sends the response of a unary call. At most one of these methods is called, and only while the
  * call is still open.
  */
-export interface Answers {
+export interface UnaryResponder {
   reply(message: Uint8Array): void;
-  refuse(error: KvError): void;
+  sendError(error: KvError): void;
   /**
    * Sends an error once the rest of the request has been discarded. See
    * `RequestBudget.deferRejection`.
    */
-  refuseAfterRequest(error: KvError): void;
+  sendErrorAfterRequest(error: KvError): void;
 }
 
 /**
  * Returns the HTTP error status for a request that is not gRPC, or undefined for a gRPC request. A
  * gRPC error has HTTP status 200, which other HTTP/2 clients would take for success.
  */
-export function foreignStatus(
+export function nonGrpcStatus(
   method: string | undefined,
   contentType: string | undefined,
 ): 405 | 415 | undefined {
@@ -112,7 +116,7 @@ export interface CallHead {
    * Authorizes the caller again, because the body may arrive long after the headers. Throws KvError
    * if access is now denied. It is undefined for unrestricted callers.
    */
-  readonly accessNow: (() => UserPermissions | undefined) | undefined;
+  readonly reauthorize: (() => UserPermissions | undefined) | undefined;
 }
 
 /** The RPCs whose replies contain values, and may therefore be large. */
@@ -120,12 +124,12 @@ const pathsWithValues: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
-export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable {
+export class UnaryCall implements CallContext, Expiring, ThrottledCall, Evictable {
   deadlineMs = 0;
   watchedAt = 0;
   forwarded = false;
   access: UserPermissions | undefined;
-  private accessNow: CallHead['accessNow'];
+  private reauthorize: CallHead['reauthorize'];
   ended = false;
   mayHaveApplied = false;
   mayBeLarge = false;
@@ -133,37 +137,42 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   private request: Uint8Array | undefined;
   /** The size of the reply while it is waiting to be sent. */
   private unreadBytes = 0;
-  private first: Buffer | undefined;
-  private rest: Buffer[] | undefined;
+  private firstChunk: Buffer | undefined;
+  private laterChunks: Buffer[] | undefined;
   private bytes = 0;
   private bytesMax = 0;
   private encoding: string | undefined;
   private readonly flow: ReplyFlow;
   private readonly budget: RequestBudget;
   private readonly method: UnaryMethod;
-  private readonly answers: Answers;
+  private readonly responder: UnaryResponder;
 
   /** `flow` is the reply flow control of the call's connection. */
-  constructor(flow: ReplyFlow, budget: RequestBudget, method: UnaryMethod, answers: Answers) {
+  constructor(
+    flow: ReplyFlow,
+    budget: RequestBudget,
+    method: UnaryMethod,
+    responder: UnaryResponder,
+  ) {
     this.flow = flow;
     this.budget = budget;
     this.method = method;
-    this.answers = answers;
+    this.responder = responder;
   }
 
   begin(head: CallHead): void {
     const { clock, limits, deadlines } = this.flow.terms;
     this.mayBeLarge = pathsWithValues.has(head.path);
     this.access = head.access;
-    this.accessNow = head.accessNow;
+    this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
     if (this.forwarded) this.flow.isFromNode = true;
     this.bytesMax = head.path === stepMigrationPath ? limits.stepBytesMax : limits.requestBytesMax;
     this.encoding = head.encoding;
     try {
-      this.deadlineMs = deadlineOf(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
+      this.deadlineMs = computeDeadline(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
     } catch (error) {
-      this.refuseEarly(toKvError(error));
+      this.rejectEarly(toKvError(error));
       return;
     }
     deadlines.enter(this);
@@ -173,13 +182,16 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   onData(chunk: Buffer, isLast = false): void {
     if (this.ended) return;
     this.bytes += chunk.length;
-    if (this.first === undefined) this.first = chunk;
-    else (this.rest ??= []).push(chunk);
+    if (this.firstChunk === undefined) this.firstChunk = chunk;
+    else (this.laterChunks ??= []).push(chunk);
     if (this.bytes > this.bytesMax + framePrefixBytes) {
       // Report the size from the length prefix, because the rest of the message has not arrived.
-      const prefix = Buffer.concat([this.first, ...(this.rest ?? [])], framePrefixBytes);
+      const prefix = Buffer.concat(
+        [this.firstChunk, ...(this.laterChunks ?? [])],
+        framePrefixBytes,
+      );
       const size = Math.max(prefix.readUInt32BE(1), this.bytes - framePrefixBytes);
-      this.refuseEarly(tooLarge('request', size, this.bytesMax));
+      this.rejectEarly(tooLargeError('request', size, this.bytesMax));
     } else if (!isLast && this.bytes > uncountedBytesMax) this.budget.hold(this, this.bytes);
   }
 
@@ -189,9 +201,12 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
    */
   onEnd(): void {
     if (this.ended) return;
-    const first = this.first ?? Buffer.alloc(0);
-    const body = this.rest === undefined ? first : Buffer.concat([first, ...this.rest]);
-    this.dropPieces();
+    const firstChunk = this.firstChunk ?? Buffer.alloc(0);
+    const body =
+      this.laterChunks === undefined
+        ? firstChunk
+        : Buffer.concat([firstChunk, ...this.laterChunks]);
+    this.dropChunks();
     try {
       const { bytes, isCompressed } = messageIn(body);
       if (!isCompressed) this.start(bytes);
@@ -213,7 +228,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
       return;
     }
     try {
-      if (this.accessNow !== undefined) this.access = this.accessNow();
+      if (this.reauthorize !== undefined) this.access = this.reauthorize();
     } catch (error) {
       this.fail(toKvError(error));
       return;
@@ -227,7 +242,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     if (this.request === undefined) return;
     this.method(this.request, this, (error, reply) => {
       if (error !== undefined) this.fail(error);
-      else if (reply !== undefined && this.leave(reply.length)) this.answers.reply(reply);
+      else if (reply !== undefined && this.markEnded(reply.length)) this.responder.reply(reply);
     });
   }
 
@@ -237,22 +252,22 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
   }
 
   fail(error: KvError): void {
-    if (this.leave()) this.answers.refuse(error);
+    if (this.markEnded()) this.responder.sendError(error);
   }
 
   evict(error: KvError): void {
     this.fail(error);
   }
 
-  private refuseEarly(error: KvError): void {
-    if (this.leave()) this.answers.refuseAfterRequest(error);
+  private rejectEarly(error: KvError): void {
+    if (this.markEnded()) this.responder.sendErrorAfterRequest(error);
   }
 
-  private dropPieces(): void {
+  private dropChunks(): void {
     if (this.bytes > uncountedBytesMax) this.budget.release(this);
     this.bytes = 0;
-    this.first = undefined;
-    this.rest = undefined;
+    this.firstChunk = undefined;
+    this.laterChunks = undefined;
   }
 
   /**
@@ -260,8 +275,8 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
    * is gone.
    */
   close(): void {
-    this.leave();
-    this.flow.taken(this.unreadBytes);
+    this.markEnded();
+    this.flow.releaseBytes(this.unreadBytes);
     this.unreadBytes = 0;
   }
 
@@ -269,10 +284,10 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
    * Ends the call and releases its resources. Returns false if it had already ended. `replyBytes`
    * is the size of its reply, if any.
    */
-  private leave(replyBytes?: number): boolean {
+  private markEnded(replyBytes?: number): boolean {
     if (this.ended) return false;
     this.ended = true;
-    this.dropPieces();
+    this.dropChunks();
     this.flow.terms.deadlines.leave(this);
     this.unreadBytes = replyBytes ?? 0;
     if (this.request !== undefined) this.flow.end(this, replyBytes);

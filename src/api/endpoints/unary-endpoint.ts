@@ -14,14 +14,14 @@ import { frameMessage } from '../../wire/grpc-frame.js';
 import type { RequestBudget } from './request-budget.js';
 import { ReplyFlow } from './reply-flow.js';
 import {
-  foreignStatus,
-  refusalFields,
+  nonGrpcStatus,
+  errorResponseFields,
   replyContentType,
   UnaryCall,
-  type Answers,
+  type UnaryResponder,
   type CallHead,
 } from './unary-call.js';
-import { streamsRequests } from './stream-methods.js';
+import { isBidirectional } from './stream-methods.js';
 import { forwardedHeader, type CallTerms, type UnaryMethod } from '../../router/unary.js';
 
 const okHeaders = { ':status': 200, 'content-type': replyContentType } as const;
@@ -46,30 +46,30 @@ export class UnaryEndpoint {
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
     method: UnaryMethod,
-    rights: Pick<CallHead, 'access' | 'accessNow'>,
+    permissions: Pick<CallHead, 'access' | 'reauthorize'>,
   ): void {
     stream.on('error', () => {
       // The peer reset the stream, and a 'close' event follows.
     });
-    const foreign = foreignStatus(headers[':method'], headers['content-type']);
-    if (foreign !== undefined) {
-      answerAtOnce(stream, { ':status': foreign });
+    const httpStatus = nonGrpcStatus(headers[':method'], headers['content-type']);
+    if (httpStatus !== undefined) {
+      respondWithHeadersOnly(stream, { ':status': httpStatus });
       return;
     }
     const { session } = stream;
     // The connection has already closed.
     if (session === undefined) return;
-    const answers = new StreamAnswers(stream, this.budget);
-    const call = new UnaryCall(this.flowOf(session), this.budget, method, answers);
+    const responder = new StreamResponder(stream, this.budget);
+    const call = new UnaryCall(this.getReplyFlow(session), this.budget, method, responder);
     stream.on('close', () => {
       call.close();
     });
     call.begin({
       path: headers[':path'] ?? '',
-      timeout: single(headers['grpc-timeout']),
-      encoding: single(headers['grpc-encoding']),
+      timeout: firstHeaderValue(headers['grpc-timeout']),
+      encoding: firstHeaderValue(headers['grpc-encoding']),
       forwarded: headers[forwardedHeader] !== undefined,
-      ...rights,
+      ...permissions,
     });
     if (call.ended) return;
     stream.on('data', (chunk: Buffer) => {
@@ -81,22 +81,22 @@ export class UnaryEndpoint {
   }
 
   /** Rejects a unary or streaming call with a gRPC error. */
-  refuse(stream: ServerHttp2Stream, path: string, error: KvError): void {
+  rejectCall(stream: ServerHttp2Stream, path: string, error: KvError): void {
     stream.on('error', () => {
       // The peer reset the stream, so there is nobody left to answer.
     });
-    const answers = new StreamAnswers(stream, this.budget);
-    if (streamsRequests(path)) answers.refuse(error);
-    else answers.refuseAfterRequest(error);
+    const responder = new StreamResponder(stream, this.budget);
+    if (isBidirectional(path)) responder.sendError(error);
+    else responder.sendErrorAfterRequest(error);
   }
 
-  private flowOf(session: Http2Session): ReplyFlow {
+  private getReplyFlow(session: Http2Session): ReplyFlow {
     let flow = this.flows.get(session);
     if (flow === undefined) {
       flow = new ReplyFlow(this.terms, {
-        takenBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
-        cut: (reason) => {
-          endCalmly(session, reason);
+        flushedBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
+        disconnect: (reason) => {
+          closeForOverload(session, reason);
         },
       });
       this.flows.set(session, flow);
@@ -105,7 +105,7 @@ export class UnaryEndpoint {
   }
 }
 
-class StreamAnswers implements Answers {
+class StreamResponder implements UnaryResponder {
   private readonly stream: ServerHttp2Stream;
   private readonly budget: RequestBudget;
 
@@ -124,22 +124,25 @@ class StreamAnswers implements Answers {
     stream.end(frameMessage(message));
   }
 
-  refuse(error: KvError): void {
+  sendError(error: KvError): void {
     const { stream } = this;
     if (stream.destroyed || stream.closed) return;
-    answerAtOnce(stream, { ':status': 200, ...refusalFields(error) });
+    respondWithHeadersOnly(stream, { ':status': 200, ...errorResponseFields(error) });
   }
 
-  refuseAfterRequest(error: KvError): void {
-    const send = this.budget.deferRefusal(() => {
-      this.refuse(error);
+  sendErrorAfterRequest(error: KvError): void {
+    const send = this.budget.deferRejection(() => {
+      this.sendError(error);
     });
     this.stream.on('end', send).on('close', send).resume();
   }
 }
 
 /** Sends a response that consists only of headers, and then closes the stream. */
-export function answerAtOnce(stream: ServerHttp2Stream, headers: OutgoingHttpHeaders): void {
+export function respondWithHeadersOnly(
+  stream: ServerHttp2Stream,
+  headers: OutgoingHttpHeaders,
+): void {
   stream.respond(headers, { endStream: true });
   // If the request is still arriving, tell the client to stop sending it. Wait until the headers
   // are sent, because from Node 22 on a reset discards queued headers.
@@ -149,13 +152,13 @@ export function answerAtOnce(stream: ServerHttp2Stream, headers: OutgoingHttpHea
 }
 
 /** Closes a connection with ENHANCE_YOUR_CALM, and tells the client which limit it exceeded. */
-export function endCalmly(session: Http2Session, reason: string): void {
+export function closeForOverload(session: Http2Session, reason: string): void {
   if (session.destroyed) return;
   const code = constants.NGHTTP2_ENHANCE_YOUR_CALM;
   session.goaway(code, 0, Buffer.from(reason));
   session.destroy(new Error(reason), code);
 }
 
-export function single(value: string | string[] | undefined): string | undefined {
+export function firstHeaderValue(value: string | string[] | undefined): string | undefined {
   return Array.isArray(value) ? value[0] : value;
 }

@@ -7,13 +7,13 @@ import {
   ConnectionError,
   ErrorCode,
   frameBytesMax,
-  headBytes,
+  frameHeaderBytes,
   preface,
   streamIdMax,
-  type FrameHead,
+  type FrameHeader,
 } from './frames.js';
 
-export type OnFrame = (head: FrameHead, payload: Buffer) => void;
+export type OnFrame = (head: FrameHeader, payload: Buffer) => void;
 
 export class FrameReader {
   private readonly onFrame: OnFrame;
@@ -35,18 +35,18 @@ export class FrameReader {
    */
   push(chunk: Buffer): void {
     let at = this.readPreface(chunk);
-    at = this.complete(chunk, at);
+    at = this.continuePartialFrame(chunk, at);
     // Build payloads with `Buffer.from`: `subarray` would look up these properties for every frame,
     // and take twice as long.
     const { buffer, byteOffset } = chunk;
-    while (chunk.length - at >= headBytes) {
-      const head = readHead(chunk, at);
-      const end = at + headBytes + head.length;
+    while (chunk.length - at >= frameHeaderBytes) {
+      const head = readFrameHeader(chunk, at);
+      const end = at + frameHeaderBytes + head.length;
       if (end > chunk.length) break;
-      this.onFrame(head, Buffer.from(buffer, byteOffset + at + headBytes, head.length));
+      this.onFrame(head, Buffer.from(buffer, byteOffset + at + frameHeaderBytes, head.length));
       at = end;
     }
-    if (at < chunk.length) this.keep(chunk, at);
+    if (at < chunk.length) this.bufferPartialFrame(chunk, at);
   }
 
   /** Consumes the rest of the connection preface, and returns the offset at which frames begin. */
@@ -62,9 +62,9 @@ export class FrameReader {
     return at;
   }
 
-  private keep(chunk: Buffer, at: number): void {
-    const known = chunk.length - at >= headBytes;
-    const bytes = known ? headBytes + readHead(chunk, at).length : headBytes;
+  private bufferPartialFrame(chunk: Buffer, at: number): void {
+    const known = chunk.length - at >= frameHeaderBytes;
+    const bytes = known ? frameHeaderBytes + readFrameHeader(chunk, at).length : frameHeaderBytes;
     this.partial = Buffer.allocUnsafe(bytes);
     this.partialRead = chunk.copy(this.partial, 0, at);
   }
@@ -73,7 +73,7 @@ export class FrameReader {
    * Appends bytes to the incomplete frame, and delivers the frame once it is complete. Returns the
    * offset of the next frame.
    */
-  private complete(chunk: Buffer, from: number): number {
+  private continuePartialFrame(chunk: Buffer, from: number): number {
     let at = from;
     while (this.partial !== undefined && at < chunk.length) {
       const { partial } = this;
@@ -81,11 +81,11 @@ export class FrameReader {
       at += taken;
       this.partialRead += taken;
       if (this.partialRead < partial.length) break;
-      const head = readHead(partial, 0);
-      const bytes = headBytes + head.length;
+      const head = readFrameHeader(partial, 0);
+      const bytes = frameHeaderBytes + head.length;
       if (partial.length === bytes) {
         this.partial = undefined;
-        this.onFrame(head, partial.subarray(headBytes));
+        this.onFrame(head, partial.subarray(frameHeaderBytes));
       } else {
         this.partial = Buffer.allocUnsafe(bytes);
         partial.copy(this.partial);
@@ -95,7 +95,7 @@ export class FrameReader {
   }
 }
 
-function readHead(bytes: Buffer, at: number): FrameHead {
+function readFrameHeader(bytes: Buffer, at: number): FrameHeader {
   const length = bytes.readUIntBE(at, 3);
   if (length > frameBytesMax) {
     throw new ConnectionError(

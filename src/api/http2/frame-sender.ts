@@ -10,23 +10,23 @@ import {
   Flag,
   frameBytesMax,
   FrameType,
-  headBytes,
+  frameHeaderBytes,
   resetFrame,
   windowDefault,
-  writeHead,
+  writeFrameHeader,
 } from './frames.js';
-import { noTable } from './hpack-encoder.js';
+import { zeroTableSizeUpdate } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
 import { copyOf } from '../../bytes.js';
 
 /** The number of bytes that one stream may send before the next stream gets its turn. */
-const turnBytesMax = 64 * 1024;
+const quantumBytes = 64 * 1024;
 /** The target size of one socket write. The next write follows when the socket has drained. */
 const writeBytesMax = 256 * 1024;
 /**
  * The low-water mark: a stream may produce more data once its queued body has shrunk to this size.
  */
-const fewBytes = 16 * 1024;
+const lowWaterBytes = 16 * 1024;
 
 const slabBytes = 64 * 1024;
 
@@ -46,7 +46,7 @@ export class Slab {
    * Allocates `length` bytes, at most `slabBytes`, and returns the buffer and offset to write them
    * at.
    */
-  add(length: number): { readonly out: Buffer; readonly at: number } {
+  allocate(length: number): { readonly out: Buffer; readonly at: number } {
     if (this.used + length > slabBytes) {
       if (this.used > this.from) this.full.push(this.buffer.subarray(this.from, this.used));
       this.buffer = Buffer.allocUnsafeSlow(slabBytes);
@@ -79,7 +79,7 @@ export interface FrameSenderOptions {
   /** Called when a stream's last frame has been written. */
   readonly onSent: (stream: ServerStream) => void;
   /** Called when too many control frames are queued because the peer does not read. */
-  readonly onFull: (what: string) => void;
+  readonly onOverflow: (what: string) => void;
 }
 
 export class FrameSender {
@@ -106,7 +106,7 @@ export class FrameSender {
   /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
     if (this.control.length >= this.options.controlFramesMax) {
-      this.options.onFull(`${this.control.length} frames that it does not read`);
+      this.options.onOverflow(`${this.control.length} control frames that the client does not read`);
       return;
     }
     this.control.push(frame);
@@ -125,42 +125,42 @@ export class FrameSender {
   }
 
   /** The total number of bytes that the socket has passed to the operating system. */
-  get takenBytes(): number {
+  get flushedBytes(): number {
     return this.writtenBytes - this.options.socket.writableLength;
   }
 
   /** Discards the unsent response of a closed stream. */
-  drop(stream: ServerStream): void {
+  discardOutput(stream: ServerStream): void {
     stream.body = [];
     stream.bodyBytes = 0;
-    stream.head = undefined;
-    stream.tail = undefined;
+    stream.headers = undefined;
+    stream.trailers = undefined;
   }
 
   flush(): void {
     const { socket, slab } = this.options;
     if (socket.writableNeedDrain || !socket.writable) return;
-    for (const frame of this.control) put(slab, frame);
+    for (const frame of this.control) appendFrame(slab, frame);
     this.control = [];
     const { queue } = this;
     this.queue = [];
     // Streams that have had their turn are requeued behind those that have not.
-    const again: ServerStream[] = [];
+    const requeued: ServerStream[] = [];
     let more = false;
     for (const stream of queue) {
       stream.queued = false;
       if (stream.closed) continue;
       const isTurn = slab.bytes < writeBytesMax;
-      if (isTurn) this.emit(stream);
-      if (stream.closed || stream.queued || !hasMore(stream)) continue;
-      const blocked = stream.head === undefined && stream.bodyBytes > 0;
+      if (isTurn) this.writeStream(stream);
+      if (stream.closed || stream.queued || !hasPendingOutput(stream)) continue;
+      const blocked = stream.headers === undefined && stream.bodyBytes > 0;
       // A stream blocked by its own window leaves the queue. Its next WINDOW_UPDATE adds it again.
       if (blocked && stream.sendWindow <= 0) continue;
       stream.queued = true;
-      (isTurn ? again : this.queue).push(stream);
+      (isTurn ? requeued : this.queue).push(stream);
       more ||= !(blocked && this.window <= 0);
     }
-    for (const stream of again) this.queue.push(stream);
+    for (const stream of requeued) this.queue.push(stream);
     this.write(slab.take());
     if (more) this.options.flushSoon();
   }
@@ -175,63 +175,68 @@ export class FrameSender {
     if (pieces.length > 1) socket.uncork();
   }
 
-  private emit(stream: ServerStream): void {
+  private writeStream(stream: ServerStream): void {
     const { slab, onSent } = this.options;
-    if (stream.head !== undefined) {
-      this.putBlock(stream.id, stream.head, 0);
-      stream.head = undefined;
+    if (stream.headers !== undefined) {
+      this.writeHeaderBlock(stream.id, stream.headers, 0);
+      stream.headers = undefined;
     }
-    if (stream.bodyBytes > 0) this.emitBody(stream);
-    if (stream.bodyBytes > 0 || stream.tail === undefined) return;
-    this.putBlock(stream.id, stream.tail, Flag.END_STREAM);
-    stream.tail = undefined;
+    if (stream.bodyBytes > 0) this.writeBody(stream);
+    if (stream.bodyBytes > 0 || stream.trailers === undefined) return;
+    this.writeHeaderBlock(stream.id, stream.trailers, Flag.END_STREAM);
+    stream.trailers = undefined;
     // If the request is still arriving, tell the client to stop sending it.
-    if (!stream.remoteEnded) put(slab, resetFrame(stream.id, ErrorCode.NO_ERROR));
+    if (!stream.remoteEnded) appendFrame(slab, resetFrame(stream.id, ErrorCode.NO_ERROR));
     onSent(stream);
   }
 
-  private emitBody(stream: ServerStream): void {
+  private writeBody(stream: ServerStream): void {
     const before = stream.bodyBytes;
-    let allowed = Math.min(before, stream.sendWindow, this.window, turnBytesMax);
+    let allowed = Math.min(before, stream.sendWindow, this.window, quantumBytes);
     while (allowed > 0) {
       const length = Math.min(allowed, frameBytesMax);
-      const { out, at } = this.options.slab.add(headBytes + length);
-      writeHead(out, at, { length, type: FrameType.DATA, flags: 0, streamId: stream.id });
-      takeBody(stream, out, at + headBytes, length);
+      const { out, at } = this.options.slab.allocate(frameHeaderBytes + length);
+      writeFrameHeader(out, at, { length, type: FrameType.DATA, flags: 0, streamId: stream.id });
+      takeBody(stream, out, at + frameHeaderBytes, length);
       allowed -= length;
     }
     const sent = before - stream.bodyBytes;
     stream.sendWindow -= sent;
     this.window -= sent;
-    if (before > fewBytes && stream.bodyBytes <= fewBytes) stream.onRoom?.();
+    if (before > lowWaterBytes && stream.bodyBytes <= lowWaterBytes) stream.onDrain?.();
   }
 
   /**
    * Writes a header block as a HEADERS frame, followed by as many CONTINUATION frames as needed.
    */
-  private putBlock(streamId: number, block: Uint8Array, endStream: number): void {
-    const whole = this.firstBlock ? Buffer.concat([noTable, block]) : block;
+  private writeHeaderBlock(streamId: number, block: Uint8Array, endStream: number): void {
+    const whole = this.firstBlock ? Buffer.concat([zeroTableSizeUpdate, block]) : block;
     this.firstBlock = false;
     for (let from = 0; from === 0 || from < whole.length; from += frameBytesMax) {
       const length = Math.min(whole.length - from, frameBytesMax);
       const last = from + length === whole.length ? Flag.END_HEADERS : 0;
       const type = from === 0 ? FrameType.HEADERS : FrameType.CONTINUATION;
-      const { out, at } = this.options.slab.add(headBytes + length);
-      writeHead(out, at, { length, type, flags: last | (from === 0 ? endStream : 0), streamId });
+      const { out, at } = this.options.slab.allocate(frameHeaderBytes + length);
+      writeFrameHeader(out, at, {
+        length,
+        type,
+        flags: last | (from === 0 ? endStream : 0),
+        streamId,
+      });
       out.set(
         from === 0 && last !== 0 ? whole : whole.subarray(from, from + length),
-        at + headBytes,
+        at + frameHeaderBytes,
       );
     }
   }
 }
 
-function hasMore({ head, bodyBytes, tail }: ServerStream): boolean {
-  return head !== undefined || bodyBytes > 0 || tail !== undefined;
+function hasPendingOutput({ headers, bodyBytes, trailers }: ServerStream): boolean {
+  return headers !== undefined || bodyBytes > 0 || trailers !== undefined;
 }
 
-function put(slab: Slab, frame: Uint8Array): void {
-  const { out, at } = slab.add(frame.length);
+function appendFrame(slab: Slab, frame: Uint8Array): void {
+  const { out, at } = slab.allocate(frame.length);
   out.set(frame, at);
 }
 

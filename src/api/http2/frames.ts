@@ -49,7 +49,7 @@ export const Setting = {
 } as const;
 
 export const preface = Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n', 'latin1');
-export const headBytes = 9;
+export const frameHeaderBytes = 9;
 export const settingBytes = 6;
 /**
  * The protocol's default maximum frame payload, which is also the largest that this server accepts
@@ -64,7 +64,7 @@ export const windowDefault = 65_535;
 export const windowMax = 0x7fff_ffff;
 export const streamIdMax = 0x7fff_ffff;
 
-export interface FrameHead {
+export interface FrameHeader {
   readonly length: number;
   readonly type: number;
   readonly flags: number;
@@ -82,7 +82,7 @@ export class ConnectionError extends Error {
   }
 }
 
-export function writeHead(out: Buffer, at: number, head: FrameHead): void {
+export function writeFrameHeader(out: Buffer, at: number, head: FrameHeader): void {
   // The length field has 24 bits. The top bit of the stream id is reserved and stays 0.
   out.writeUIntBE(head.length, at, 3);
   out[at + 3] = head.type;
@@ -90,14 +90,14 @@ export function writeHead(out: Buffer, at: number, head: FrameHead): void {
   out.writeUInt32BE(head.streamId, at + 5);
 }
 
-function frame(head: Omit<FrameHead, 'length'>, payload: Uint8Array): Buffer {
-  const out = Buffer.allocUnsafe(headBytes + payload.byteLength);
-  writeHead(out, 0, { ...head, length: payload.byteLength });
-  out.set(payload, headBytes);
+function encodeFrame(head: Omit<FrameHeader, 'length'>, payload: Uint8Array): Buffer {
+  const out = Buffer.allocUnsafe(frameHeaderBytes + payload.byteLength);
+  writeFrameHeader(out, 0, { ...head, length: payload.byteLength });
+  out.set(payload, frameHeaderBytes);
   return out;
 }
 
-function words(...values: number[]): Buffer {
+function encodeUint32s(...values: number[]): Buffer {
   const out = Buffer.allocUnsafe(4 * values.length);
   values.forEach((value, at) => out.writeUInt32BE(value, 4 * at));
   return out;
@@ -109,31 +109,34 @@ export function settingsFrame(settings: readonly (readonly [number, number])[]):
     payload.writeUInt16BE(id, settingBytes * at);
     payload.writeUInt32BE(value, settingBytes * at + 2);
   });
-  return frame({ type: FrameType.SETTINGS, flags: 0, streamId: 0 }, payload);
+  return encodeFrame({ type: FrameType.SETTINGS, flags: 0, streamId: 0 }, payload);
 }
 
-export const settingsAck = frame(
+export const settingsAck = encodeFrame(
   { type: FrameType.SETTINGS, flags: Flag.ACK, streamId: 0 },
   new Uint8Array(),
 );
 
 export function pingFrame(): Buffer {
-  return frame({ type: FrameType.PING, flags: 0, streamId: 0 }, new Uint8Array(8));
+  return encodeFrame({ type: FrameType.PING, flags: 0, streamId: 0 }, new Uint8Array(8));
 }
 
 export function pingAck(opaque: Uint8Array): Buffer {
-  return frame({ type: FrameType.PING, flags: Flag.ACK, streamId: 0 }, opaque);
+  return encodeFrame({ type: FrameType.PING, flags: Flag.ACK, streamId: 0 }, opaque);
 }
 
 export function resetFrame(streamId: number, code: number): Buffer {
-  return frame({ type: FrameType.RST_STREAM, flags: 0, streamId }, words(code));
+  return encodeFrame({ type: FrameType.RST_STREAM, flags: 0, streamId }, encodeUint32s(code));
 }
 
 export function windowUpdateFrame(streamId: number, increment: number): Buffer {
-  return frame({ type: FrameType.WINDOW_UPDATE, flags: 0, streamId }, words(increment));
+  return encodeFrame(
+    { type: FrameType.WINDOW_UPDATE, flags: 0, streamId },
+    encodeUint32s(increment),
+  );
 }
 
 export function goawayFrame(lastStreamId: number, code: number, reason = ''): Buffer {
-  const payload = Buffer.concat([words(lastStreamId, code), Buffer.from(reason, 'utf8')]);
-  return frame({ type: FrameType.GOAWAY, flags: 0, streamId: 0 }, payload);
+  const payload = Buffer.concat([encodeUint32s(lastStreamId, code), Buffer.from(reason, 'utf8')]);
+  return encodeFrame({ type: FrameType.GOAWAY, flags: 0, streamId: 0 }, payload);
 }

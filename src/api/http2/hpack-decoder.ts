@@ -32,8 +32,8 @@ const integerShiftMax = 21;
  * The static table indexes of `:path` and `content-length`, whose values are cached. Never add a
  * secret header here, because the cache comparison is not constant-time.
  */
-const repeated: readonly number[] = [4, 28];
-const [knownMax, knownBytesMax] = [16, 128];
+const cachedNameIndexes: readonly number[] = [4, 28];
+const [cachedLiteralsMax, cachedLiteralBytesMax] = [16, 128];
 
 export class HpackDecoder {
   private readonly limits: HpackLimits;
@@ -44,7 +44,7 @@ export class HpackDecoder {
    * A cache of the connection's first literal values. Each entry has the encoded bytes, including
    * the length prefix, and the decoded field.
    */
-  private readonly known: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
+  private readonly literalCache: { readonly bytes: Uint8Array; readonly field: HeaderField }[] = [];
 
   constructor(limits: HpackLimits) {
     this.limits = limits;
@@ -83,7 +83,7 @@ export class HpackDecoder {
     while (((this.block[this.at] ?? 0) & 0xe0) === 0x20) {
       const bytes = this.readInteger(5);
       if (bytes > this.limits.tableBytesMax) {
-        throw broken(`table size ${bytes}, the limit is ${this.limits.tableBytesMax}`);
+        throw compressionError(`table size ${bytes}, the limit is ${this.limits.tableBytesMax}`);
       }
       this.table.resize(bytes);
     }
@@ -92,22 +92,23 @@ export class HpackDecoder {
   private readField(): HeaderField {
     const first = this.block[this.at] ?? 0;
     // Indexed header field (RFC 7541, 6.1).
-    if ((first & 0x80) !== 0) return this.entry(this.readInteger(7));
+    if ((first & 0x80) !== 0) return this.lookUpEntry(this.readInteger(7));
     // Literal field with incremental indexing (RFC 7541, 6.2.1).
     if ((first & 0x40) !== 0) {
       const field = this.readLiteral(6);
       this.table.add(field);
       return field;
     }
-    if ((first & 0x20) !== 0) throw broken('a table size within a block');
+    if ((first & 0x20) !== 0) throw compressionError('a table size within a block');
     // Literal field without indexing, or never indexed (RFC 7541, 6.2.2 and 6.2.3).
     return this.readLiteral(4);
   }
 
   private readLiteral(prefixBits: number): HeaderField {
     const index = this.readInteger(prefixBits);
-    if (repeated.includes(index)) return this.readValue(this.entry(index).name);
-    const name = index === 0 ? this.readString() : this.entry(index).name;
+    if (cachedNameIndexes.includes(index))
+      return this.readCachedValue(this.lookUpEntry(index).name);
+    const name = index === 0 ? this.readString() : this.lookUpEntry(index).name;
     return newField(name, this.readString());
   }
 
@@ -115,9 +116,9 @@ export class HpackDecoder {
    * Reads a literal value through the cache. Clients built on nghttp2 resend the path with every
    * request, and matching its bytes is faster than decoding and validating it again.
    */
-  private readValue(name: string): HeaderField {
-    const { block, at: from, known } = this;
-    for (const { bytes, field } of known) {
+  private readCachedValue(name: string): HeaderField {
+    const { block, at: from, literalCache } = this;
+    for (const { bytes, field } of literalCache) {
       if (field.name !== name) continue;
       let same = 0;
       while (same < bytes.length && bytes[same] === block[from + same]) same++;
@@ -126,15 +127,15 @@ export class HpackDecoder {
       return field;
     }
     const field = newField(name, this.readString());
-    if (known.length < knownMax && this.at - from <= knownBytesMax)
-      known.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
+    if (literalCache.length < cachedLiteralsMax && this.at - from <= cachedLiteralBytesMax)
+      literalCache.push({ bytes: new Uint8Array(block.subarray(from, this.at)), field });
     return field;
   }
 
-  private entry(index: number): HeaderField {
+  private lookUpEntry(index: number): HeaderField {
     const { length } = staticFields;
     const field = index <= length ? staticFields[index - 1] : this.table.at(index - length - 1);
-    if (field === undefined) throw broken(`no entry ${index} in the tables`);
+    if (field === undefined) throw compressionError(`no entry ${index} in the tables`);
     return field;
   }
 
@@ -147,7 +148,7 @@ export class HpackDecoder {
     let value = this.readByte() & full;
     if (value < full) return value;
     for (let shift = 0; ; shift += 7) {
-      if (shift > integerShiftMax) throw broken('an integer that does not end');
+      if (shift > integerShiftMax) throw compressionError('integer is too long');
       const byte = this.readByte();
       value += (byte & 0x7f) << shift;
       if ((byte & 0x80) === 0) return value;
@@ -159,21 +160,21 @@ export class HpackDecoder {
     const length = this.readInteger(7);
     const from = this.at;
     this.at += length;
-    if (this.at > this.block.length) throw broken('a string that goes beyond its block');
+    if (this.at > this.block.length) throw compressionError('string extends past the end of the block');
     if (!huffman) return this.block.toString('latin1', from, this.at);
     const text = decodeHuffman(this.block.subarray(from, this.at));
-    if (text === undefined) throw broken('a string that is no Huffman code');
+    if (text === undefined) throw compressionError('invalid Huffman code');
     return text;
   }
 
   private readByte(): number {
     const byte = this.block[this.at];
-    if (byte === undefined) throw broken('a block that ends within a field');
+    if (byte === undefined) throw compressionError('truncated field');
     this.at += 1;
     return byte;
   }
 }
 
-function broken(what: string): ConnectionError {
+function compressionError(what: string): ConnectionError {
   return new ConnectionError(ErrorCode.COMPRESSION_ERROR, `header block: ${what}`);
 }

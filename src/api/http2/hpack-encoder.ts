@@ -17,10 +17,10 @@ const nameBits = 4;
  * A dynamic table size update to 0. It precedes a connection's first header block, because a peer
  * that lowered the table size in its SETTINGS expects an update (RFC 7541, 4.2).
  */
-export const noTable: Uint8Array = Uint8Array.of(0x20);
+export const zeroTableSizeUpdate: Uint8Array = Uint8Array.of(0x20);
 
 /** Encodes fields as a header block. Names must be lower case, and values must be Latin-1. */
-export function encodeBlock(fields: readonly (readonly [string, string])[]): Buffer {
+export function encodeHeaderBlock(fields: readonly (readonly [string, string])[]): Buffer {
   return Buffer.concat(
     fields.map(([name, value]) =>
       name === ':status' && value === '200'

@@ -52,7 +52,7 @@ function buildTree(): TreeNode[] {
     code *= 2 ** (length - bits);
     bits = length;
     let at = 0;
-    for (let bit = length - 1; bit > 0; bit--) at = childOf(nodes, at, (code >>> bit) & 1);
+    for (let bit = length - 1; bit > 0; bit--) at = getOrCreateChild(nodes, at, (code >>> bit) & 1);
     const last = nodes[at];
     if (last !== undefined) last[code & 1] = ~symbol;
     code += 1;
@@ -64,7 +64,7 @@ function buildTree(): TreeNode[] {
  * Returns the index of a node's child, and creates the child if needed. Index 0 is the root, so 0
  * also means "no child".
  */
-function childOf(nodes: TreeNode[], at: number, bit: number): number {
+function getOrCreateChild(nodes: TreeNode[], at: number, bit: number): number {
   const node = nodes[at];
   if (node === undefined) return 0;
   const side = bit === 0 ? 0 : 1;

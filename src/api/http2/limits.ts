@@ -67,33 +67,33 @@ export const defaultHttp2Limits: Http2Limits = {
 };
 
 /** Returns the error message for a client that has exceeded the `resets` rate limit. */
-export function tooManyResets({ burst, perSecond }: Rate): string {
+export function describeResetLimit({ burst, perSecond }: Rate): string {
   return (
-    `too many calls given up: the limit of a connection is ${burst} at once and ${perSecond} more each second; ` +
+    `too many cancelled calls: the limit of a connection is ${burst} at once and ${perSecond} more each second; ` +
     'use longer deadlines, or more connections'
   );
 }
 
 /** A token bucket rate limiter. */
-export class Allowance {
+export class TokenBucket {
   private readonly rate: Rate;
   private readonly clock: Clock;
-  private left: number;
-  private countedMs: number;
+  private tokens: number;
+  private refilledMs: number;
 
   constructor(rate: Rate, clock: Clock) {
     this.rate = rate;
     this.clock = clock;
-    this.left = rate.burst;
-    this.countedMs = clock.monotonicMs();
+    this.tokens = rate.burst;
+    this.refilledMs = clock.monotonicMs();
   }
 
   /** Consumes one token. Returns false if the bucket is empty. */
   take(): boolean {
     const now = this.clock.monotonicMs();
-    const earned = ((now - this.countedMs) / 1000) * this.rate.perSecond;
-    this.left = Math.min(this.rate.burst, this.left + earned) - 1;
-    this.countedMs = now;
-    return this.left >= 0;
+    const refill = ((now - this.refilledMs) / 1000) * this.rate.perSecond;
+    this.tokens = Math.min(this.rate.burst, this.tokens + refill) - 1;
+    this.refilledMs = now;
+    return this.tokens >= 0;
   }
 }

@@ -1,11 +1,11 @@
 /**
  * Strips the padding and priority fields from DATA and HEADERS payloads (RFC 9113, 6.1 and 6.2).
  */
-import { ConnectionError, ErrorCode, Flag, streamIdMax, type FrameHead } from './frames.js';
+import { ConnectionError, ErrorCode, Flag, streamIdMax, type FrameHeader } from './frames.js';
 
 const priorityBytes = 5;
 
-export function unpadded(flags: number, payload: Buffer): Buffer {
+export function stripPadding(flags: number, payload: Buffer): Buffer {
   if ((flags & Flag.PADDED) === 0) return payload;
   const padding = payload[0];
   if (padding === undefined) {
@@ -21,7 +21,7 @@ export function unpadded(flags: number, payload: Buffer): Buffer {
  * Removes the priority fields from a HEADERS payload. Priorities are validated but otherwise
  * ignored (RFC 9113, 5.3.2).
  */
-export function withoutPriority({ flags, streamId }: FrameHead, payload: Buffer): Buffer {
+export function stripPriority({ flags, streamId }: FrameHeader, payload: Buffer): Buffer {
   if ((flags & Flag.PRIORITY) === 0) return payload;
   if (payload.length < priorityBytes) {
     throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'HEADERS without their priority');

@@ -25,17 +25,17 @@ export function readSettings(payload: Buffer): PeerSettings {
     const value = payload.readUInt32BE(at + 2);
     switch (payload.readUInt16BE(at)) {
       case Setting.ENABLE_PUSH:
-        if (value > 1) throw refused('ENABLE_PUSH', value, ErrorCode.PROTOCOL_ERROR);
+        if (value > 1) throw illegalSettingError('ENABLE_PUSH', value, ErrorCode.PROTOCOL_ERROR);
         break;
       case Setting.INITIAL_WINDOW_SIZE:
         if (value > windowMax) {
-          throw refused('INITIAL_WINDOW_SIZE', value, ErrorCode.FLOW_CONTROL_ERROR);
+          throw illegalSettingError('INITIAL_WINDOW_SIZE', value, ErrorCode.FLOW_CONTROL_ERROR);
         }
         settings.initialWindowSize = value;
         break;
       case Setting.MAX_FRAME_SIZE:
         if (value < frameSizeMin || value > frameSizeMax) {
-          throw refused('MAX_FRAME_SIZE', value, ErrorCode.PROTOCOL_ERROR);
+          throw illegalSettingError('MAX_FRAME_SIZE', value, ErrorCode.PROTOCOL_ERROR);
         }
         break;
       default:
@@ -44,6 +44,6 @@ export function readSettings(payload: Buffer): PeerSettings {
   return settings;
 }
 
-function refused(name: string, value: number, code: number): ConnectionError {
+function illegalSettingError(name: string, value: number, code: number): ConnectionError {
   return new ConnectionError(code, `${name} ${value} is not allowed`);
 }

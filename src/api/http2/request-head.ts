@@ -19,7 +19,7 @@ const colon = 0x3a;
  * Parses a request's header fields. Returns undefined for a malformed request, which the caller
  * treats as a stream error.
  */
-export function readRequest(fields: readonly HeaderField[]): RequestHead | undefined {
+export function parseRequestHead(fields: readonly HeaderField[]): RequestHead | undefined {
   let method: string | undefined;
   let path: string | undefined;
   let scheme: string | undefined;

@@ -23,15 +23,15 @@ import {
   windowDefault,
   windowMax,
   windowUpdateFrame,
-  type FrameHead,
+  type FrameHeader,
 } from './frames.js';
 import { HpackDecoder } from './hpack-decoder.js';
 import type { HeaderField } from './hpack-table.js';
-import { Allowance, tooManyResets, type Http2Limits } from './limits.js';
-import { checkPriority, unpadded, withoutPriority } from './payload.js';
+import { TokenBucket, describeResetLimit, type Http2Limits } from './limits.js';
+import { checkPriority, stripPadding, stripPriority } from './payload.js';
 import { readSettings } from './peer-settings.js';
-import { readRequest, type RequestHead } from './request-head.js';
-import { ServerStream, type StreamConsumer, type StreamPort } from './server-stream.js';
+import { parseRequestHead, type RequestHead } from './request-head.js';
+import { ServerStream, type StreamConsumer, type StreamOwner } from './server-stream.js';
 
 export interface ServerConnectionOptions {
   readonly socket: Duplex;
@@ -53,14 +53,14 @@ export interface ServerConnectionOptions {
 const tableBytesMax = 4096;
 
 /** A header block that is still waiting for CONTINUATION frames. */
-interface OpenBlock {
+interface PendingHeaderBlock {
   readonly streamId: number;
   readonly endStream: boolean;
   readonly parts: Buffer[];
   bytes: number;
 }
 
-export class ServerConnection implements StreamPort {
+export class ServerConnection implements StreamOwner {
   private readonly options: ServerConnectionOptions;
   private readonly reader: FrameReader;
   private readonly decoder: HpackDecoder;
@@ -71,11 +71,11 @@ export class ServerConnection implements StreamPort {
    * the peer was still sending, and streams that the peer reset. The set keeps the newest `2 *
    * streamsMax` ids.
    */
-  private readonly cut = new Set<number>();
-  private readonly resets: Allowance;
-  private readonly idleFrames: Allowance;
+  private readonly recentlyReset = new Set<number>();
+  private readonly resets: TokenBucket;
+  private readonly idleFrames: TokenBucket;
   private readonly flush: () => void;
-  private readonly cancelPrefaceWatch: Cancel;
+  private readonly cancelPrefaceTimeout: Cancel;
   private cancelLinger: Cancel = () => undefined;
   /**
    * Cancels the timer for the final GOAWAY. It is set once the first GOAWAY of a graceful shutdown
@@ -84,31 +84,31 @@ export class ServerConnection implements StreamPort {
   private cancelRoundTrip: Cancel | undefined;
   private flushing = false;
   private sawSettings = false;
-  private block: OpenBlock | undefined;
+  private block: PendingHeaderBlock | undefined;
   private lastStreamId = 0;
   /**
    * The highest accepted stream id, which GOAWAY reports. It stops increasing once the connection
    * is draining (RFC 9113, 6.8).
    */
-  private lastTakenId = 0;
+  private lastAcceptedId = 0;
   /** The highest stream id that the peer skipped without opening it. */
   private lastSkippedId = 0;
   /** The initial send window for new streams, from the peer's SETTINGS. */
   private peerStreamWindow = windowDefault;
-  private unreturned = 0;
+  private unacknowledgedBytes = 0;
   /**
    * True after either side has sent its final GOAWAY. The connection then closes when its last
    * stream does.
    */
-  private leaving = false;
+  private isDraining = false;
   /** True once the connection has stopped processing input. */
   private ended = false;
 
   constructor(options: ServerConnectionOptions) {
     const { socket, clock, limits, slab } = options;
     this.options = options;
-    this.resets = new Allowance(limits.resets, clock);
-    this.idleFrames = new Allowance(limits.idleFrames, clock);
+    this.resets = new TokenBucket(limits.resets, clock);
+    this.idleFrames = new TokenBucket(limits.idleFrames, clock);
     this.decoder = new HpackDecoder({ tableBytesMax, listBytesMax: limits.headerListBytesMax });
     this.reader = new FrameReader((head, payload) => {
       if (!this.ended) this.onFrame(head, payload);
@@ -124,22 +124,22 @@ export class ServerConnection implements StreamPort {
         this.flushSoon();
       },
       onSent: (stream) => {
-        if (!stream.remoteEnded) this.rememberCut(stream.id);
+        if (!stream.remoteEnded) this.rememberReset(stream.id);
         this.close(stream);
         stream.consumer?.onSent?.();
         // Release the consumer now, because old hash tables of the `streams` map keep the stream
         // alive until a full garbage collection.
         stream.consumer = undefined;
       },
-      onFull: (what) => {
+      onOverflow: (what) => {
         this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, what));
       },
     });
-    this.cancelPrefaceWatch = clock.after(limits.prefaceMsMax, () => {
+    this.cancelPrefaceTimeout = clock.after(limits.prefaceMsMax, () => {
       if (!this.sawSettings) socket.destroy();
     });
     this.listen();
-    this.greet();
+    this.sendInitialSettings();
   }
 
   get streamCount(): number {
@@ -151,10 +151,10 @@ export class ServerConnection implements StreamPort {
    * open no more streams, and the final one follows a round trip later. Streams already in transit
    * are served, because proxies do not retry a refused stream.
    */
-  announceLeave(): void {
-    if (this.leaving || this.ended || this.cancelRoundTrip !== undefined) return;
+  beginGracefulShutdown(): void {
+    if (this.isDraining || this.ended || this.cancelRoundTrip !== undefined) return;
     this.cancelRoundTrip = this.options.clock.after(this.options.limits.roundTripMsMax, () => {
-      this.leave();
+      this.sendGoaway();
     });
     this.sender.sendControl(goawayFrame(streamIdMax, ErrorCode.NO_ERROR));
     this.sender.sendControl(pingFrame());
@@ -164,10 +164,10 @@ export class ServerConnection implements StreamPort {
    * Sends the final GOAWAY. New streams are refused, and the connection closes when the open
    * streams have finished.
    */
-  leave(): void {
-    if (this.leaving || this.ended) return;
-    this.leaving = true;
-    this.sender.sendControl(goawayFrame(this.lastTakenId, ErrorCode.NO_ERROR));
+  sendGoaway(): void {
+    if (this.isDraining || this.ended) return;
+    this.isDraining = true;
+    this.sender.sendControl(goawayFrame(this.lastAcceptedId, ErrorCode.NO_ERROR));
   }
 
   /** Closes the connection immediately. */
@@ -176,7 +176,7 @@ export class ServerConnection implements StreamPort {
   }
 
   /** Closes the connection with ENHANCE_YOUR_CALM, and tells the peer which limit it exceeded. */
-  endCalmly(reason: string): void {
+  closeForOverload(reason: string): void {
     this.fail(new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason));
   }
 
@@ -185,8 +185,8 @@ export class ServerConnection implements StreamPort {
   }
 
   /** The total number of response bytes that have left the socket's write buffer. */
-  get takenBytes(): number {
-    return this.sender.takenBytes;
+  get flushedBytes(): number {
+    return this.sender.flushedBytes;
   }
 
   // The following methods implement StreamPort.
@@ -197,15 +197,15 @@ export class ServerConnection implements StreamPort {
 
   consumed(stream: ServerStream, bytes: number): void {
     if (stream.closed || stream.remoteEnded) return;
-    stream.unreturned += bytes;
-    if (stream.unreturned < this.options.limits.streamWindowBytes / 2) return;
-    stream.receiveWindow += stream.unreturned;
-    this.sender.sendControl(windowUpdateFrame(stream.id, stream.unreturned));
-    stream.unreturned = 0;
+    stream.unacknowledgedBytes += bytes;
+    if (stream.unacknowledgedBytes < this.options.limits.streamWindowBytes / 2) return;
+    stream.receiveWindow += stream.unacknowledgedBytes;
+    this.sender.sendControl(windowUpdateFrame(stream.id, stream.unacknowledgedBytes));
+    stream.unacknowledgedBytes = 0;
   }
 
   reset(stream: ServerStream, code: number): void {
-    if (!stream.remoteEnded) this.rememberCut(stream.id);
+    if (!stream.remoteEnded) this.rememberReset(stream.id);
     this.close(stream);
     this.sender.sendControl(resetFrame(stream.id, code));
   }
@@ -220,15 +220,15 @@ export class ServerConnection implements StreamPort {
     });
     socket.on('close', () => {
       this.ended = true;
-      this.cancelPrefaceWatch();
+      this.cancelPrefaceTimeout();
       this.cancelLinger();
       this.cancelRoundTrip?.();
-      this.cutAll(ErrorCode.CANCEL);
+      this.abortAllStreams(ErrorCode.CANCEL);
       onClosed();
     });
   }
 
-  private greet(): void {
+  private sendInitialSettings(): void {
     const { streamsMax, streamWindowBytes, connectionWindowBytes, headerListBytesMax } =
       this.options.limits;
     this.sender.sendControl(
@@ -261,7 +261,7 @@ export class ServerConnection implements StreamPort {
     this.flushing = false;
     if (this.ended) return;
     this.sender.flush();
-    if (this.leaving && this.streams.size === 0 && this.sender.idle) this.finish();
+    if (this.isDraining && this.streams.size === 0 && this.sender.idle) this.finish();
   }
 
   /**
@@ -283,20 +283,20 @@ export class ServerConnection implements StreamPort {
     if (this.ended) return;
     const { socket, clock, limits } = this.options;
     this.ended = true;
-    socket.end(goawayFrame(this.lastTakenId, code, message));
+    socket.end(goawayFrame(this.lastAcceptedId, code, message));
     // Give the peer a short time to read the GOAWAY, and then close even if it has not.
     this.cancelLinger = clock.after(limits.lingerMs, () => socket.destroy());
-    this.cutAll(code);
+    this.abortAllStreams(code);
   }
 
-  private cutAll(code: number): void {
+  private abortAllStreams(code: number): void {
     for (const stream of this.streams.values()) {
       this.close(stream);
-      stream.consumer?.onGone(code);
+      stream.consumer?.onAborted(code);
     }
   }
 
-  private onFrame(head: FrameHead, payload: Buffer): void {
+  private onFrame(head: FrameHeader, payload: Buffer): void {
     const { type, streamId } = head;
     if (!this.sawSettings && (type !== FrameType.SETTINGS || (head.flags & Flag.ACK) !== 0)) {
       throw protocolError('the first frame is not SETTINGS');
@@ -316,21 +316,21 @@ export class ServerConnection implements StreamPort {
     else if (type === FrameType.PING) this.onPing(head, payload);
     else if (type === FrameType.GOAWAY) this.onGoaway(streamId, payload);
     else if (type === FrameType.PRIORITY) this.onPriority(streamId, payload);
-    else if (type === FrameType.PUSH_PROMISE) throw protocolError('a client that pushes');
+    else if (type === FrameType.PUSH_PROMISE) throw protocolError('PUSH_PROMISE from a client');
     else if (type === FrameType.CONTINUATION) throw protocolError('CONTINUATION without HEADERS');
-    else this.countIdle();
+    else this.countIdleFrame();
   }
 
-  private onHeaders(head: FrameHead, payload: Buffer): void {
+  private onHeaders(head: FrameHeader, payload: Buffer): void {
     const { streamId, flags } = head;
     if (streamId === 0) throw protocolError('HEADERS on stream 0');
-    const part = withoutPriority(head, unpadded(flags, payload));
+    const part = stripPriority(head, stripPadding(flags, payload));
     const endStream = (flags & Flag.END_STREAM) !== 0;
     if ((flags & Flag.END_HEADERS) !== 0) this.onBlock(streamId, part, endStream);
     else this.block = { streamId, endStream, parts: [part], bytes: part.length };
   }
 
-  private onContinuation(block: OpenBlock, { flags }: FrameHead, payload: Buffer): void {
+  private onContinuation(block: PendingHeaderBlock, { flags }: FrameHeader, payload: Buffer): void {
     const { headerBlockBytesMax, continuationsMax } = this.options.limits;
     block.bytes += payload.length;
     // `parts` holds the HEADERS frame and the earlier continuations, so its length equals the
@@ -355,7 +355,7 @@ export class ServerConnection implements StreamPort {
     const stream = this.streams.get(streamId);
     if (stream !== undefined) this.onTrailers(stream, fields, endStream);
     else if (streamId > this.lastStreamId) this.onRequest(streamId, fields, endStream);
-    else this.onLate(streamId, endStream);
+    else this.onClosedStreamFrame(streamId, endStream);
   }
 
   private onRequest(
@@ -366,21 +366,22 @@ export class ServerConnection implements StreamPort {
     if (streamId % 2 === 0) throw protocolError('a client opens a stream with an even id');
     if (streamId > this.lastStreamId + 2) this.lastSkippedId = streamId - 2;
     this.lastStreamId = streamId;
-    if (!this.leaving) this.lastTakenId = streamId;
+    if (!this.isDraining) this.lastAcceptedId = streamId;
     const { limits, onStream } = this.options;
-    const head = fields === undefined ? undefined : readRequest(fields);
-    const full = this.leaving || this.streams.size >= limits.streamsMax;
-    if (full) this.refuse(streamId, ErrorCode.REFUSED_STREAM, endStream);
-    else if (fields === undefined) this.refuse(streamId, ErrorCode.ENHANCE_YOUR_CALM, endStream);
-    else if (head === undefined) this.refuse(streamId, ErrorCode.PROTOCOL_ERROR, endStream);
+    const head = fields === undefined ? undefined : parseRequestHead(fields);
+    const full = this.isDraining || this.streams.size >= limits.streamsMax;
+    if (full) this.refuseStream(streamId, ErrorCode.REFUSED_STREAM, endStream);
+    else if (fields === undefined)
+      this.refuseStream(streamId, ErrorCode.ENHANCE_YOUR_CALM, endStream);
+    else if (head === undefined) this.refuseStream(streamId, ErrorCode.PROTOCOL_ERROR, endStream);
     else {
       const windows = { send: this.peerStreamWindow, receive: limits.streamWindowBytes };
       const stream = new ServerStream(this, streamId, windows);
-      stream.missing = head.contentLength;
+      stream.expectedBytes = head.contentLength;
       this.streams.set(streamId, stream);
       const consumer = onStream(stream, head);
       // The callback may have queued one control frame too many, which closes the connection.
-      if (this.ended) consumer.onGone(ErrorCode.CANCEL);
+      if (this.ended) consumer.onAborted(ErrorCode.CANCEL);
       // The callback may have reset the stream synchronously.
       if (stream.closed) return;
       stream.consumer = consumer;
@@ -403,31 +404,31 @@ export class ServerConnection implements StreamPort {
    * Handles a frame for a closed stream. The frame is ignored if the stream was recently reset, and
    * is otherwise a connection error.
    */
-  private onLate(streamId: number, endStream: boolean): void {
-    if (!this.cut.has(streamId)) {
+  private onClosedStreamFrame(streamId: number, endStream: boolean): void {
+    if (!this.recentlyReset.has(streamId)) {
       if (streamId <= this.lastSkippedId || streamId % 2 === 0) {
         throw protocolError(`stream ${streamId} is out of order`);
       }
       throw new ConnectionError(ErrorCode.STREAM_CLOSED, `stream ${streamId} is closed`);
     }
-    if (endStream) this.cut.delete(streamId);
+    if (endStream) this.recentlyReset.delete(streamId);
   }
 
-  private onData({ streamId, flags, length }: FrameHead, payload: Buffer): void {
+  private onData({ streamId, flags, length }: FrameHeader, payload: Buffer): void {
     if (streamId === 0) throw protocolError('DATA on stream 0');
     this.checkOpened(streamId);
-    const bytes = unpadded(flags, payload);
+    const bytes = stripPadding(flags, payload);
     const endStream = (flags & Flag.END_STREAM) !== 0;
-    this.returnToConnection(length);
-    if (bytes.length === 0 && !endStream) this.countIdle();
+    this.replenishConnectionWindow(length);
+    if (bytes.length === 0 && !endStream) this.countIdleFrame();
     const stream = this.streams.get(streamId);
     if (stream === undefined) {
-      this.onLate(streamId, endStream);
+      this.onClosedStreamFrame(streamId, endStream);
       return;
     }
     stream.receiveWindow -= length;
-    if (stream.missing !== undefined) stream.missing -= bytes.length;
-    if (!this.mayTake(stream)) return;
+    if (stream.expectedBytes !== undefined) stream.expectedBytes -= bytes.length;
+    if (!this.validateData(stream)) return;
     if (length > bytes.length) this.consumed(stream, length - bytes.length);
     if (endStream) stream.remoteEnded = true;
     if (bytes.length > 0) stream.consumer?.onData(bytes);
@@ -438,22 +439,22 @@ export class ServerConnection implements StreamPort {
    * Checks a stream after a DATA frame has been counted. If the frame broke a rule, resets the
    * stream and returns false.
    */
-  private mayTake(stream: ServerStream): boolean {
+  private validateData(stream: ServerStream): boolean {
     if (stream.remoteEnded) this.streamError(stream, ErrorCode.STREAM_CLOSED);
     else if (stream.receiveWindow < 0) this.streamError(stream, ErrorCode.FLOW_CONTROL_ERROR);
-    else if ((stream.missing ?? 0) < 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+    else if ((stream.expectedBytes ?? 0) < 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
     else return true;
     return false;
   }
 
   private endRequest(stream: ServerStream): void {
     stream.remoteEnded = true;
-    if ((stream.missing ?? 0) > 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
+    if ((stream.expectedBytes ?? 0) > 0) this.streamError(stream, ErrorCode.PROTOCOL_ERROR);
     else stream.consumer?.onEnd();
   }
 
   private onWindowUpdate(streamId: number, payload: Buffer): void {
-    const increment = fourBytes('WINDOW_UPDATE', payload) & windowMax;
+    const increment = readUint32Payload('WINDOW_UPDATE', payload) & windowMax;
     if (streamId === 0) {
       if (increment === 0) throw protocolError('WINDOW_UPDATE of 0');
       this.sender.window += increment;
@@ -474,25 +475,25 @@ export class ServerConnection implements StreamPort {
   }
 
   private onReset(streamId: number, payload: Buffer): void {
-    const code = fourBytes('RST_STREAM', payload);
+    const code = readUint32Payload('RST_STREAM', payload);
     if (streamId === 0) throw protocolError('RST_STREAM on stream 0');
     this.checkOpened(streamId);
     const stream = this.streams.get(streamId);
     if (stream === undefined) return;
     // No frame should follow RST_STREAM, but grpc-java may still have one queued.
-    this.rememberCut(streamId);
+    this.rememberReset(streamId);
     this.close(stream);
-    stream.consumer?.onGone(code);
+    stream.consumer?.onAborted(code);
     this.countReset();
   }
 
-  private onSettings({ streamId, flags }: FrameHead, payload: Buffer): void {
+  private onSettings({ streamId, flags }: FrameHeader, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('SETTINGS on a stream');
     if ((flags & Flag.ACK) !== 0) {
       if (payload.length > 0) throw sizeError('an acknowledgement of SETTINGS with content');
       return;
     }
-    if (this.sawSettings) this.countIdle();
+    if (this.sawSettings) this.countIdleFrame();
     this.sawSettings = true;
     // Only the window size matters: this server uses no dynamic table, and never exceeds the
     // smallest allowed frame size limit.
@@ -515,19 +516,19 @@ export class ServerConnection implements StreamPort {
     if (stream.bodyBytes > 0 && change > 0) this.sender.add(stream);
   }
 
-  private onPing({ streamId, flags }: FrameHead, payload: Buffer): void {
+  private onPing({ streamId, flags }: FrameHeader, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('PING on a stream');
     if (payload.length !== 8) throw sizeError('a PING that is not 8 bytes');
     if ((flags & Flag.ACK) === 0) this.sender.sendControl(pingAck(payload));
     // The server's only PING follows its first GOAWAY, so an acknowledgement means that the round
     // trip is complete.
-    else if (this.cancelRoundTrip !== undefined) this.leave();
+    else if (this.cancelRoundTrip !== undefined) this.sendGoaway();
   }
 
   private onGoaway(streamId: number, payload: Buffer): void {
     if (streamId !== 0) throw protocolError('GOAWAY on a stream');
     if (payload.length < 8) throw sizeError('a GOAWAY of less than 8 bytes');
-    this.leaving = true;
+    this.isDraining = true;
     this.flushSoon();
   }
 
@@ -536,7 +537,7 @@ export class ServerConnection implements StreamPort {
     const stream = this.streams.get(streamId);
     if (payload.length === 5) {
       checkPriority(streamId, payload);
-      this.countIdle();
+      this.countIdleFrame();
     } else if (stream !== undefined) this.streamError(stream, ErrorCode.FRAME_SIZE_ERROR);
     else throw sizeError('a PRIORITY that is not 5 bytes');
   }
@@ -550,12 +551,12 @@ export class ServerConnection implements StreamPort {
 
   private streamError(stream: ServerStream, code: number): void {
     this.reset(stream, code);
-    stream.consumer?.onGone(code);
+    stream.consumer?.onAborted(code);
     this.countReset();
   }
 
-  private refuse(streamId: number, code: number, endStream: boolean): void {
-    if (!endStream) this.rememberCut(streamId);
+  private refuseStream(streamId: number, code: number, endStream: boolean): void {
+    if (!endStream) this.rememberReset(streamId);
     this.sender.sendControl(resetFrame(streamId, code));
     this.countReset();
   }
@@ -566,42 +567,42 @@ export class ServerConnection implements StreamPort {
    */
   private countReset(): void {
     if (!this.resets.take()) {
-      const reason = tooManyResets(this.options.limits.resets);
+      const reason = describeResetLimit(this.options.limits.resets);
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, reason);
     }
   }
 
-  private countIdle(): void {
+  private countIdleFrame(): void {
     if (!this.idleFrames.take()) {
       throw new ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, 'too many frames without content');
     }
   }
 
-  private rememberCut(streamId: number): void {
-    this.cut.add(streamId);
-    if (this.cut.size <= 2 * this.options.limits.streamsMax) return;
-    for (const oldest of this.cut) {
-      this.cut.delete(oldest);
+  private rememberReset(streamId: number): void {
+    this.recentlyReset.add(streamId);
+    if (this.recentlyReset.size <= 2 * this.options.limits.streamsMax) return;
+    for (const oldest of this.recentlyReset) {
+      this.recentlyReset.delete(oldest);
       break;
     }
   }
 
   private close(stream: ServerStream): void {
     stream.closed = true;
-    this.sender.drop(stream);
+    this.sender.discardOutput(stream);
     this.streams.delete(stream.id);
-    if (this.leaving) this.flushSoon();
+    if (this.isDraining) this.flushSoon();
   }
 
   /**
    * Replenishes the connection's receive window as soon as bytes arrive, so that an unread stream
    * cannot block the others.
    */
-  private returnToConnection(bytes: number): void {
-    this.unreturned += bytes;
-    if (this.unreturned < this.options.limits.connectionWindowBytes / 2) return;
-    this.sender.sendControl(windowUpdateFrame(0, this.unreturned));
-    this.unreturned = 0;
+  private replenishConnectionWindow(bytes: number): void {
+    this.unacknowledgedBytes += bytes;
+    if (this.unacknowledgedBytes < this.options.limits.connectionWindowBytes / 2) return;
+    this.sender.sendControl(windowUpdateFrame(0, this.unacknowledgedBytes));
+    this.unacknowledgedBytes = 0;
   }
 }
 
@@ -613,7 +614,7 @@ function sizeError(what: string): ConnectionError {
   return new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, what);
 }
 
-function fourBytes(what: string, payload: Buffer): number {
+function readUint32Payload(what: string, payload: Buffer): number {
   if (payload.length !== 4) throw sizeError(`a ${what} that is not 4 bytes`);
   return payload.readUInt32BE(0);
 }

@@ -16,13 +16,13 @@ export interface StreamConsumer {
    * Called if the stream is aborted before its response has been sent, so that no client waits for
    * a reply any more. This is the last callback.
    */
-  onGone(code: number): void;
+  onAborted(code: number): void;
   /** Called when the whole response has been written. */
   onSent?(): void;
 }
 
 /** The operations that a stream needs from its connection. */
-export interface StreamPort {
+export interface StreamOwner {
   /** Schedules the stream's queued output for sending. */
   sendSoon(stream: ServerStream): void;
   /** Returns `bytes` to the stream's receive window, because the consumer has processed them. */
@@ -40,9 +40,9 @@ export class ServerStream {
   /** The number of bytes that the peer may still send on this stream. */
   receiveWindow: number;
   /** The bytes that were consumed but not yet returned to the peer in a WINDOW_UPDATE. */
-  unreturned = 0;
+  unacknowledgedBytes = 0;
   /** The number of body bytes still expected, if the request has a `content-length`. */
-  missing: number | undefined;
+  expectedBytes: number | undefined;
   /** True once the peer has sent END_STREAM. */
   remoteEnded = false;
   /** True once the stream is closed in both directions. */
@@ -51,28 +51,28 @@ export class ServerStream {
   queued = false;
   consumer: StreamConsumer | undefined;
   /** Called when the queued body has drained to the sender's low-water mark. */
-  onRoom: (() => void) | undefined;
+  onDrain: (() => void) | undefined;
 
   // The unsent parts of the response, in sending order: headers, body and trailers.
-  head: Uint8Array | undefined;
+  headers: Uint8Array | undefined;
   body: Uint8Array[] = [];
   bodyBytes = 0;
-  tail: Uint8Array | undefined;
+  trailers: Uint8Array | undefined;
 
-  private readonly port: StreamPort;
+  private readonly owner: StreamOwner;
 
-  constructor(port: StreamPort, id: number, windows: { send: number; receive: number }) {
-    this.port = port;
+  constructor(owner: StreamOwner, id: number, windows: { send: number; receive: number }) {
+    this.owner = owner;
     this.id = id;
     this.sendWindow = windows.send;
     this.receiveWindow = windows.receive;
   }
 
   /** Queues the encoded response headers. Call this once, before the body. */
-  sendHead(block: Uint8Array): void {
+  sendHeaders(block: Uint8Array): void {
     if (this.closed) return;
-    this.head = block;
-    this.port.sendSoon(this);
+    this.headers = block;
+    this.owner.sendSoon(this);
   }
 
   /**
@@ -86,7 +86,7 @@ export class ServerStream {
     if (this.body.length === 0) this.body = [bytes];
     else this.body.push(bytes);
     this.bodyBytes += bytes.length;
-    this.port.sendSoon(this);
+    this.owner.sendSoon(this);
   }
 
   /**
@@ -95,8 +95,8 @@ export class ServerStream {
    */
   end(block: Uint8Array): void {
     if (this.closed) return;
-    this.tail = block;
-    this.port.sendSoon(this);
+    this.trailers = block;
+    this.owner.sendSoon(this);
   }
 
   /**
@@ -104,7 +104,7 @@ export class ServerStream {
    * send more.
    */
   consumed(bytes: number): void {
-    this.port.consumed(this, bytes);
+    this.owner.consumed(this, bytes);
   }
 
   /**
@@ -113,6 +113,6 @@ export class ServerStream {
    */
   reset(code: number): void {
     this.consumer = undefined;
-    if (!this.closed) this.port.reset(this, code);
+    if (!this.closed) this.owner.reset(this, code);
   }
 }

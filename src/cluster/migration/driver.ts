@@ -195,13 +195,13 @@ export class MigrationDriver {
 
   private recordStall(message: string): void {
     const { id, log } = this.options;
-    if (message !== this.stallReason) log('warn', { migration: id, message }, 'a migration waits');
+    if (message !== this.stallReason) log('warn', { migration: id, message }, 'migration is stalled');
     this.stallReason = message;
   }
 
   private async fail(reason: string): Promise<void> {
     const { id, log } = this.options;
-    log('error', { migration: id, reason }, 'a migration fails');
+    log('error', { migration: id, reason }, 'migration failed');
     await this.proposeMetaCommand({ kind: 'failMigration', id, reason });
   }
 
@@ -280,7 +280,7 @@ export class MigrationDriver {
     this.clientBackoff.begin(shard.operations);
     await this.proposeAtSource(spec, 'exportBegin', bareTerms(batch));
     if (!batch.some((slot) => shard.slotState(slot).migration?.id === id)) {
-      this.recordStall(`keys of slot ${batch[0] ?? ''} are on their way into a pin or back`);
+      this.recordStall(`keys of slot ${batch[0] ?? ''} are being pinned or unpinned`);
       return false;
     }
     this.recordProgress();

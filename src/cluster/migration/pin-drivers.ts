@@ -93,7 +93,7 @@ export class PinDrivers {
   private recordStall(slot: Slot, message: string): void {
     if (this.stallReasons.get(slot) === message) return;
     this.stallReasons.set(slot, message);
-    this.options.log('warn', { pin: slot, message }, 'a pin waits');
+    this.options.log('warn', { pin: slot, message }, 'pin is stalled');
   }
 
   /**

@@ -241,7 +241,7 @@ describe('the lean HTTP/2 server under abuse', () => {
       await new Promise((resolve) => setImmediate(resolve));
     }
     expect(socket.writableNeedDrain).to.equal(true);
-    connection.leave();
+    connection.sendGoaway();
     await new Promise((resolve) => setImmediate(resolve));
     expect(socket.writableEnded).to.equal(false);
     socket.release();

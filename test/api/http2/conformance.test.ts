@@ -476,7 +476,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, hanging(1));
     await peer.until('in progress', () => own.service.hanging.size === 1);
-    for (const connection of own.connections) connection.leave();
+    for (const connection of own.connections) connection.sendGoaway();
     await peer.until('told', () => peer.goaway !== undefined);
     expect(peer.goaway).to.deep.equal({ code: NO_ERROR, last: 1 });
     peer.send(headers(3));
@@ -493,7 +493,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, headers(1));
     await peer.until('answered', () => peer.isAnswered(1));
-    for (const connection of own.connections) connection.announceLeave();
+    for (const connection of own.connections) connection.beginGracefulShutdown();
     // They are on their way before the peer has heard of the stop.
     peer.send(headers(3), frame(PING, ACK, 0, Buffer.alloc(8)));
     await peer.until('closed', () => peer.closed);
@@ -507,7 +507,7 @@ describe('the lean HTTP/2 server and RFC 9113', () => {
     const own = await echoServer();
     const peer = await RawPeer.connect(own.port, hello, hanging(1));
     await peer.until('in progress', () => own.service.hanging.size === 1);
-    for (const connection of own.connections) connection.leave();
+    for (const connection of own.connections) connection.sendGoaway();
     peer.send(headers(3), headers(0));
     await peer.until('closed', () => peer.closed);
     own.close();

@@ -6,18 +6,18 @@ import {
   ErrorCode,
   frameBytesMax,
   goawayFrame,
-  headBytes,
+  frameHeaderBytes,
   pingAck,
   preface,
   resetFrame,
   settingsFrame,
   windowUpdateFrame,
-  writeHead,
+  writeFrameHeader,
 } from '../../../src/api/http2/frames.js';
 
 function frameOf(length: number, type: number, streamId: number): Buffer {
-  const frame = Buffer.alloc(headBytes + length, type);
-  writeHead(frame, 0, { length, type, flags: length % 256, streamId });
+  const frame = Buffer.alloc(frameHeaderBytes + length, type);
+  writeFrameHeader(frame, 0, { length, type, flags: length % 256, streamId });
   return frame;
 }
 
@@ -84,7 +84,7 @@ describe('FrameReader', () => {
     ],
     [
       'RFC 9113, 4.2: a frame over the limit, before its payload has come',
-      [preface, frameOf(frameBytesMax + 1, 0, 1).subarray(0, headBytes)],
+      [preface, frameOf(frameBytesMax + 1, 0, 1).subarray(0, frameHeaderBytes)],
       ErrorCode.FRAME_SIZE_ERROR,
     ],
   ];

@@ -6,7 +6,7 @@ import fc from 'fast-check';
 import { FrameReader } from '../../../src/api/http2/frame-reader.js';
 import { ConnectionError, ErrorCode, Flag, FrameType } from '../../../src/api/http2/frames.js';
 import { HpackDecoder } from '../../../src/api/http2/hpack-decoder.js';
-import { encodeBlock } from '../../../src/api/http2/hpack-encoder.js';
+import { encodeHeaderBlock } from '../../../src/api/http2/hpack-encoder.js';
 import { codeLengths, decodeHuffman } from '../../../src/api/http2/huffman.js';
 import { huffman, HpackWriter, integer, string, type Field } from './hpack-writer.js';
 
@@ -321,7 +321,7 @@ describe('HPACK', () => {
         [':status', '200'],
         ['x-long', 'v'.repeat(length)],
       ];
-      expect(decode(new HpackDecoder(limits), encodeBlock(fields))).to.deep.equal(fields);
+      expect(decode(new HpackDecoder(limits), encodeHeaderBlock(fields))).to.deep.equal(fields);
     }
   });
 });

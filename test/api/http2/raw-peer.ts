@@ -4,7 +4,7 @@ import { connect, createServer, type Socket } from 'node:net';
 import { Duplex } from 'node:stream';
 import { Slab } from '../../../src/api/http2/frame-sender.js';
 import { Flag, FrameType, preface } from '../../../src/api/http2/frames.js';
-import { encodeBlock } from '../../../src/api/http2/hpack-encoder.js';
+import { encodeHeaderBlock } from '../../../src/api/http2/hpack-encoder.js';
 import { defaultHttp2Limits, type Http2Limits } from '../../../src/api/http2/limits.js';
 import { ServerConnection } from '../../../src/api/http2/server-connection.js';
 import type { RequestHead } from '../../../src/api/http2/request-head.js';
@@ -73,8 +73,8 @@ export function settings(...pairs: readonly (readonly [number, number])[]): Buff
 
 export const hello = Buffer.concat([preface, settings()]);
 
-const okHead = encodeBlock([[':status', '200']]);
-const okTail = encodeBlock([['grpc-status', '0']]);
+const okHead = encodeHeaderBlock([[':status', '200']]);
+const okTail = encodeHeaderBlock([['grpc-status', '0']]);
 
 /** Echoes bodies; '/hang' waits, '/early' answers before the body, '/size/N' answers N bytes, '/head/N' a field of N characters. */
 export class EchoService {
@@ -102,13 +102,13 @@ export class EchoService {
           this.hanging.set(stream.id, stream);
           return;
         }
-        const long = kind === 'head' ? encodeBlock([['x-long', 'h'.repeat(size)]]) : '';
+        const long = kind === 'head' ? encodeHeaderBlock([['x-long', 'h'.repeat(size)]]) : '';
         const body = kind === 'size' ? Buffer.alloc(size, 'b') : Buffer.concat(parts);
-        stream.sendHead(Buffer.concat([okHead, Buffer.from(long)]));
+        stream.sendHeaders(Buffer.concat([okHead, Buffer.from(long)]));
         if (body.length > 0) stream.sendBody(body);
         stream.end(okTail);
       },
-      onGone: (code) => {
+      onAborted: (code) => {
         this.gone.push([stream.id, code]);
         this.hanging.delete(stream.id);
       },

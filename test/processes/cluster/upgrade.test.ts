@@ -34,7 +34,7 @@ describe('the level of a cluster', function () {
       await quorate.expect('cluster upgrade --dry-run', 0, /already has level 5: nothing to do/);
       await quorate.expect('cluster upgrade', 0, /nothing to change, map version 1/);
       const higher = `cluster change '{"kind":"setLevel","level":6}'`;
-      await quorate.expect(higher, 1, /node 1 runs a program that knows level 5/);
+      await quorate.expect(higher, 1, /node 1 runs a binary that supports level 5/);
 
       const forwarder = new Forwarder(systemClock);
       const request: JoinRequest = {

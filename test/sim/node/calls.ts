@@ -10,7 +10,7 @@ import type { Deadlines, Expiring } from '../../../src/router/deadlines.js';
 import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
 import type { ReplySink } from '../../../src/api/endpoints/stream-methods.js';
 import { toKvError } from '../../../src/wire/status.js';
-import { deadlineError, deadlineOf } from '../../../src/api/endpoints/unary-call.js';
+import { deadlineError, computeDeadline } from '../../../src/api/endpoints/unary-call.js';
 import type { CallContext, UnaryDone } from '../../../src/router/unary.js';
 import type { ClientPortOptions } from '../../../src/node/client-port.js';
 import { KvError } from '../../../src/errors.js';
@@ -295,7 +295,7 @@ function serve(
   const { services, adminMethods } = endpoint.port;
   const method = services.unaryMethods.get(path);
   if (method !== undefined) {
-    const deadlineMs = deadlineOf(timeoutMs, endpoint.life.monotonicMs(), services.limits);
+    const deadlineMs = computeDeadline(timeoutMs, endpoint.life.monotonicMs(), services.limits);
     const call = new ServedCall(deadlineMs, forwarded, services.deadlines, done);
     if (timeoutMs <= 0) call.expire();
     else {

@@ -39,7 +39,7 @@ export async function checkConnection(
     slab,
     onStream: (stream, head) => {
       assert.ok(connection.streamCount <= limits.streamsMax, 'too many streams');
-      if (head.path === '/') connection.leave();
+      if (head.path === '/') connection.sendGoaway();
       const events: string[] = [];
       histories.push(events);
       return recording(service.onStream(stream, head), events);
@@ -67,7 +67,7 @@ function recording(consumer: StreamConsumer, events: string[]): StreamConsumer {
       events.push('end');
       consumer.onEnd();
     },
-    onGone: () => events.push('gone'),
+    onAborted: () => events.push('gone'),
     onSent: () => events.push('sent'),
   };
 }
