@@ -5,9 +5,9 @@ import { buildRoutingReply, buildTopologyReply } from '../../src/api/admin-servi
 import { TopologyHistory } from '../../src/api/topology-history.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import { withShard } from '../../src/meta/effect.js';
-import { digestTopology, applyPatch } from '../../src/meta/topology-patch.js';
-import { parseTopology, type Topology } from '../../src/meta/topology.js';
+import { withShard } from '../../src/meta/commands/effect.js';
+import { digestTopology, applyPatch } from '../../src/meta/topology/patch.js';
+import { parseTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { overlaid } from '../../src/slots/slot-map.js';
 import { slot } from '../../src/slots/slot.js';
 import { median } from './median.js';

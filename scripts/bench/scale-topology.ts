@@ -12,16 +12,16 @@ import {
   type DecisionInput,
 } from '../../src/cluster/decisions.js';
 import { writeTopologyCache } from '../../src/cluster/topology-cache.js';
-import { applyCommand } from '../../src/meta/apply-command.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { digestTopology } from '../../src/meta/topology-patch.js';
-import { diffTopologyRecords } from '../../src/meta/topology-pieces.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { digestTopology } from '../../src/meta/topology/patch.js';
+import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
 import {
   emptyTopology,
   type NodeRecord,
   type ShardRecord,
   type Topology,
-} from '../../src/meta/topology.js';
+} from '../../src/meta/topology/topology.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { changeColumns, costsOfChange } from './scale-changes.js';

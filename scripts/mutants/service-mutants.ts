@@ -458,7 +458,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'old-report-moves-slots-again',
     breaks: 'A late report moves a slot again (D30)',
-    file: 'src/meta/migration-commands.ts',
+    file: 'src/meta/commands/migration-commands.ts',
     find: 'if (isEnded(migration)) return rejectEndedMigration(migration);\n  const isFirstReport',
     replace: 'const isFirstReport',
     checks: [tests('meta/migrations')],
@@ -466,7 +466,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'slot-in-two-migrations',
     breaks: 'A slot is in two migrations at once (D30)',
-    file: 'src/meta/migration-commands.ts',
+    file: 'src/meta/commands/migration-commands.ts',
     find: 'checkSlotsNotMigrating(slots, open) ??',
     replace: '',
     checks: [tests('meta/migrations')],
@@ -474,7 +474,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'migration-from-a-shard-that-is-not-the-owner',
     breaks: 'A migration starts at a shard that does not own the slot (R74)',
-    file: 'src/meta/migration-commands.ts',
+    file: 'src/meta/commands/migration-commands.ts',
     find: 'checkSlotsOwned(topology, slots, source) ??',
     replace: '',
     checks: [tests('meta/migration-refusals')],
@@ -482,7 +482,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'moved-before-it-has-begun',
     breaks: 'A report of a migration that never ran moves its slots',
-    file: 'src/meta/migration-commands.ts',
+    file: 'src/meta/commands/migration-commands.ts',
     find: "if (!migration.hasRun)\n    return rejected('migrationNotBegun', `migration ${id} has not begun: nothing can have moved`);",
     replace: '',
     checks: [tests('meta/migration-refusals')],
@@ -498,7 +498,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'recovered-metadata-not-held-back',
     breaks: 'A recovered metadata group issues ids that may be in use (D01, D07)',
-    file: 'src/cluster/metadata.ts',
+    file: 'src/cluster/metadata-service.ts',
     find: 'return this.group.generation > getGroupGeneration(topology, metadataGroup);',
     replace: 'return false;',
     checks: [tests('cluster/recovered-groups')],
@@ -549,7 +549,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'replicas-move-in-circles',
     breaks: 'Replicas move between equally loaded nodes again and again',
-    file: 'src/cluster/spreading.ts',
+    file: 'src/cluster/balancing.ts',
     find: 'if (replicasPerWeight(donor, -0.5) <= replicasPerWeight(receiver, 0.5)) break;',
     replace: 'if (replicasPerWeight(donor, 0) < replicasPerWeight(receiver, 0)) break;',
     checks: [tests('cluster/spreading')],

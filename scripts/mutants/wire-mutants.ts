@@ -17,7 +17,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'interleaved-requests-refused',
     breaks: 'A client that sends many large requests at once is refused',
-    file: 'src/api/endpoints/request-parts.ts',
+    file: 'src/api/endpoints/fragment-budget.ts',
     find: 'length < fragmentOverheadBytes ? length + fragmentOverheadBytes : 0',
     replace: 'length + fragmentOverheadBytes',
     checks: [tests('api/endpoints-alike')],

@@ -1,5 +1,5 @@
 /** Generates docs/reference/cluster-settings.md from the table of settings. */
-import { describeSettings } from '../../src/meta/settings.js';
+import { describeSettings } from '../../src/meta/topology/settings.js';
 import { escapeText, formatCode, renderPage, renderTable } from './markdown.js';
 
 export function renderClusterSettingsPage(): string {

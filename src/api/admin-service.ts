@@ -24,16 +24,16 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import { openMigrationsMax as migrationsOpenMax } from '../meta/migration-commands.js';
-import { openMigrations } from '../meta/migrations.js';
-import { decodePinKey } from '../meta/pins.js';
+import { openMigrationsMax as migrationsOpenMax } from '../meta/commands/migration-commands.js';
+import { openMigrations } from '../meta/topology/migrations.js';
+import { decodePinKey } from '../meta/topology/pins.js';
 import { planRebalance, validateRebalanceOptions } from '../meta/rebalance.js';
-import { describeSettings, getSetting } from '../meta/settings.js';
+import { describeSettings, getSetting } from '../meta/topology/settings.js';
 import { slotOf } from '../slots/slot.js';
 import { countSlots, type SlotSpan } from '../slots/slot-spans.js';
-import type { MigrationRecord, PinRecord, Topology } from '../meta/topology.js';
+import type { MigrationRecord, PinRecord, Topology } from '../meta/topology/topology.js';
 import type { AdminGroup, LeaderCalls } from '../router/leader-calls.js';
-import type { AdminMethods } from './endpoints/grpc-server.js';
+import type { AdminMethods } from './endpoints/relay/grpc-server.js';
 
 export interface AdminServiceOptions {
   readonly groups: () => readonly AdminGroup[];

@@ -19,7 +19,7 @@ import type { Moment } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
 import { anySlot, type Slot } from '../slots/slot.js';
-import type { AdminMethods } from './endpoints/grpc-server.js';
+import type { AdminMethods } from './endpoints/relay/grpc-server.js';
 
 /**
  * A view is closed after being idle for this long, because its engine snapshot keeps obsolete files

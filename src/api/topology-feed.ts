@@ -11,8 +11,8 @@
 import { watchTopology } from '../../proto/topology-watch.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
-import { digestTopology, applyPatch } from '../meta/topology-patch.js';
-import { findNode, parseTopology, type Topology } from '../meta/topology.js';
+import { digestTopology, applyPatch } from '../meta/topology/patch.js';
+import { findNode, parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { clusterHeader, identityOf } from '../router/cluster-guard.js';

@@ -4,15 +4,15 @@
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { TopologyChange, WatchEvent } from '../../proto/messages.js';
-import { listInserted, listRemoved, type ListEdit } from '../meta/list-edits.js';
+import { listInserted, listRemoved, type ListEdit } from '../meta/topology/list-edits.js';
 import {
   digestTopology,
   diffTopologies,
   countPatchRecords,
   countTopologyRecords,
   type TopologyPatch,
-} from '../meta/topology-patch.js';
-import { emptyTopology, type Topology } from '../meta/topology.js';
+} from '../meta/topology/patch.js';
+import { emptyTopology, type Topology } from '../meta/topology/topology.js';
 import { buildRoutingReply } from './admin-service.js';
 
 /**

@@ -10,8 +10,8 @@
 import { codecOf } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
-import { digestTopology } from '../meta/topology-patch.js';
-import type { Topology } from '../meta/topology.js';
+import { digestTopology } from '../meta/topology/patch.js';
+import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import { buildRoutingReply, buildTopologyReply } from './admin-service.js';
 import type { ReplySink } from './endpoints/stream-methods.js';

@@ -37,7 +37,7 @@ export interface ImportOptions {
   readonly onDone: (homes: readonly SavedHome[]) => void;
 }
 
-/** The number that `init` has kept free for it (src/meta/cluster-birth.ts). */
+/** The number that `init` has kept free for it (src/meta/commands/init-command.ts). */
 const migration = 1;
 /** No shard has this id: the data comes from files. */
 const peer = 0;

@@ -11,9 +11,9 @@ import {
   toSlotMap,
   type ShardRecord,
   type Topology,
-} from '../meta/topology.js';
-import { diffLists, listInserted } from '../meta/list-edits.js';
-import { toPinRule } from '../meta/pins.js';
+} from '../meta/topology/topology.js';
+import { diffLists, listInserted } from '../meta/topology/list-edits.js';
+import { toPinRule } from '../meta/topology/pins.js';
 import { isPin, Pins, segmentAt } from '../slots/pins.js';
 import { rangeOf, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';

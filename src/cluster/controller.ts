@@ -6,7 +6,7 @@
  */
 import type { GroupId, NodeId } from '../../raft/index.js';
 import { KvError, messageOf } from '../errors.js';
-import type { MetaCommand } from '../meta/commands.js';
+import type { MetaCommand } from '../meta/commands/schema.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { ClusterView } from './cluster-view.js';
@@ -17,8 +17,8 @@ import {
   type ConnectionState,
   type ClusterFacts,
 } from './decisions.js';
-import type { MetadataService } from './metadata.js';
-import { MigrationStallDetector } from './migration/watch.js';
+import type { MetadataService } from './metadata-service.js';
+import { MigrationStallDetector } from './migration/stall-detector.js';
 
 /**
  * The interval between controller rounds. Rounds never overlap: a tick is skipped while the

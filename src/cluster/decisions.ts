@@ -14,11 +14,11 @@
  */
 import type { GroupId, NodeId, ReplicaId } from '../../raft/index.js';
 import { instanceLabel } from '../config/instance-label.js';
-import { applyCommand } from '../meta/apply-command.js';
-import type { MetaCommand } from '../meta/commands.js';
-import { findRunningDrain } from '../meta/operations.js';
-import { placeReplacement } from '../meta/placement.js';
-import { formatShardList } from '../meta/shard-reshaping.js';
+import { applyCommand } from '../meta/commands/apply-command.js';
+import type { MetaCommand } from '../meta/commands/schema.js';
+import { findRunningDrain } from '../meta/commands/operations.js';
+import { placeReplacement } from '../meta/topology/placement.js';
+import { formatShardList } from '../meta/commands/merge-split-commands.js';
 import {
   getNodeHost,
   metadataGroup,
@@ -32,16 +32,16 @@ import {
   type ReplicaRecord,
   type ShardRecord,
   type Topology,
-} from '../meta/topology.js';
-import { shouldBalanceInstances, listInstanceMoves } from './instance-spreading.js';
+} from '../meta/topology/topology.js';
+import { shouldBalanceInstances, listInstanceMoves } from './instance-balancing.js';
 import { nextMetadataNodes, type MetadataFacts } from './metadata-members.js';
-import { decideMergesAndSplits } from './shard-reshapes.js';
+import { decideMergesAndSplits } from './merge-split-decisions.js';
 import {
   isReadyForBalancing,
   planLeaderMoves,
   nextReplicaMove,
   type ReplicaMove,
-} from './spreading.js';
+} from './balancing.js';
 
 /** Whether the metadata leader is connected to a node. The leader counts itself as connected. */
 export type ConnectionState =

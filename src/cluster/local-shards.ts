@@ -26,7 +26,7 @@ import {
   type ReplicaRecord,
   type ShardRecord,
   type Topology,
-} from '../meta/topology.js';
+} from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { Slot } from '../slots/slot.js';
@@ -35,8 +35,8 @@ import { ShardMachine } from '../shard/apply/shard-machine.js';
 import { Shard } from '../shard/shard.js';
 import { goneTo, isServing, type SlotState } from '../shard/migration/slot-state.js';
 import type { SlotOwner } from './cluster-view.js';
-import { listShardsMovingWithinHost } from './instance-spreading.js';
-import { isMembershipReconciled, nextMembershipStep } from './membership-keeper.js';
+import { listShardsMovingWithinHost } from './instance-balancing.js';
+import { isMembershipReconciled, nextMembershipStep } from './membership-reconciler.js';
 
 export interface LocalShardsOptions {
   readonly node: NodeId;

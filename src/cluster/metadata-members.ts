@@ -4,8 +4,13 @@
  * if no replacement is available. The functions are pure.
  */
 import type { NodeId } from '../../raft/index.js';
-import { findRunningDrain } from '../meta/operations.js';
-import { getNodeHost, findNode, type NodeRecord, type Topology } from '../meta/topology.js';
+import { findRunningDrain } from '../meta/commands/operations.js';
+import {
+  getNodeHost,
+  findNode,
+  type NodeRecord,
+  type Topology,
+} from '../meta/topology/topology.js';
 
 /**
  * The sizes that the metadata group aims for, largest first. More than five replicas cost more

@@ -5,10 +5,14 @@
  */
 import { invalid, KvError } from '../errors.js';
 import { checkClusterLevel, baseClusterLevel, supportedClusterLevel } from '../config/level.js';
-import { requiredCommandVersion, type CommandOf, type MetaCommand } from '../meta/commands.js';
-import { openMigrations } from '../meta/migrations.js';
-import { describePin, findPinByKey } from '../meta/pins.js';
-import type { Topology } from '../meta/topology.js';
+import {
+  requiredCommandVersion,
+  type CommandOf,
+  type MetaCommand,
+} from '../meta/commands/schema.js';
+import { openMigrations } from '../meta/topology/migrations.js';
+import { describePin, findPinByKey } from '../meta/topology/pins.js';
+import type { Topology } from '../meta/topology/topology.js';
 
 export interface Proposal {
   readonly command: MetaCommand;

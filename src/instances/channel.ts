@@ -5,7 +5,7 @@
  */
 import type { Config } from '../config/config.js';
 import { messageOf } from '../errors.js';
-import type { Topology } from '../meta/topology.js';
+import type { Topology } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import type { QuorateNode } from '../node/node.js';

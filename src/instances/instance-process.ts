@@ -4,7 +4,7 @@
  */
 import { fork, type ChildProcess } from 'node:child_process';
 import type { Config } from '../config/config.js';
-import type { Topology } from '../meta/topology.js';
+import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import {

@@ -4,7 +4,7 @@
  */
 import { ConfigInvalid, type Config } from '../config/config.js';
 import { stopSignals } from './channel.js';
-import { listStoredInstances } from './folders.js';
+import { listStoredInstances } from './directories.js';
 import { validateLayout, listInstancePorts } from './layout.js';
 import {
   checkPortsFree,

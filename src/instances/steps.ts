@@ -4,8 +4,8 @@
  * previous one stopped.
  */
 import { instanceLabel } from '../config/instance-label.js';
-import { findRunningDrain } from '../meta/operations.js';
-import type { NodeRecord, Topology } from '../meta/topology.js';
+import { findRunningDrain } from '../meta/commands/operations.js';
+import type { NodeRecord, Topology } from '../meta/topology/topology.js';
 
 export type Labels = NodeRecord['labels'];
 

@@ -5,10 +5,10 @@
 import { instanceLabel } from '../config/instance-label.js';
 import type { Config } from '../config/config.js';
 import { messageOf } from '../errors.js';
-import { emptyTopology, type NodeRecord } from '../meta/topology.js';
+import { emptyTopology, type NodeRecord } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
-import * as folders from './folders.js';
+import * as folders from './directories.js';
 import { InstanceProcess } from './instance-process.js';
 import { instanceConfig, instanceDirectory } from './layout.js';
 import { nextInstanceStep, listReceivingNodes, type Labels, type InstanceStep } from './steps.js';

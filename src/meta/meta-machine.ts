@@ -14,28 +14,28 @@ import {
 } from '../../storage/index.js';
 import { emptyPermissions, type Permissions } from '../auth/permissions.js';
 import type { Applied, Leadership, StateMachine } from '../group/state-machine.js';
-import { applyCommand } from './apply-command.js';
-import { decodeMetaCommand, type MetaResult } from './commands.js';
+import { applyCommand } from './commands/apply-command.js';
+import { decodeMetaCommand, type MetaResult } from './commands/schema.js';
 import {
   permissionKeysEnd,
   diffPermissionRecords,
   decodePermissions,
   permissionKeysStart,
-} from './rights.js';
+} from './commands/permission-commands.js';
 import {
   topologyKeysEnd,
   diffTopologyRecords,
   decodeTopology,
   topologyKeysStart,
-} from './topology-pieces.js';
-import { emptyTopology, type Topology } from './topology.js';
+} from './topology/storage-format.js';
+import { emptyTopology, type Topology } from './topology/topology.js';
 
 export {
   encodeMetaCommand,
   parseMetaCommand,
   type MetaCommand,
   type MetaResult,
-} from './commands.js';
+} from './commands/schema.js';
 
 export class MetaMachine implements StateMachine<MetaResult> {
   readonly range: KeyRange;

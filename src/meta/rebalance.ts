@@ -5,10 +5,10 @@
  */
 import { slotCount } from '../slots/slot.js';
 import { countSlots, joinSpans, partsOf, takeSlots, type SlotSpan } from '../slots/slot-spans.js';
-import type { SlotMove } from './migration-commands.js';
-import { openMigrations } from './migrations.js';
-import { hashSlotOfPin, isPinInTransition } from './pins.js';
-import { findNode, type ShardRecord, type Topology } from './topology.js';
+import type { SlotMove } from './commands/migration-commands.js';
+import { openMigrations } from './topology/migrations.js';
+import { hashSlotOfPin, isPinInTransition } from './topology/pins.js';
+import { findNode, type ShardRecord, type Topology } from './topology/topology.js';
 
 export const weightMax = 1_000_000;
 

@@ -9,21 +9,21 @@ import {
   methodName,
   type ListeningPort,
 } from '../api/endpoints/client-listener.js';
-import { GrpcEndpoint } from '../api/endpoints/grpc-endpoint.js';
+import { GrpcEndpoint } from '../api/endpoints/relay/grpc-endpoint.js';
 import {
   createGrpcServer,
   type AdminMethods,
   type GrpcServer,
-} from '../api/endpoints/grpc-server.js';
-import { watchersMax } from '../api/endpoints/health.js';
+} from '../api/endpoints/relay/grpc-server.js';
+import { watchersMax } from '../api/endpoints/relay/health.js';
 import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
 import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { stepMigrationMethod } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import type { ClientServices } from './client-services.js';
-import { resolveListenAddress, createMetricsSource } from './foundations.js';
-import type { NodeComponents } from './node-parts.js';
+import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
+import type { NodeComponents } from './components.js';
 import type { NodeStatus } from './node-status.js';
 import { RedisPorts } from './redis-port.js';
 import type { Cancel } from '../observe/clock.js';
@@ -91,7 +91,10 @@ export class ClientPort {
     this.listener = await open({
       ...resolveListenAddress(config, config.clientAddress),
       terms: {
-        limits, clock, deadlines, accessControl,
+        limits,
+        clock,
+        deadlines,
+        accessControl,
         cluster: () => identityOf(components.view.topology),
       },
       unaryMethods: new Map([

@@ -16,7 +16,7 @@ import type { LeaderCalls } from '../router/leader-calls.js';
 import type { UnaryMethods } from '../router/unary.js';
 import type { Config } from '../config/config.js';
 import { KvError } from '../errors.js';
-import type { NodeComponents } from './node-parts.js';
+import type { NodeComponents } from './components.js';
 import type { Slot } from '../slots/slot.js';
 import { startOf } from '../shard/scan-cursor.js';
 import { rpc } from '../wire/rpc.js';

@@ -6,17 +6,17 @@ import { replicaId, type GroupId } from '../../raft/index.js';
 import type { GroupStatusMessage, StatusReply } from '../../proto/messages.js';
 import type { KnownLeader } from '../api/topology-service.js';
 import type { MembershipReport } from '../cluster/decisions.js';
-import type { MigrationStats } from '../cluster/migration/order.js';
+import type { MigrationStats } from '../cluster/migration/spec.js';
 import { formatAddress } from '../config/address.js';
-import { listCatchUpWarnings } from './bulk-warnings.js';
-import { collectPeerAddresses } from './foundations.js';
+import { listCatchUpWarnings } from './catch-up-warnings.js';
+import { collectPeerAddresses } from './infrastructure.js';
 import { findClockRange } from '../group/clock-range.js';
 import type { HostedGroup } from '../group/host.js';
 import { supportedClusterLevel } from '../config/level.js';
-import { metadataGroup, findShard } from '../meta/topology.js';
+import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import type { ShardTimeSample } from '../observe/metrics.js';
 import { reportedMs } from '../shard/log-time.js';
-import type { NodeComponents } from './node-parts.js';
+import type { NodeComponents } from './components.js';
 import { packageVersion } from '../config/package-version.js';
 
 /** Lists the stats of the migrations that this node drives out of a shard, by migration id. */

@@ -5,10 +5,10 @@
  */
 import { createAdminMethods } from '../api/admin-service.js';
 import { BackupService } from '../api/backup-service.js';
-import { ClusterAdmission } from './cluster-entry.js';
+import { ClusterAdmission } from './cluster-admission.js';
 import { LeaderCalls } from '../router/leader-calls.js';
 import { stepsThrough } from '../router/migration-steps.js';
-import type { AdminMethods } from '../api/endpoints/grpc-server.js';
+import type { AdminMethods } from '../api/endpoints/relay/grpc-server.js';
 import { defaultLimits } from '../config/limits.js';
 import { MetadataCalls } from '../router/metadata-calls.js';
 import { TopologyFeed } from '../api/topology-feed.js';
@@ -17,15 +17,15 @@ import { ClientPort, type ClientPortOptions } from './client-port.js';
 import { ClientServices } from './client-services.js';
 import { Controller } from '../cluster/controller.js';
 import { MigrationDrivers } from '../cluster/migration/drivers.js';
-import { AddressAnnouncer } from '../cluster/own-address.js';
+import { AddressAnnouncer } from '../cluster/address-announcer.js';
 import { PinDrivers } from '../cluster/migration/pin-drivers.js';
-import { RecoveryReporter } from '../cluster/recovered-groups.js';
+import { RecoveryReporter } from '../cluster/recovery-reporter.js';
 import { formatAddress } from '../config/address.js';
-import type { Topology } from '../meta/topology.js';
-import type { InfrastructureOptions } from './foundations.js';
-import { openComponents, type NodeComponents } from './node-parts.js';
+import type { Topology } from '../meta/topology/topology.js';
+import type { InfrastructureOptions } from './infrastructure.js';
+import { openComponents, type NodeComponents } from './components.js';
 import { NodeStatus, type MigrationStatsSource } from './node-status.js';
-import { ReplicaAdmin } from './replica-calls.js';
+import { ReplicaAdmin } from './replica-admin.js';
 
 const leadershipTransferTimeoutMs = 2000;
 

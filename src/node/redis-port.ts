@@ -7,7 +7,7 @@ import { KiB, MiB } from '../bytes.js';
 import { formatAddress, parseAddress, redisPortOffset, type Address } from '../config/address.js';
 import { packageVersion } from '../config/package-version.js';
 import type { LocalShard } from '../cluster/local-shards.js';
-import type { ShardRecord } from '../meta/topology.js';
+import type { ShardRecord } from '../meta/topology/topology.js';
 import { ClusterTopology } from '../resp/cluster/cluster-topology.js';
 import type { Section } from '../resp/command.js';
 import { KeyCount } from '../resp/commands/server/key-count.js';
@@ -17,8 +17,8 @@ import { RespListener, type RespListenerOptions } from '../resp/connection/resp-
 import { ScanCursors } from '../resp/commands/generic/scan-cursors.js';
 import { Store } from '../resp/execution/store.js';
 import type { ClientServices } from './client-services.js';
-import { resolveListenAddress } from './foundations.js';
-import type { NodeComponents } from './node-parts.js';
+import { resolveListenAddress } from './infrastructure.js';
+import type { NodeComponents } from './components.js';
 import { messageOf } from '../errors.js';
 import type { Cancel } from '../observe/clock.js';
 

@@ -2,7 +2,7 @@
  * Which cluster a call is for. Clients and nodes name the one that they know; a node of another cluster
  * refuses: its address may have been another node's, or mean another host where the caller is.
  */
-import type { Topology } from '../meta/topology.js';
+import type { Topology } from '../meta/topology/topology.js';
 import { KvError } from '../errors.js';
 
 /** Whatever the path, also with streams. Absent: the caller knows no cluster yet. */

@@ -18,7 +18,7 @@ import type {
 import type { ClusterView } from '../cluster/cluster-view.js';
 import { KvError, invalid } from '../errors.js';
 import type { HashAt, ReplicaHash } from '../group/group.js';
-import { metadataGroup, findShard } from '../meta/topology.js';
+import { metadataGroup, findShard } from '../meta/topology/topology.js';
 import type { Clock } from '../observe/clock.js';
 import type { NodeLink } from './node-link.js';
 import { atLeader, retryMs } from './run-at-leader.js';

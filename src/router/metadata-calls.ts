@@ -4,7 +4,7 @@
  */
 import type { ChangeClusterReply, ChangeClusterRequest } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
-import type { MetadataService } from '../cluster/metadata.js';
+import type { MetadataService } from '../cluster/metadata-service.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import { ZodError } from 'zod';
 import { parseMetaCommand, type MetaCommand } from '../meta/meta-machine.js';

@@ -2,7 +2,7 @@
 import { invalid } from '../errors.js';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import type { StepAtTarget } from '../cluster/migration/order.js';
+import type { StepAtTarget } from '../cluster/migration/spec.js';
 import { pinSlotMax, type Slot } from '../slots/slot.js';
 import {
   decodeStep,

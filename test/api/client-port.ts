@@ -8,8 +8,8 @@ import {
 import type { AccessControl } from '../../src/auth/access.js';
 import { ClientListener } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import { createGrpcServer, type AdminMethods } from '../../src/api/endpoints/grpc-server.js';
+import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer, type AdminMethods } from '../../src/api/endpoints/relay/grpc-server.js';
 import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import type { RequestBudget } from '../../src/api/endpoints/request-budget.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';

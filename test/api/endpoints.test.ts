@@ -5,8 +5,8 @@ import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/
 import { expect } from 'chai';
 import { ClientListener, listen } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import { createGrpcServer } from '../../src/api/endpoints/grpc-server.js';
+import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../src/api/endpoints/relay/grpc-server.js';
 import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';

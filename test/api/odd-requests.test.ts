@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { ClientListener } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import { createGrpcServer } from '../../src/api/endpoints/grpc-server.js';
+import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../src/api/endpoints/relay/grpc-server.js';
 import { ErrorCode, FrameType } from '../../src/api/http2/frames.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits } from '../../src/config/limits.js';

@@ -5,7 +5,7 @@ import { constants, type ClientHttp2Session } from 'node:http2';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { createSocketPair } from '../../src/api/endpoints/socket-pair.js';
+import { createSocketPair } from '../../src/api/endpoints/relay/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { KiB } from '../../src/bytes.js';
 import { errorOfStatus } from '../../src/wire/status.js';

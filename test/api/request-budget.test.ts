@@ -4,9 +4,12 @@ import type { ClientHttp2Session } from 'node:http2';
 import { Socket } from 'node:net';
 import { gzipSync } from 'node:zlib';
 import { expect } from 'chai';
-import { congestionCheckIntervalMs, AuthInterceptor } from '../../src/api/endpoints/entrance.js';
-import { publicStreamsMax } from '../../src/api/endpoints/grpc-endpoint.js';
-import { publicRequestTimeoutMs } from '../../src/api/endpoints/relayed-request.js';
+import {
+  congestionCheckIntervalMs,
+  AuthInterceptor,
+} from '../../src/api/endpoints/auth-interceptor.js';
+import { publicStreamsMax } from '../../src/api/endpoints/relay/grpc-endpoint.js';
+import { publicRequestTimeoutMs } from '../../src/api/endpoints/relay/relayed-request.js';
 import {
   anonymousCallsMax,
   rejectionDelayMsMax,
@@ -49,7 +52,9 @@ for (const kind of endpointKinds)
     beforeEach(async () => {
       clock = new ManualClock();
       port = await openPort({
-        kind, clock, accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }),
+        kind,
+        clock,
+        accessControl: new TestControl({ rights: rightsOf({ ann: {} }) }),
         limits: { unfinishedBytesMax: 250 * KiB, stepBytesMax: 0, requestBytesMax: 200 * KiB },
         unaryMethods: new Map([[rpc.put.path, (_, __, done) => done(undefined, Buffer.alloc(0))]]),
         streamMethods: {

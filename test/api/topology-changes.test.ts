@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { deltasMax } from '../../src/api/topology-history.js';
 import { QuorateClient } from '../../src/client/index.js';
-import { digestTopology } from '../../src/meta/topology-patch.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { digestTopology } from '../../src/meta/topology/patch.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { bytes, until } from '../client/support/fake-cluster.js';
 import { FakeNode } from '../client/support/fake-node.js';
 import { after, clusterOf, firstNode, initOf } from '../meta/clusters.js';

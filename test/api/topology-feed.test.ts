@@ -3,7 +3,7 @@ import type { TopologyReply } from '../../proto/messages.js';
 import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { clusterOf, directoryOf } from '../meta/clusters.js';
 import { ManualClock } from '../support/manual-clock.js';
 

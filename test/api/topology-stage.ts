@@ -5,7 +5,7 @@ import { buildTopologyUpdate } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
 import { TopologyService } from '../../src/api/topology-service.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');

@@ -2,9 +2,9 @@ import { expect } from 'chai';
 import { buildTopologyReply } from '../../src/api/admin-service.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
 import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
-import { changePermissions } from '../../src/meta/rights.js';
-import type { PermissionCommand } from '../../src/meta/rights-commands.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import { changePermissions } from '../../src/meta/commands/permission-commands.js';
+import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 
 describe('the first rights of a cluster', () => {
   it('are completed by a repetition when the first attempt ended halfway', async () => {

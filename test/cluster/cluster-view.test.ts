@@ -1,7 +1,11 @@
 import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView, RemoteReplicas } from '../../src/cluster/cluster-view.js';
-import { emptyTopology, type ShardRecord, type Topology } from '../../src/meta/topology.js';
+import {
+  emptyTopology,
+  type ShardRecord,
+  type Topology,
+} from '../../src/meta/topology/topology.js';
 import { anySlot, slot, slotOf } from '../../src/slots/slot.js';
 
 function shard(id: number, nodes: readonly number[]): ShardRecord {

@@ -7,8 +7,8 @@ import {
   type ConnectionState,
   type DecisionInput,
 } from '../../src/cluster/decisions.js';
-import type { CommandOf, MetaCommand } from '../../src/meta/commands.js';
-import { metadataGroup, findShard, type Topology } from '../../src/meta/topology.js';
+import type { CommandOf, MetaCommand } from '../../src/meta/commands/schema.js';
+import { metadataGroup, findShard, type Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
 export const nowMs = 10_000_000;

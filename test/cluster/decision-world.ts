@@ -11,14 +11,14 @@ import {
   type ConnectionState,
   type DecisionInput,
 } from '../../src/cluster/decisions.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import {
   metadataGroup,
   findNode,
   emptyTopology,
   type ShardRecord,
   type Topology,
-} from '../../src/meta/topology.js';
+} from '../../src/meta/topology/topology.js';
 import { after, apply, firstNode, initOf } from '../meta/clusters.js';
 import { TopologyCheck } from '../meta/topology-check.js';
 

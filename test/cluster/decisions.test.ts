@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { groupId, nodeId } from '../../raft/index.js';
 import { decide, listGroupsNeedingReports } from '../../src/cluster/decisions.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { findShard } from '../../src/meta/topology.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { findShard } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 import {
   replaceAfterMs,

@@ -1,9 +1,9 @@
 /** The driver of a migration between two shards of one replica each, with a manual clock. */
 import { groupId } from '../../raft/index.js';
 import { MigrationDriver } from '../../src/cluster/migration/driver.js';
-import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/order.js';
+import type { MigrationSpec, SourceShard } from '../../src/cluster/migration/spec.js';
 import { KvError } from '../../src/errors.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import type { MigrationStep } from '../../src/shard/migration/migration-step.js';
 import { changesPart, scanPart, type ExportSource } from '../../src/shard/slot-export.js';

@@ -13,7 +13,10 @@ import {
   type ReplicaId,
 } from '../../raft/index.js';
 import { enterChange, leaveJoint } from '../../raft/membership.js';
-import { nextMembershipStep, type MembershipStep } from '../../src/cluster/membership-keeper.js';
+import {
+  nextMembershipStep,
+  type MembershipStep,
+} from '../../src/cluster/membership-reconciler.js';
 
 type Status = Parameters<typeof nextMembershipStep>[0];
 

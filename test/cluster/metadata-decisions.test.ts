@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 import {
   replaceAfterMs,

@@ -12,13 +12,13 @@ import {
 } from '../../raft/index.js';
 import { MemoryEngine, RaftLog } from '../../storage/index.js';
 import { baseClusterLevel } from '../../src/config/level.js';
-import { MetadataService } from '../../src/cluster/metadata.js';
-import { RecoveryReporter } from '../../src/cluster/recovered-groups.js';
+import { MetadataService } from '../../src/cluster/metadata-service.js';
+import { RecoveryReporter } from '../../src/cluster/recovery-reporter.js';
 import { KvError } from '../../src/errors.js';
 import { Host, type HostedGroup } from '../../src/group/host.js';
-import { applyCommand } from '../../src/meta/apply-command.js';
-import { parseMetaCommand } from '../../src/meta/commands.js';
-import { findShard, type Topology } from '../../src/meta/topology.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
+import { parseMetaCommand } from '../../src/meta/commands/schema.js';
+import { findShard, type Topology } from '../../src/meta/topology/topology.js';
 import { MemoryNetwork } from '../../src/transport/memory-transport.js';
 import { quickRaft, smallLimits, tickMs } from '../group/cluster.js';
 import { SimulatedDisk } from '../storage/raft-log/simulated-disk.js';

@@ -4,7 +4,7 @@ import { MemoryEngine, RaftLog } from '../../storage/index.js';
 import { LocalShards } from '../../src/cluster/local-shards.js';
 import type { Group } from '../../src/group/group.js';
 import { Host, type GroupOptions } from '../../src/group/host.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { silentLog } from '../../src/observe/log.js';
 import { MemoryNetwork } from '../../src/transport/memory-transport.js';
 import { quickRaft, tickMs } from '../group/cluster.js';

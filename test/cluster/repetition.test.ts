@@ -1,7 +1,7 @@
 import { expect } from 'chai';
-import { findPreviousResult } from '../../src/cluster/repetition.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import type { Topology } from '../../src/meta/topology.js';
+import { findPreviousResult } from '../../src/cluster/repeated-commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { after, apply, clusterOf } from '../meta/clusters.js';
 
 const nowMs = 5_000;

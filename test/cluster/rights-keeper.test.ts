@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import { PermissionCache } from '../../src/cluster/rights-keeper.js';
+import { PermissionCache } from '../../src/cluster/permission-cache.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const rightsAt = (version: number): Permissions => ({ ...emptyPermissions, version });

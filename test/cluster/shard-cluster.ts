@@ -19,7 +19,7 @@ import {
 import type { SlotOwner } from '../../src/cluster/cluster-view.js';
 import { Host } from '../../src/group/host.js';
 import type { MetaCommand } from '../../src/meta/meta-machine.js';
-import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology.js';
+import { findShard, type ReplicaRecord, type Topology } from '../../src/meta/topology/topology.js';
 import type { Slot } from '../../src/slots/slot.js';
 import { silentLog } from '../../src/observe/log.js';
 import { MemoryNetwork, type MemoryTransport } from '../../src/transport/memory-transport.js';

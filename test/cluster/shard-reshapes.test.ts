@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { decide } from '../../src/cluster/decisions.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf } from '../meta/clusters.js';
 import { situationOf } from './decision-cases.js';
 

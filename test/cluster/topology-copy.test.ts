@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { mock } from 'node:test';
 import { readTopologyCache, writeTopologyCache } from '../../src/cluster/topology-cache.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 
 describe('the copy of the topology', () => {
   it('R45: is synced before it replaces the old file, and its directory afterwards', () => {

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import { TopologyCacheWriter } from '../../src/cluster/topology-cache.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { ManualClock } from '../support/manual-clock.js';
 
 const at = (version: number): Topology => ({ ...emptyTopology, version });

@@ -9,7 +9,7 @@ import {
   findInheritedHostLabel,
   findNodeInDirectory,
   listStoredInstances,
-} from '../../src/instances/folders.js';
+} from '../../src/instances/directories.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 
 describe('the folders of instances', () => {

@@ -5,7 +5,7 @@ import {
   type InstanceFacts,
   type InstanceStep,
 } from '../../src/instances/steps.js';
-import { findNode, type Topology } from '../../src/meta/topology.js';
+import { findNode, type Topology } from '../../src/meta/topology/topology.js';
 import { down, drain, replace } from '../cluster/decision-cases.js';
 import { after, clusterOf, joinOf } from '../meta/clusters.js';
 

@@ -1,7 +1,7 @@
 /** Commands and clusters for the tests of the metadata group. */
-import { applyCommand, type CommandApplication } from '../../src/meta/apply-command.js';
-import type { CommandOf, MetaCommand, MetaResult } from '../../src/meta/commands.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { applyCommand, type CommandApplication } from '../../src/meta/commands/apply-command.js';
+import type { CommandOf, MetaCommand, MetaResult } from '../../src/meta/commands/schema.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 
 type FirstNode = CommandOf<'init'>['nodes'][number];
 

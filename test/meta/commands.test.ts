@@ -1,12 +1,16 @@
 import { expect } from 'chai';
-import { decodeMetaCommand, encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
+import {
+  decodeMetaCommand,
+  encodeMetaCommand,
+  type MetaCommand,
+} from '../../src/meta/commands/schema.js';
 import {
   emptyTopology,
   findNode,
   findShard,
   toSlotMap,
   type Topology,
-} from '../../src/meta/topology.js';
+} from '../../src/meta/topology/topology.js';
 import {
   after,
   apply,

@@ -2,9 +2,9 @@ import { expect } from 'chai';
 import { groupId, replicaId } from '../../raft/index.js';
 import { stateMachineKey, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
-import { encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
-import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
-import { emptyTopology, parseTopology, type Topology } from '../../src/meta/topology.js';
+import { encodeMetaCommand, type MetaCommand } from '../../src/meta/commands/schema.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
+import { emptyTopology, parseTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { after, apply, clusterOf, firstNodes, initOf, reasonOf } from './clusters.js';
 
 const versionOf = (command: MetaCommand): string | undefined =>

@@ -7,8 +7,8 @@ import {
   type MetaCommand,
   type MetaResult,
 } from '../../src/meta/meta-machine.js';
-import { diffTopologyRecords } from '../../src/meta/topology-pieces.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import { diffTopologyRecords } from '../../src/meta/topology/storage-format.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { clusterOf, firstNodes, initOf, joinOf, reasonOf } from './clusters.js';
 
 const prefix = replicaPrefix(groupId(0), replicaId(1));

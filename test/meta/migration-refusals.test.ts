@@ -1,4 +1,4 @@
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { after, clusterOf } from './clusters.js';
 import { refuses } from './refusal-rows.js';
 

@@ -1,7 +1,11 @@
 import { expect } from 'chai';
-import type { CommandOf, MetaCommand } from '../../src/meta/commands.js';
-import { countRemainingSlots } from '../../src/meta/migrations.js';
-import type { MigrationRecord, MigrationState, Topology } from '../../src/meta/topology.js';
+import type { CommandOf, MetaCommand } from '../../src/meta/commands/schema.js';
+import { countRemainingSlots } from '../../src/meta/topology/migrations.js';
+import type {
+  MigrationRecord,
+  MigrationState,
+  Topology,
+} from '../../src/meta/topology/topology.js';
 import { after, apply, clusterOf, reasonOf } from './clusters.js';
 
 /** Shards 1 to 4 with 4096 slots each. */

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { hashSlotOfPin, pinsMax } from '../../src/meta/pins.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { hashSlotOfPin, pinsMax } from '../../src/meta/topology/pins.js';
 import { planRebalance } from '../../src/meta/rebalance.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { after, apply, firstNodes, initOf } from './clusters.js';
 import { refuses } from './refusal-rows.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');
 const pin = (text: string, shard: number, isPrefix = false): MetaCommand => ({

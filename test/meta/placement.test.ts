@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { placeReplacement } from '../../src/meta/placement.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { placeReplacement } from '../../src/meta/topology/placement.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf, firstNode, firstNodes, initOf, joinOf } from './clusters.js';
 
 interface Share {

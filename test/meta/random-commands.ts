@@ -1,6 +1,6 @@
 /** Random metadata commands for property tests. */
 import fc from 'fast-check';
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { slotOf } from '../../src/slots/slot.js';
 import { firstNode, initOf, joinOf } from './clusters.js';
 

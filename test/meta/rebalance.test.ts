@@ -3,10 +3,10 @@ import fc from 'fast-check';
 import { groupId } from '../../raft/index.js';
 import { slotCount } from '../../src/slots/slot.js';
 import { countSlots } from '../../src/slots/slot-spans.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
 import { planRebalance, validateRebalanceOptions } from '../../src/meta/rebalance.js';
 import type { SlotRange } from '../../src/slots/slot-map.js';
-import type { ShardRecord, Topology } from '../../src/meta/topology.js';
+import type { ShardRecord, Topology } from '../../src/meta/topology/topology.js';
 import { after, clusterOf } from './clusters.js';
 
 const nowMs = 1;

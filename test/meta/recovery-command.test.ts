@@ -1,8 +1,8 @@
 import { expect } from 'chai';
-import { applyCommand } from '../../src/meta/apply-command.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { after, firstNode, initOf } from './clusters.js';
 
 const three = after(

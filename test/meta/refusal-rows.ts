@@ -1,7 +1,7 @@
 /** Rows of commands that must be refused, one test each. */
 import { expect } from 'chai';
-import type { MetaCommand, RejectionReason } from '../../src/meta/commands.js';
-import type { Topology } from '../../src/meta/topology.js';
+import type { MetaCommand, RejectionReason } from '../../src/meta/commands/schema.js';
+import type { Topology } from '../../src/meta/topology/topology.js';
 import { apply, reasonOf } from './clusters.js';
 import { deeplyFrozen } from './topology-check.js';
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 import {
   after,
   apply,

@@ -2,14 +2,14 @@ import { expect } from 'chai';
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import { applyCommand } from '../../src/meta/apply-command.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import {
   encodeMetaCommand,
   type MetaCommand,
   requiredCommandVersion,
-} from '../../src/meta/commands.js';
+} from '../../src/meta/commands/schema.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
-import type { PermissionCommand } from '../../src/meta/rights-commands.js';
+import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
 import { clusterOf, firstNodes, initOf } from './clusters.js';
 
 const hash = 'a1'.repeat(32);

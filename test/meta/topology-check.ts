@@ -2,8 +2,8 @@
 import { expect } from 'chai';
 import { overlap } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
-import { hashSlotOfPin, toPinRule } from '../../src/meta/pins.js';
-import { getSetting } from '../../src/meta/settings.js';
+import { hashSlotOfPin, toPinRule } from '../../src/meta/topology/pins.js';
+import { getSetting } from '../../src/meta/topology/settings.js';
 import {
   getNodeHost,
   findNode,
@@ -11,7 +11,7 @@ import {
   type NodeRecord,
   type ReplicaRecord,
   type Topology,
-} from '../../src/meta/topology.js';
+} from '../../src/meta/topology/topology.js';
 
 /** Remembers what each id meant during a whole history. */
 export class TopologyCheck {

@@ -1,9 +1,13 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { applyCommand } from '../../src/meta/apply-command.js';
-import { decodeMetaCommand, encodeMetaCommand, type MetaCommand } from '../../src/meta/commands.js';
-import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
+import {
+  decodeMetaCommand,
+  encodeMetaCommand,
+  type MetaCommand,
+} from '../../src/meta/commands/schema.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { cases, isFullSize } from '../support/cases.js';
 import { after, firstNode, initOf } from './clusters.js';
 import { command, first, migrating, pinning } from './random-commands.js';

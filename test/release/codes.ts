@@ -5,7 +5,11 @@
 import { EntryKind } from '../../raft/index.js';
 import { KeyKind } from '../../storage/index.js';
 import { RecordKind } from '../../storage/raft-log/record.js';
-import { encodeMetaCommand, type CommandOf, type MetaCommand } from '../../src/meta/commands.js';
+import {
+  encodeMetaCommand,
+  type CommandOf,
+  type MetaCommand,
+} from '../../src/meta/commands/schema.js';
 import { anySlot, slot } from '../../src/slots/slot.js';
 import * as codec from '../../src/shard/apply/command-codec.js';
 import type {

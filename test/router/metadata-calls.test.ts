@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView } from '../../src/cluster/cluster-view.js';
-import { emptyTopology } from '../../src/meta/topology.js';
+import { emptyTopology } from '../../src/meta/topology/topology.js';
 import { MetadataCalls } from '../../src/router/metadata-calls.js';
 import { ManualClock } from '../support/manual-clock.js';
 

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { mock } from 'node:test';
 import { realDisk } from '../../storage/index.js';
-import { segmentSizes } from '../../src/node/foundations.js';
+import { segmentSizes } from '../../src/node/infrastructure.js';
 
 const intMax = 2 ** 31 - 1;
 

@@ -18,7 +18,7 @@ import {
   texts,
 } from './raft-log/fixture.js';
 import type { OpenLog } from './raft-log/fixture.js';
-import { segmentSizes } from '../../src/node/foundations.js';
+import { segmentSizes } from '../../src/node/infrastructure.js';
 import { SimulatedDisk, randomFrom } from './raft-log/simulated-disk.js';
 
 type Log = OpenLog['log'];

@@ -5,7 +5,7 @@
 import { clusterHeader } from '../../router/cluster-guard.js';
 import { forwardedHeader } from '../../router/unary.js';
 import type { RequestHead } from '../http2/request-head.js';
-import type { IncomingCall } from './entrance.js';
+import type { IncomingCall } from './auth-interceptor.js';
 import type { CallHead } from './unary-call.js';
 
 export interface CallFields

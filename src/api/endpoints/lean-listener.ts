@@ -27,12 +27,12 @@ import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { ReplyFlow } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
 import { isBidirectional } from './stream-methods.js';
-import { FragmentBudget } from './request-parts.js';
+import { FragmentBudget } from './fragment-budget.js';
 import { grpcStatusOf, toKvError } from '../../wire/status.js';
-import { AuthInterceptor } from './entrance.js';
-import type { CallOrigin } from './grpc-endpoint.js';
-import type { RelayedRequestOptions } from './relayed-request.js';
-import { StreamRelay } from './stream-relay.js';
+import { AuthInterceptor } from './auth-interceptor.js';
+import type { CallOrigin } from './relay/grpc-endpoint.js';
+import type { RelayedRequestOptions } from './relay/relayed-request.js';
+import { StreamRelay } from './relay/stream-relay.js';
 import {
   nonGrpcStatus,
   errorResponseFields,

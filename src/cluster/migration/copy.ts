@@ -6,7 +6,7 @@
  */
 import type { Slot } from '../../slots/slot.js';
 import { bytesOfParts, type ChunkPart } from '../../shard/migration/migration-step.js';
-import type { SourceShard } from './order.js';
+import type { SourceShard } from './spec.js';
 import type { MigrationTarget } from './target.js';
 
 /**

@@ -10,7 +10,7 @@
  */
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
-import type { MetaCommand } from '../../meta/commands.js';
+import type { MetaCommand } from '../../meta/commands/schema.js';
 import { slotsOf, spansOf } from '../../slots/slot-spans.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
@@ -25,8 +25,8 @@ import {
   type SlotTerms,
 } from '../../shard/migration/migration-step.js';
 import { isServing, SlotOwnership, type SlotState } from '../../shard/migration/slot-state.js';
-import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './order.js';
-import { FreezeTimer } from './freeze-watch.js';
+import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
+import { FreezeTimer } from './freeze-timer.js';
 import { MigrationCopy } from './copy.js';
 import { MigrationTarget, retryableError } from './target.js';
 import { ClientBackoff, Throttle } from './throttle.js';

@@ -4,17 +4,17 @@
  * that the topology no longer lists as open.
  */
 import { groupId, type GroupId } from '../../../raft/index.js';
-import type { MetaCommand } from '../../meta/commands.js';
-import { isEnded } from '../../meta/migrations.js';
-import { getSetting } from '../../meta/settings.js';
-import type { MigrationRecord, Topology } from '../../meta/topology.js';
+import type { MetaCommand } from '../../meta/commands/schema.js';
+import { isEnded } from '../../meta/topology/migrations.js';
+import { getSetting } from '../../meta/topology/settings.js';
+import type { MigrationRecord, Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import { isPin } from '../../slots/pins.js';
 import type { Slot } from '../../slots/slot.js';
 import { isExport } from '../../shard/migration/slot-state.js';
 import { MigrationDriver } from './driver.js';
-import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './order.js';
+import type { MigrationStats, MigrationSpec, SourceShard, StepAtTarget } from './spec.js';
 
 export interface MigrationDriversOptions {
   readonly clock: Clock;

@@ -5,9 +5,14 @@
  * an ordinary migration.
  */
 import { KvError } from '../../errors.js';
-import type { MetaCommand } from '../../meta/commands.js';
-import { hashSlotOfPin, isPinInTransition, findSlotOwner, toPinRule } from '../../meta/pins.js';
-import type { PinRecord, Topology } from '../../meta/topology.js';
+import type { MetaCommand } from '../../meta/commands/schema.js';
+import {
+  hashSlotOfPin,
+  isPinInTransition,
+  findSlotOwner,
+  toPinRule,
+} from '../../meta/topology/pins.js';
+import type { PinRecord, Topology } from '../../meta/topology/topology.js';
 import type { Cancel, Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';

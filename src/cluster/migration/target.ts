@@ -12,7 +12,7 @@ import {
   type SlotMigration,
   type SlotState,
 } from '../../shard/migration/slot-state.js';
-import type { SourceShard, StepAtTarget } from './order.js';
+import type { SourceShard, StepAtTarget } from './spec.js';
 
 /** The target counts as reachable for this long after its last reply. */
 const reachableForMs = 1000;

@@ -42,7 +42,7 @@ const loads: readonly (Omit<LoadSpec, 'endpoints'> & { readonly name: string })[
 describe('a cluster under load', function () {
   this.timeout(400_000);
 
-  // Node's HTTP/2 over streams in memory ended the process here: `src/api/endpoints/socket-pair.ts`.
+  // Node's HTTP/2 over streams in memory ended the process here: `src/api/endpoints/relay/socket-pair.ts`.
   it('answers every request and loses no node', () =>
     withCluster({}, async ({ cluster }) => {
       for (const { name, ...load } of loads) {

@@ -3,7 +3,11 @@ import { expect } from 'chai';
 import { defaultLimits } from '../../../src/config/limits.js';
 import { groupId, nodeId, replicaId } from '../../../raft/index.js';
 import { ClusterView } from '../../../src/cluster/cluster-view.js';
-import { emptyTopology, type PinRecord, type ShardRecord } from '../../../src/meta/topology.js';
+import {
+  emptyTopology,
+  type PinRecord,
+  type ShardRecord,
+} from '../../../src/meta/topology/topology.js';
 import { clusterCommands } from '../../../src/resp/commands/cluster.js';
 import { ClusterTopology, type Peer } from '../../../src/resp/cluster/cluster-topology.js';
 import type { CommandContext } from '../../../src/resp/command.js';

@@ -7,14 +7,14 @@ import {
   isServing,
   type SlotState,
 } from '../../../src/shard/migration/slot-state.js';
-import { isEnded } from '../../../src/meta/migrations.js';
-import { metadataGroup, type Topology } from '../../../src/meta/topology.js';
+import { isEnded } from '../../../src/meta/topology/migrations.js';
+import { metadataGroup, type Topology } from '../../../src/meta/topology/topology.js';
 import {
   hashSlotOfPin,
   isPinInTransition,
   describePin,
   findSlotOwner,
-} from '../../../src/meta/pins.js';
+} from '../../../src/meta/topology/pins.js';
 import { isPin } from '../../../src/slots/pins.js';
 import { anySlot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { HostedGroup } from '../../../src/group/host.js';

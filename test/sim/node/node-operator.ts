@@ -11,9 +11,13 @@ import type {
   TransferLeaderRequest,
 } from '../../../proto/messages.js';
 import { KvError } from '../../../src/errors.js';
-import { isEnded } from '../../../src/meta/migrations.js';
-import { isPinInTransition } from '../../../src/meta/pins.js';
-import { emptyTopology, type MigrationRecord, type Topology } from '../../../src/meta/topology.js';
+import { isEnded } from '../../../src/meta/topology/migrations.js';
+import { isPinInTransition } from '../../../src/meta/topology/pins.js';
+import {
+  emptyTopology,
+  type MigrationRecord,
+  type Topology,
+} from '../../../src/meta/topology/topology.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import type { SimRandom } from '../random.js';
 import { Life } from './process-lifetime.js';

@@ -5,7 +5,7 @@
 import type { NodeId } from '../../../raft/index.js';
 import { ByteReader } from '../../../src/bytes.js';
 import { supportedClusterLevel } from '../../../src/config/level.js';
-import type { PeerTransport } from '../../../src/node/machine.js';
+import type { PeerTransport } from '../../../src/node/platform.js';
 import { FrameKind, FrameParser, FrameWriter } from '../../../src/transport/frame.js';
 import { decodeMessage, encodeMessage } from '../../../src/transport/message-codec.js';
 import type { TcpTransportOptions } from '../../../src/transport/tcp-transport.js';

@@ -3,8 +3,8 @@
  * replica has applied one chosen step, the leader of a chosen group is killed.
  */
 import { rpc } from '../../../src/wire/rpc.js';
-import { isEnded } from '../../../src/meta/migrations.js';
-import type { MigrationRecord } from '../../../src/meta/topology.js';
+import { isEnded } from '../../../src/meta/topology/migrations.js';
+import type { MigrationRecord } from '../../../src/meta/topology/topology.js';
 import { groupId, type GroupId } from '../../../raft/index.js';
 import { slotOf } from '../../../src/slots/slot.js';
 import { SlotOwnership, type SlotState } from '../../../src/shard/migration/slot-state.js';

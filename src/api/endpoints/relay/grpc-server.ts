@@ -1,0 +1,387 @@
+/**
+ * Builds the in-process grpc-js servers to which the listeners relay calls. They serve streams,
+ * admin calls, health and reflection. They also serve the unary KV calls, for configurations that
+ * turn the fast path off, and so that one contract test suite can run against both paths.
+ */
+import {
+  Metadata,
+  Server,
+  type handleUnaryCall,
+  type MethodDefinition,
+  type ServerDuplexStream,
+  type ServerUnaryCall,
+  type ServerWritableStream,
+  type ServiceDefinition,
+  type UntypedServiceImplementation,
+} from '@grpc/grpc-js';
+import { serviceDefinition } from '../../../../proto/definitions.js';
+import type {
+  BatchReply,
+  BatchRequest,
+  ScanReply,
+  ScanRequest,
+  WatchRequest,
+} from '../../../../proto/messages.js';
+import { Caller, type UserPermissions, type AccessControl } from '../../../auth/access.js';
+import type { Clock } from '../../../observe/clock.js';
+import { checkCall } from '../../../router/rpc-permissions.js';
+import type { Deadlines, Expiring } from '../../../router/deadlines.js';
+import { decodeBatch, encodeBatchReply } from '../../../wire/exact-ids.js';
+import { identityHeader, decodeIdentity } from '../auth-interceptor.js';
+import { readRequests } from './read-requests.js';
+import { Health } from './health.js';
+import { addReflection } from './reflection.js';
+import { publicMessageBytesMax } from './relayed-request.js';
+import type { ApiLimits } from '../../../config/limits.js';
+import { statusTrailers, toKvError } from '../../../wire/status.js';
+import { deadlineError, computeDeadline } from '../unary-call.js';
+import {
+  forwardedHeader,
+  type CallContext,
+  type UnaryMethod,
+  type UnaryMethods,
+} from '../../../router/unary.js';
+import {
+  getMessageBytesMax,
+  scanUnreadMsMax,
+  slowClientError,
+  unreadMsMax,
+  type ReplySink,
+  type StreamMethods,
+} from '../stream-methods.js';
+
+/**
+ * The handlers of the Admin and Backup services, by method name. Each takes a decoded request and
+ * resolves to the reply, or rejects with KvError.
+ */
+export type AdminMethods = Readonly<
+  Record<string, (request: object, forwarded: boolean) => Promise<object>>
+>;
+
+export interface GrpcServerOptions {
+  readonly limits: ApiLimits;
+  readonly clock: Clock;
+  readonly deadlines: Deadlines;
+  readonly unaryMethods: UnaryMethods;
+  readonly streamMethods: StreamMethods;
+  readonly adminMethods: AdminMethods;
+  readonly accessControl?: AccessControl;
+  /**
+   * An audit hook, called before each cluster change while permissions are enabled. `user` is
+   * undefined if the caller is a node.
+   */
+  readonly onChange?: (user: string | undefined, call: string, request: object) => void;
+}
+
+export interface GrpcServer {
+  readonly server: Server;
+  /**
+   * The server for health and reflection, which need no authentication. It accepts only small
+   * messages, measured after decompression.
+   */
+  readonly publicServer: Server;
+  readonly health: Health;
+}
+
+/**
+ * Creates the grpc-js servers with all their services. They bind no port, and receive their
+ * connections from GrpcEndpoint.
+ */
+export function createGrpcServer(options: GrpcServerOptions): GrpcServer {
+  const server = new Server({
+    'grpc.max_receive_message_length': getMessageBytesMax(options.limits),
+    'grpc.max_send_message_length': -1,
+  });
+  server.addService(withRawUnaryMethods(serviceDefinition('KV')), kvImplementation(options));
+  for (const service of ['Admin', 'Backup'] as const)
+    server.addService(serviceDefinition(service), adminImplementation(options));
+  server.addService(withRawReplies(serviceDefinition('Topology')), {
+    Watch: (call: ServerWritableStream<WatchRequest, Uint8Array>) => {
+      const sink = new StreamSink<Uint8Array>(call, options);
+      void finishStream(call, options.streamMethods.watch(call.request, sink));
+    },
+  });
+  const health = new Health();
+  health.update(false, []);
+  const publicServer = new Server({ 'grpc.max_receive_message_length': publicMessageBytesMax });
+  health.addTo(publicServer);
+  addReflection(publicServer, finishStream);
+  return { server, publicServer, health };
+}
+
+/**
+ * Returns a function that yields the caller's current permissions, based on the identity header
+ * that the listener has set.
+ */
+function createAccessCheck(
+  metadata: Metadata,
+  { accessControl }: GrpcServerOptions,
+): () => UserPermissions | undefined {
+  if (accessControl === undefined) return () => undefined;
+  const first = (name: string): string | undefined => metadata.get(name)[0]?.toString();
+  const caller = new Caller(accessControl, () => decodeIdentity(first(identityHeader)));
+  const authorization = first('authorization');
+  return () => caller.access(authorization);
+}
+
+/**
+ * Changes the unary methods of a service to take and return raw bytes. Their handlers do the
+ * decoding, so that the fast path can share them.
+ */
+function withRawUnaryMethods(definition: ServiceDefinition): ServiceDefinition {
+  const raw = Object.entries(definition).map(
+    ([name, method]): [string, MethodDefinition<object, object>] =>
+      method.requestStream || method.responseStream
+        ? [name, name === 'Pipeline' ? withExactIds(method) : method]
+        : [
+            name,
+            {
+              ...method,
+              requestDeserialize: (bytes: Buffer) => bytes,
+              responseSerialize: (bytes: object) => asBuffer(bytes),
+            },
+          ],
+  );
+  return Object.fromEntries(raw);
+}
+
+function withExactIds(method: MethodDefinition<object, object>): MethodDefinition<object, object> {
+  return {
+    ...method,
+    requestDeserialize: decodeBatch,
+    responseSerialize: (reply) => asBuffer(encodeBatchReply(reply)),
+  };
+}
+
+/** Changes the methods of a service to send replies that are already encoded. */
+function withRawReplies(definition: ServiceDefinition): ServiceDefinition {
+  const raw = Object.entries(definition).map(
+    ([name, method]): [string, MethodDefinition<object, object>] => [
+      name,
+      { ...method, responseSerialize: asBuffer },
+    ],
+  );
+  return Object.fromEntries(raw);
+}
+
+function asBuffer(bytes: object): Buffer {
+  if (bytes instanceof Uint8Array)
+    return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength);
+  throw new TypeError('a reply that should be encoded is not bytes');
+}
+
+function kvImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
+  const { streamMethods } = options;
+  const implementation: UntypedServiceImplementation = {
+    Scan: (call: ServerWritableStream<ScanRequest, ScanReply>) => {
+      const sink = new StreamSink<ScanReply>(call, options, scanUnreadMsMax);
+      void finishStream(call, streamMethods.scan(call.request, sink));
+    },
+    Pipeline: (call: ServerDuplexStream<BatchRequest, BatchReply>) => {
+      const sink = new StreamSink<BatchReply>(call, options);
+      void finishStream(call, streamMethods.pipeline(readRequests(call), sink));
+    },
+  };
+  for (const [path, method] of options.unaryMethods) {
+    implementation[path.slice(path.lastIndexOf('/') + 1)] = unaryHandler(options, method);
+  }
+  return implementation;
+}
+
+function unaryHandler(
+  options: GrpcServerOptions,
+  method: UnaryMethod,
+): handleUnaryCall<Uint8Array, Uint8Array> {
+  return (call, callback) => {
+    const context = new GrpcCall(call, options, callback);
+    if (context.deadlineMs <= options.clock.monotonicMs()) {
+      context.expire();
+      return;
+    }
+    options.deadlines.enter(context);
+    try {
+      context.access = createAccessCheck(call.metadata, options)();
+    } catch (error) {
+      context.answer(error, undefined);
+      return;
+    }
+    method(call.request, context, (error, reply) => {
+      context.answer(error, reply);
+    });
+  };
+}
+
+type Callback = Parameters<handleUnaryCall<Uint8Array, Uint8Array>>[1];
+
+class GrpcCall implements CallContext, Expiring {
+  readonly deadlineMs: number;
+  readonly forwarded: boolean;
+  access: UserPermissions | undefined;
+  ended = false;
+  mayHaveApplied = false;
+  private readonly deadlines: Deadlines;
+  private readonly callback: Callback;
+
+  constructor(
+    call: ServerUnaryCall<Uint8Array, Uint8Array>,
+    options: GrpcServerOptions,
+    callback: Callback,
+  ) {
+    const { clock, limits, deadlines } = options;
+    const deadline = call.getDeadline();
+    const until = deadline instanceof Date ? deadline.getTime() : deadline;
+    const timeoutMs = Number.isFinite(until) ? until - clock.wallMs() : undefined;
+    this.deadlineMs = computeDeadline(timeoutMs, clock.monotonicMs(), limits);
+    this.forwarded = call.metadata.get(forwardedHeader).length > 0;
+    this.deadlines = deadlines;
+    this.callback = callback;
+    call.on('cancelled', () => {
+      this.markEnded();
+    });
+  }
+
+  expire(): void {
+    this.answer(deadlineError(this.mayHaveApplied), undefined);
+  }
+
+  answer(error: unknown, reply: Uint8Array | undefined): void {
+    if (!this.markEnded()) return;
+    if (error !== undefined) this.callback(toGrpcStatus(error));
+    else this.callback(null, reply ?? new Uint8Array());
+  }
+
+  private markEnded(): boolean {
+    if (this.ended) return false;
+    this.ended = true;
+    this.deadlines.leave(this);
+    return true;
+  }
+}
+
+/** Converts any error to the status object that grpc-js expects. */
+function toGrpcStatus(error: unknown): { code: number; details: string; metadata: Metadata } {
+  const { code, message, details } = statusTrailers(toKvError(error));
+  const metadata = new Metadata();
+  metadata.set('grpc-status-details-bin', Buffer.from(details));
+  return { code, details: message, metadata };
+}
+
+/** The operator RPCs that change the cluster, and are therefore written to the audit log. */
+const auditedMethods: ReadonlySet<string> = new Set([
+  'InitCluster',
+  'ChangeCluster',
+  'TransferLeader',
+]);
+
+function adminImplementation(options: GrpcServerOptions): UntypedServiceImplementation {
+  const implementation: UntypedServiceImplementation = {};
+  const { adminMethods, accessControl, onChange } = options;
+  for (const [name, method] of Object.entries(adminMethods)) {
+    const execute = async (call: ServerUnaryCall<object, object>): Promise<object> => {
+      const { metadata, request } = call;
+      const isForwarded = metadata.get(forwardedHeader).length > 0;
+      // Check the permissions again, because the request message may arrive long after its headers
+      // were checked.
+      const access = createAccessCheck(metadata, options)();
+      if (access !== undefined) checkCall(access, call.getPath());
+      if (accessControl?.isEnabled === true && auditedMethods.has(name) && !isForwarded)
+        onChange?.(access?.user, name, request);
+      return method(request, isForwarded);
+    };
+    const handler: handleUnaryCall<object, object> = (call, callback) => {
+      execute(call).then(
+        (reply) => {
+          callback(null, reply);
+        },
+        (error: unknown) => {
+          callback(toGrpcStatus(error));
+        },
+      );
+    };
+    implementation[name] = handler;
+  }
+  return implementation;
+}
+
+type ReplyStream<T> = ServerWritableStream<object, T> | ServerDuplexStream<object, T>;
+
+class StreamSink<T extends object> implements ReplySink<T> {
+  ended = false;
+  readonly access: () => UserPermissions | undefined;
+  private readonly stream: ReplyStream<T>;
+  private readonly deadlines: Deadlines;
+  private readonly clock: Clock;
+  private readonly unreadTimeoutMs: number;
+  /** The number of replies that the stream has written so far. */
+  private taken = 0;
+
+  constructor(stream: ReplyStream<T>, options: GrpcServerOptions, unreadTimeoutMs = unreadMsMax) {
+    this.unreadTimeoutMs = unreadTimeoutMs;
+    this.stream = stream;
+    this.deadlines = options.deadlines;
+    this.clock = options.clock;
+    this.access = createAccessCheck(stream.metadata, options);
+    stream.on('cancelled', () => {
+      this.ended = true;
+    });
+    stream.on('error', () => {
+      this.ended = true;
+    });
+  }
+
+  send(reply: T): Promise<void> {
+    if (this.ended || this.stream.write(reply, this.onWritten)) return Promise.resolve();
+    return this.waitForReader((settle) => this.stream.once('drain', settle));
+  }
+
+  private readonly onWritten = (): void => {
+    this.taken += 1;
+  };
+
+  flush(reply: T): Promise<void> {
+    if (this.ended) return Promise.resolve();
+    return this.waitForReader((settle) => this.stream.write(reply, settle));
+  }
+
+  /**
+   * Waits until the stream has capacity again. Rejects only after a full timeout in which no reply
+   * was written, so a slow client that keeps reading is not cut off.
+   */
+  private waitForReader(begin: (settle: () => void) => void): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const settle = (): void => {
+        this.deadlines.leave(readTimeout);
+        this.stream.removeListener('drain', settle);
+        this.stream.removeListener('cancelled', settle);
+        resolve();
+      };
+      let { taken } = this;
+      const readTimeout = {
+        deadlineMs: this.clock.monotonicMs() + this.unreadTimeoutMs,
+        expire: () => {
+          if (this.taken > taken) {
+            taken = this.taken;
+            readTimeout.deadlineMs = this.clock.monotonicMs() + this.unreadTimeoutMs;
+            this.deadlines.enter(readTimeout);
+            return;
+          }
+          this.ended = true;
+          reject(slowClientError(this.unreadTimeoutMs));
+        },
+      };
+      this.deadlines.enter(readTimeout);
+      this.stream.once('cancelled', settle);
+      begin(settle);
+    });
+  }
+}
+
+async function finishStream<T>(stream: ReplyStream<T>, work: Promise<void>): Promise<void> {
+  try {
+    await work;
+    stream.end();
+  } catch (error) {
+    // grpc-js sends an emitted error as the stream's final status.
+    stream.emit('error', toGrpcStatus(error));
+  }
+}

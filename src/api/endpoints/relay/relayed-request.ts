@@ -1,0 +1,144 @@
+/**
+ * Enforces size and time limits on a request that is relayed to grpc-js, which by itself would
+ * buffer messages without a deadline or memory budget. Both listeners pass each chunk through this
+ * guard before relaying it.
+ */
+import { KiB } from '../../../bytes.js';
+import { KvError } from '../../../errors.js';
+import { isOpen } from '../../../router/rpc-permissions.js';
+import type { CallTerms } from '../../../router/unary.js';
+import { framePrefixBytes } from '../../../wire/grpc-frame.js';
+import { rpc } from '../../../wire/rpc.js';
+import { asPipelineError, type Evictable, type RequestBudget } from '../request-budget.js';
+import { tooLargeError } from '../unary-call.js';
+
+/**
+ * The size limit of one message in a public call. Public calls are health and reflection, which
+ * need no authentication.
+ */
+export const publicMessageBytesMax = 4 * KiB;
+/**
+ * The limit on the total request size of a public call. Each message and each frame is charged an
+ * extra `overheadBytes`.
+ */
+const publicCallBytesMax = 64 * KiB;
+const overheadBytes = 128;
+/** A public call must deliver its next message, or end its request, within this time. */
+export const publicRequestTimeoutMs = 10_000;
+
+export interface RelayedRequestOptions {
+  readonly terms: CallTerms;
+  readonly budget: RequestBudget;
+  readonly path: string;
+  /** True if the cluster requires authentication and the caller has not authenticated. */
+  readonly isAnonymous: boolean;
+}
+
+export class RelayedRequest implements Evictable {
+  /**
+   * True for health and reflection calls, whose requests are small enough to relay without
+   * backpressure.
+   */
+  readonly isPublic: boolean;
+  deadlineMs = 0;
+  private readonly options: RelayedRequestOptions;
+  private readonly reject: (error: KvError) => void;
+  private isClosed = false;
+  private bytes = 0;
+  /**
+   * The bytes of the current message received so far, including its prefix. `announced` is the
+   * length given in that prefix.
+   */
+  private messageBytes = 0;
+  private announced = 0;
+
+  /** `reject` must end the call. It is called at most once, and never from the constructor. */
+  constructor(options: RelayedRequestOptions, reject: (error: KvError) => void) {
+    this.options = options;
+    this.reject = reject;
+    this.isPublic = isOpen(options.path);
+    if (this.isPublic) this.renewDeadline();
+    if (options.isAnonymous) options.budget.addAnonymous(this);
+  }
+
+  /**
+   * Accounts for a chunk of the request. Returns false if the call has ended, in which case the
+   * chunk must be dropped.
+   */
+  admit(chunk: Buffer): boolean {
+    if (this.isClosed) return false;
+    const messages = this.countMessages(chunk);
+    this.bytes += chunk.length;
+    if (!this.isPublic) {
+      // Charge a Pipeline only for its incomplete message. For other calls, grpc-js holds the whole
+      // request until it ends.
+      this.options.budget.hold(this, this.isPipeline ? this.messageBytes : this.bytes);
+      return !this.isClosed;
+    }
+    this.bytes += (messages + 1) * overheadBytes;
+    if (this.bytes > publicCallBytesMax)
+      this.evict(tooLargeError('the request of this call', this.bytes, publicCallBytesMax));
+    else if (messages > 0) this.renewDeadline();
+    return !this.isClosed;
+  }
+
+  /**
+   * Called when the request is complete. Returns false if the call has already ended, in which case
+   * grpc-js must not execute it.
+   */
+  end(): boolean {
+    this.options.terms.deadlines.leave(this);
+    this.options.budget.release(this);
+    return !this.isClosed;
+  }
+
+  /** Releases the call's budget and deadline. Called when its stream closes. */
+  close(): void {
+    this.isClosed = true;
+    this.end();
+    this.options.budget.removeAnonymous(this);
+  }
+
+  evict(error: KvError): void {
+    this.close();
+    this.reject(this.isPipeline ? asPipelineError(error) : error);
+  }
+
+  expire(): void {
+    const text = `the request brought no message and no end for ${publicRequestTimeoutMs} ms`;
+    this.evict(new KvError(text, { code: 'KV_DEADLINE', outcome: 'notApplied' }));
+  }
+
+  private get isPipeline(): boolean {
+    return this.options.path === rpc.pipeline.path;
+  }
+
+  private renewDeadline(): void {
+    const { clock, deadlines } = this.options.terms;
+    this.deadlineMs = clock.monotonicMs() + publicRequestTimeoutMs;
+    deadlines.enter(this);
+  }
+
+  /**
+   * Tracks the gRPC length prefixes through a chunk, and returns the number of messages that end in
+   * it.
+   */
+  private countMessages(chunk: Buffer): number {
+    let messages = 0;
+    for (let at = 0; at < chunk.length;) {
+      const isPrefix = this.messageBytes < framePrefixBytes;
+      // Skip the first prefix byte, which is the compression flag. The other four are the length.
+      if (isPrefix && this.messageBytes > 0)
+        this.announced = this.announced * 256 + chunk.readUInt8(at);
+      const missing = framePrefixBytes + this.announced - this.messageBytes;
+      const taken = isPrefix ? 1 : Math.min(missing, chunk.length - at);
+      at += taken;
+      this.messageBytes += taken;
+      if (taken < missing) continue;
+      messages += 1;
+      this.messageBytes = 0;
+      this.announced = 0;
+    }
+    return messages;
+  }
+}

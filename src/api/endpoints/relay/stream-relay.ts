@@ -1,0 +1,200 @@
+/**
+ * Proxies one stream of the lean listener to grpc-js in both directions. It relays the bodies with
+ * backpressure, and passes on end of stream, trailers and cancellation.
+ */
+import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
+import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';
+import { ErrorCode } from '../../http2/frames.js';
+import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
+import { type FragmentBudget } from '../fragment-budget.js';
+import { copyOf } from '../../../bytes.js';
+import type { KvError } from '../../../errors.js';
+import type { GrpcEndpoint } from './grpc-endpoint.js';
+import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
+import { errorResponseFields } from '../unary-call.js';
+
+/**
+ * The relay stops reading from grpc-js while more than this many response bytes wait for the
+ * client.
+ */
+const queuedBytesMax = 64 * 1024;
+/**
+ * Request chunks below this size are copied before they are queued, so that they do not keep the
+ * receive buffer alive.
+ */
+const smallChunkBytesMax = 8 * 1024;
+
+const shuttingDownHeaders = {
+  ':status': '200',
+  'content-type': 'application/grpc+proto',
+  'grpc-status': '14',
+  'grpc-message': 'the node is shutting down',
+} as const;
+
+export class StreamRelay implements StreamConsumer {
+  private readonly stream: ServerStream;
+  private readonly upstream: ClientHttp2Stream;
+  private readonly endpoint: GrpcEndpoint;
+  private readonly request: RelayedRequest;
+  private readonly fragments: FragmentBudget;
+  private readonly onStatus: (status: string | undefined) => void;
+  /** The cost that this relay has charged to the connection's fragment budget. */
+  private chargedBytes = 0;
+  private headersSent = false;
+  /** True once the whole response body has been relayed. */
+  private bodyEnded = false;
+  private isSettled = false;
+  private trailers: IncomingHttpHeaders | undefined;
+
+  /**
+   * `onStatus` is called exactly once, with the response's `grpc-status`, or undefined if there was
+   * none.
+   */
+  constructor(options: {
+    readonly stream: ServerStream;
+    readonly upstream: ClientHttp2Stream;
+    readonly endpoint: GrpcEndpoint;
+    readonly limits: RelayedRequestOptions;
+    readonly fragments: FragmentBudget;
+    readonly onStatus: (status: string | undefined) => void;
+  }) {
+    this.stream = options.stream;
+    this.upstream = options.upstream;
+    this.endpoint = options.endpoint;
+    this.request = new RelayedRequest(options.limits, (error) => {
+      this.reject(error);
+    });
+    this.fragments = options.fragments;
+    this.onStatus = options.onStatus;
+    this.listen();
+  }
+
+  onData(bytes: Buffer): void {
+    if (!this.request.admit(bytes) || this.upstream.destroyed || this.upstream.writableEnded) {
+      this.stream.consumed(bytes.length);
+      return;
+    }
+    const cost = this.fragments.charge(bytes.length);
+    this.chargedBytes += cost;
+    const { length } = bytes;
+    const shouldCopy = this.upstream.writableLength > 0 && length < smallChunkBytesMax;
+    this.upstream.write(shouldCopy ? copyOf(bytes) : bytes, () => {
+      this.releaseFragments(cost);
+      this.stream.consumed(length);
+    });
+    // Reset the stream if tiny fragments arrive faster than grpc-js consumes them.
+    if (!this.fragments.isExceeded) return;
+    this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    this.onAborted();
+  }
+
+  onEnd(): void {
+    if (this.request.end()) this.upstream.end();
+  }
+
+  onAborted(): void {
+    this.request.close();
+    this.endpoint.cancel(this.upstream);
+    // Release the budget now. The upstream stream may take several ticks to close, and other calls
+    // must not be rejected meanwhile.
+    this.releaseFragments(this.chargedBytes);
+    this.settle(undefined);
+  }
+
+  /**
+   * Cancels the upstream stream if the response finished before the request did, because the
+   * request will then never end.
+   */
+  onSent(): void {
+    this.request.close();
+    if (!this.upstream.writableFinished) this.onAborted();
+  }
+
+  /**
+   * Fails the call with an error status. If the response has already begun, the stream is reset
+   * instead, because the status would queue behind replies that the client may never read.
+   */
+  private reject(error: KvError): void {
+    if (this.headersSent || this.isSettled) this.stream.reset(ErrorCode.ENHANCE_YOUR_CALM);
+    else this.finish({ ':status': '200', ...errorResponseFields(error) });
+    this.onAborted();
+  }
+
+  private releaseFragments(cost: number): void {
+    const given = Math.min(cost, this.chargedBytes);
+    this.chargedBytes -= given;
+    this.fragments.release(given);
+  }
+
+  private listen(): void {
+    const { upstream, stream } = this;
+    upstream.on('response', (headers, flags) => {
+      this.onResponse(headers, (flags & constants.NGHTTP2_FLAG_END_STREAM) !== 0);
+    });
+    upstream.on('trailers', (trailers) => {
+      this.trailers = trailers;
+      if (this.bodyEnded) this.finish(trailers);
+    });
+    upstream.on('error', () => {
+      // Nothing to do here, because a 'close' event always follows.
+    });
+    upstream.on('close', () => {
+      this.onUpstreamClosed();
+    });
+    stream.onDrain = () => {
+      upstream.resume();
+    };
+  }
+
+  private onResponse(headers: IncomingHttpHeaders, isTrailersOnly: boolean): void {
+    if (this.isSettled) return;
+    this.headersSent = true;
+    if (isTrailersOnly) {
+      this.finish(headers);
+      return;
+    }
+    this.stream.sendHeaders(encodeHeaderBlock(toHeaderFields(headers)));
+    this.upstream.on('data', (bytes: Buffer) => {
+      this.stream.sendBody(bytes);
+      if (this.stream.bodyBytes > queuedBytesMax) this.upstream.pause();
+    });
+    this.upstream.on('end', () => {
+      this.bodyEnded = true;
+      if (this.trailers !== undefined) this.finish(this.trailers);
+    });
+  }
+
+  /**
+   * Handles an upstream stream that closed without trailers. If no headers were sent yet, grpc-js
+   * has either shut down or rejected the request for having too many header fields.
+   */
+  private onUpstreamClosed(): void {
+    if (this.isSettled) return;
+    const { rstCode } = this.upstream;
+    if (!this.headersSent && rstCode !== ErrorCode.ENHANCE_YOUR_CALM)
+      this.finish(shuttingDownHeaders);
+    else {
+      this.stream.reset(rstCode === 0 ? ErrorCode.INTERNAL_ERROR : rstCode);
+      this.onAborted();
+    }
+  }
+
+  private finish(last: IncomingHttpHeaders): void {
+    if (this.isSettled) return;
+    this.stream.end(encodeHeaderBlock(toHeaderFields(last)));
+    const status = last['grpc-status'];
+    this.settle(typeof status === 'string' ? status : undefined);
+  }
+
+  private settle(status: string | undefined): void {
+    if (this.isSettled) return;
+    this.isSettled = true;
+    this.onStatus(status);
+  }
+}
+
+function toHeaderFields(headers: IncomingHttpHeaders): [string, string][] {
+  return Object.entries(headers).flatMap(([name, value]) =>
+    (Array.isArray(value) ? value : [String(value)]).map((one): [string, string] => [name, one]),
+  );
+}

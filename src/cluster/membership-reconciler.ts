@@ -1,0 +1,169 @@
+/**
+ * Reconciles a group's Raft membership with the topology. The group's leader repeatedly asks for
+ * the next single step, so a leader change in between needs no special handling:
+ *
+ *   add missing replicas as learners -> Raft promotes them -> remove unlisted members
+ *
+ * No member is removed before all desired replicas are voters, so a replica that is being replaced
+ * keeps voting until its successor does. There is one exception: a node hosts only one replica per
+ * group, so an old replica is removed first if a desired replica needs its node.
+ */
+import {
+  isJoint,
+  noReplica,
+  type Member,
+  type Membership,
+  type MembershipChange,
+  type NodeId,
+  type RaftStatus,
+  type ReplicaId,
+} from '../../raft/index.js';
+import type { ReplicaRecord } from '../meta/topology/topology.js';
+
+export interface DesiredMembers {
+  /** The desired replicas, from the group's record in the topology. */
+  readonly replicas: readonly ReplicaRecord[];
+  /**
+   * The `next.replica` counter of the same topology. Ids at or above it were allocated by a newer
+   * topology.
+   */
+  readonly nextReplicaId: number;
+  readonly isConnected: (node: NodeId) => boolean;
+}
+
+export type MembershipStep =
+  | { readonly kind: 'change'; readonly change: MembershipChange }
+  /** The leader itself must be removed, so it first transfers leadership to replica `to`. */
+  | { readonly kind: 'handOver'; readonly to: ReplicaId };
+
+type RemainingMembers = Pick<DesiredMembers, 'replicas' | 'isConnected'>;
+
+type LeaderStatus = Pick<
+  RaftStatus,
+  'id' | 'role' | 'commitIndex' | 'membership' | 'transferTo' | 'progress'
+>;
+
+/**
+ * Returns true if the voters are exactly the desired replicas. This is a cheap check that avoids
+ * computing the Raft status.
+ */
+export function isMembershipReconciled(
+  membership: Membership,
+  replicas: readonly ReplicaRecord[],
+): boolean {
+  return (
+    !isJoint(membership) &&
+    membership.members.length === replicas.length &&
+    replicas.every(({ replica }) => membership.incoming.includes(replica))
+  );
+}
+
+/**
+ * Returns the next membership step for the leader, or undefined if none is needed or possible now.
+ */
+export function nextMembershipStep(
+  status: LeaderStatus,
+  desired: DesiredMembers,
+): MembershipStep | undefined {
+  if (!canChangeMembership(status) || isTopologyOutdated(status, desired)) return undefined;
+  const { index: basedOn, membership } = status.membership;
+  const unchanged = { basedOn, addVoters: [], addLearners: [], remove: [] };
+  const present = new Set(membership.members.map(({ id }) => id));
+  const blocking = membership.members.filter((member) => blocksDesiredReplica(member, desired));
+  if (blocking.length > 0) {
+    const remainingVoters = membership.members.filter(
+      (member) => membership.incoming.includes(member.id) && !blocking.includes(member),
+    );
+    return planRemoval(
+      status,
+      blocking.map(({ id }) => id),
+      remainingVoters.map(({ id, node }) => ({ replica: id, node })),
+      desired,
+    );
+  }
+  const missing = desired.replicas.filter(({ replica }) => !present.has(replica));
+  if (missing.length > 0) {
+    const addLearners = missing.map(({ replica, node }) => ({ id: replica, node }));
+    return { kind: 'change', change: { ...unchanged, addLearners } };
+  }
+  if (!desired.replicas.every(({ replica }) => membership.incoming.includes(replica)))
+    return undefined;
+  const named = new Set(desired.replicas.map(({ replica }) => replica));
+  const remove = [...present].filter((id) => !named.has(id));
+  return remove.length === 0 ? undefined : planRemoval(status, remove, desired.replicas, desired);
+}
+
+/** Returns true if the member occupies a node on which the topology wants a different replica. */
+function blocksDesiredReplica({ id, node }: Member, { replicas }: DesiredMembers): boolean {
+  const inPlace = replicas.find((each) => each.node === node);
+  return inPlace !== undefined && inPlace.replica !== id;
+}
+
+/**
+ * Plans the removal of members, provided that a majority of `remainingVoters` is connected. A
+ * leader that must remove itself transfers leadership instead.
+ */
+function planRemoval(
+  status: LeaderStatus,
+  remove: readonly ReplicaId[],
+  remainingVoters: readonly ReplicaRecord[],
+  { isConnected }: DesiredMembers,
+): MembershipStep | undefined {
+  const remaining = { replicas: remainingVoters, isConnected };
+  if (!isMajorityConnected(status, remaining)) return undefined;
+  if (remove.includes(status.id)) return planLeadershipTransfer(status, remaining);
+  const basedOn = status.membership.index;
+  return { kind: 'change', change: { basedOn, addVoters: [], addLearners: [], remove } };
+}
+
+function canChangeMembership({ role, transferTo, membership, commitIndex }: LeaderStatus): boolean {
+  return (
+    role === 'leader' &&
+    transferTo === noReplica &&
+    !isJoint(membership.membership) &&
+    membership.index <= commitIndex
+  );
+}
+
+/**
+ * Returns true if the group has a member that the topology does not know yet. Enforcing such a
+ * stale topology would undo a newer change.
+ */
+function isTopologyOutdated(
+  { membership }: LeaderStatus,
+  { replicas, nextReplicaId }: DesiredMembers,
+): boolean {
+  return (
+    replicas.length === 0 || membership.membership.members.some(({ id }) => id >= nextReplicaId)
+  );
+}
+
+/**
+ * Returns true if a majority of the remaining voters is connected. Otherwise the removal would
+ * never commit, and the group would lose its quorum.
+ */
+function isMajorityConnected(
+  { id }: LeaderStatus,
+  { replicas, isConnected }: RemainingMembers,
+): boolean {
+  const live = replicas.filter(({ replica, node }) => replica === id || isConnected(node));
+  return live.length > replicas.length / 2;
+}
+
+/**
+ * Chooses the connected replica with the longest log as the next leader; ties go to the first
+ * listed. The replica must have all committed entries, because proposals are blocked while it
+ * catches up.
+ */
+function planLeadershipTransfer(
+  { progress, commitIndex }: LeaderStatus,
+  { replicas, isConnected }: RemainingMembers,
+): MembershipStep | undefined {
+  let best: { readonly to: ReplicaId; readonly match: number } | undefined;
+  for (const { replica, node } of replicas) {
+    const peer = progress.find(({ id }) => id === replica);
+    if (peer === undefined || peer.match < commitIndex || !isConnected(node)) continue;
+    if (best === undefined || peer.match > best.match) best = { to: replica, match: peer.match };
+  }
+  return best === undefined ? undefined : { kind: 'handOver', to: best.to };
+}

@@ -1,0 +1,230 @@
+/**
+ * Proposes commands to the metadata group through this node's replica, and turns the outcomes into
+ * results or errors. The node may or may not have a metadata replica, depending on the topology.
+ * Unless the node leads the group, commands fail with an error that tells the caller where to
+ * retry.
+ */
+import type { Generation, LogIndex, NodeId, ReplicaId } from '../../raft/index.js';
+import type { Engine } from '../../storage/index.js';
+import type { Permissions } from '../auth/permissions.js';
+import { invalid, KvError } from '../errors.js';
+import type { Group, ProposeOutcome } from '../group/group.js';
+import type { Host } from '../group/host.js';
+import {
+  encodeMetaCommand,
+  MetaMachine,
+  type MetaCommand,
+  type MetaResult,
+} from '../meta/meta-machine.js';
+import {
+  getGroupGeneration,
+  metadataGroup,
+  emptyTopology,
+  type ReplicaRecord,
+  type Topology,
+} from '../meta/topology/topology.js';
+import type { LocalReplica, MetadataReplica } from './local-shards.js';
+import { prepareProposal, type LeaderState } from './proposal.js';
+import { findPreviousResult } from './repeated-commands.js';
+
+type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
+type AppliedCommand = Extract<ProposeOutcome<MetaResult>, { kind: 'applied' }>;
+
+export interface MetadataServiceOptions {
+  readonly host: Pick<Host, 'addGroup'>;
+  readonly engine: Engine;
+  /** Returns a node's client address, or an empty string if it is unknown. */
+  readonly getClientAddress: (node: number) => string;
+  readonly getNodeLevel: LeaderState['getNodeLevel'];
+  readonly hasTls: LeaderState['hasTls'];
+  /**
+   * Called with each new topology that the local metadata replica applies, together with the
+   * permissions.
+   */
+  readonly onTopology: (topology: Topology, rights: Permissions) => void;
+}
+
+/**
+ * The maximum number of attempts for a command that is validated at one map version and loses the
+ * race against other changes.
+ */
+const attemptsMax = 10;
+
+export class MetadataService implements MetadataReplica {
+  private readonly options: MetadataServiceOptions;
+  private group: Group<MetaResult> | undefined;
+  private machine: MetaMachine | undefined;
+
+  constructor(options: MetadataServiceOptions) {
+    this.options = options;
+  }
+
+  async open(
+    replica: ReplicaId,
+    founders: readonly ReplicaRecord[],
+    generation: Generation,
+  ): Promise<LocalReplica> {
+    const { host, engine, onTopology } = this.options;
+    const group = await host.addGroup<MetaResult>({
+      id: metadataGroup,
+      replica,
+      firstMembers: founders.map((founder) => ({ id: founder.replica, node: founder.node })),
+      generation,
+      isUrgent: true,
+      createMachine: (prefix) => {
+        const machine = new MetaMachine(engine, prefix);
+        machine.onTopology = onTopology;
+        this.machine = machine;
+        return machine;
+      },
+    });
+    this.group = group;
+    return group;
+  }
+
+  detach(): void {
+    this.group = undefined;
+    this.machine = undefined;
+  }
+
+  /**
+   * True if this node has a metadata replica that knows its leader, and therefore receives topology
+   * changes directly.
+   */
+  get hasKnownLeader(): boolean {
+    return this.group?.leaderNode !== undefined;
+  }
+
+  get isLeader(): boolean {
+    return this.group?.isLeader === true;
+  }
+
+  /**
+   * The node that leads the metadata group, or undefined if this node has no replica or knows no
+   * leader.
+   */
+  get leaderNode(): number | undefined {
+    return this.group?.leaderNode;
+  }
+
+  /**
+   * The nodes in the local replica's latest membership, committed or not. The list is empty without
+   * a local replica.
+   */
+  get memberNodes(): readonly NodeId[] {
+    const members = this.group?.status().membership.membership.members ?? [];
+    return members.map(({ node }) => node);
+  }
+
+  /**
+   * Proposes a command and resolves once it is applied. A nonzero `ifVersion` makes the command
+   * conditional on that map version. Rejects with a KvError:
+   * - KV_NOT_LEADER, with the leader's address.
+   * - KV_INVALID if the command was rejected and changed nothing.
+   * - KV_UNIMPLEMENTED if the cluster level is too low for the command.
+   * - KV_UNKNOWN_OUTCOME if leadership was lost.
+   */
+  async run(command: MetaCommand, ifVersion = 0): Promise<SuccessResult> {
+    for (let attempt = 1; ; attempt++) {
+      const { result } = await this.propose(command, ifVersion);
+      if (result.kind === 'done') return result;
+      // A rejected command may be a retry of one that succeeded, unless its version comes from
+      // another cluster or from before a restore.
+      const before =
+        result.reason === 'futureVersion'
+          ? undefined
+          : findPreviousResult(this.topology, command, this.machine?.rights);
+      if (before !== undefined) return before;
+      // Retry if the version condition was added by `prepareProposal` and not by the caller.
+      const lostVersionRace = result.reason === 'versionMoved' && ifVersion === 0;
+      if (!lostVersionRace || attempt === attemptsMax) throw invalid(result.message);
+    }
+  }
+
+  /**
+   * Makes every metadata replica hash its state, and returns the log index at which they do so.
+   * Rejects with the same errors as `run`.
+   */
+  async proposeHash(): Promise<LogIndex> {
+    const { index } = await this.propose({ kind: 'hash' }, 0);
+    return index;
+  }
+
+  /**
+   * True if the metadata group was recovered by force and its topology does not record that yet
+   * (D07). Until then the id counters have not skipped ahead, so a newly allocated id could
+   * duplicate one from the lost majority (D01).
+   */
+  private get isRecoveryUnrecorded(): boolean {
+    const topology = this.machine?.topology;
+    if (this.group === undefined || topology === undefined || topology.version === 0) return false;
+    return this.group.generation > getGroupGeneration(topology, metadataGroup);
+  }
+
+  private get topology(): Topology {
+    return this.machine?.topology ?? emptyTopology;
+  }
+
+  private propose(command: MetaCommand, ifVersion: number): Promise<AppliedCommand> {
+    return new Promise((resolve, reject) => {
+      const { group } = this;
+      if (group?.isLeader !== true) {
+        reject(this.notLeaderError());
+        return;
+      }
+      const recordsRecovery = command.kind === 'recoverGroup' && command.group === metadataGroup;
+      if (this.isRecoveryUnrecorded && !recordsRecovery) {
+        reject(recoveryUnrecordedError());
+        return;
+      }
+      const { getNodeLevel, hasTls } = this.options;
+      const leaderState = { topology: this.topology, getNodeLevel, hasTls };
+      const proposal = prepareProposal({ command, ifVersion }, leaderState);
+      const version = proposal.ifVersion === 0 ? undefined : proposal.ifVersion;
+      const bytes = encodeMetaCommand(proposal.command, version);
+      group.propose(bytes, (outcome) => {
+        if (outcome.kind === 'applied') {
+          resolve(outcome);
+        } else if (outcome.kind === 'unknown') {
+          reject(leadershipLostError());
+        } else {
+          reject(this.notLeaderError());
+        }
+      });
+    });
+  }
+
+  private notLeaderError(): KvError {
+    const leaderNode = this.leaderNode ?? 0;
+    if (leaderNode === 0) {
+      return new KvError('the metadata group has no leader that this node knows: try again', {
+        code: 'KV_UNAVAILABLE',
+        outcome: 'notApplied',
+        retryAfterMs: 200,
+      });
+    }
+    const leaderAddress = this.options.getClientAddress(leaderNode);
+    return new KvError(
+      `this node does not lead the metadata group: ask node ${leaderNode} at ${leaderAddress}`,
+      { code: 'KV_NOT_LEADER', outcome: 'notApplied', leaderNode, leaderAddress },
+    );
+  }
+}
+
+function recoveryUnrecordedError(): KvError {
+  return new KvError('the metadata group was recovered, and has not recorded it yet: try again', {
+    code: 'KV_UNAVAILABLE',
+    outcome: 'notApplied',
+    retryAfterMs: 200,
+  });
+}
+
+function leadershipLostError(): KvError {
+  return new KvError(
+    'the metadata group lost its leader meanwhile: check the result, then try again',
+    {
+      code: 'KV_UNKNOWN_OUTCOME',
+      outcome: 'unknown',
+    },
+  );
+}

@@ -1,0 +1,100 @@
+/**
+ * Reports forced recoveries (D07) to the metadata group. A group's leader detects an unrecorded
+ * recovery when its own generation is higher than the topology's, and repeats the report until it
+ * is recorded. The group's membership does not change until then. After a recovery of the metadata
+ * group itself, every shard reports its members, because recent changes may have been lost.
+ */
+import { isJoint, type GroupId, type RaftStatus } from '../../raft/index.js';
+import type { HostedGroup } from '../group/host.js';
+import type { CommandOf } from '../meta/commands/schema.js';
+import { getGroupGeneration } from '../meta/topology/topology.js';
+import type { Cancel, Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+import type { ClusterView } from './cluster-view.js';
+
+export interface RecoveryReporterOptions {
+  readonly clock: Clock;
+  readonly log: Log;
+  readonly host: { readonly allGroups: () => readonly RecoveredGroup[] };
+  readonly view: Pick<ClusterView, 'topology'>;
+  /**
+   * Proposes a JSON-encoded metadata command. Rejects if the metadata group is unreachable or
+   * rejects the command.
+   */
+  readonly run: (command: string) => Promise<unknown>;
+}
+
+/** The properties of a local Raft group that the reporter reads. */
+type RecoveredGroup = Pick<HostedGroup, 'id' | 'isLeader' | 'generation' | 'status'>;
+
+const checkIntervalMs = 1000;
+
+export class RecoveryReporter {
+  private readonly options: RecoveryReporterOptions;
+  private readonly stopTimer: Cancel;
+  private readonly reportsInFlight = new Set<GroupId>();
+
+  constructor(options: RecoveryReporterOptions) {
+    this.options = options;
+    this.stopTimer = options.clock.every(checkIntervalMs, () => {
+      this.reportRecoveries();
+    });
+  }
+
+  close(): void {
+    this.stopTimer();
+  }
+
+  private reportRecoveries(): void {
+    const { host, view } = this.options;
+    const { topology } = view;
+    if (topology.version === 0) return;
+    for (const group of host.allGroups()) {
+      if (!group.isLeader || this.reportsInFlight.has(group.id)) continue;
+      if (group.generation <= getGroupGeneration(topology, group.id)) continue;
+      const members = listCommittedMembers(group.status());
+      if (members.length > 0) void this.reportRecovery(group, members);
+    }
+  }
+
+  private async reportRecovery(
+    { id: group, generation }: RecoveredGroup,
+    members: Members,
+  ): Promise<void> {
+    const { log, run } = this.options;
+    this.reportsInFlight.add(group);
+    try {
+      const kind = 'recoverGroup';
+      const command: CommandOf<typeof kind> = { kind, group, generation, members };
+      await run(JSON.stringify(command));
+      log(
+        'warn',
+        { group, generation, members: members.map(({ replica }) => replica) },
+        'recorded after a forced recovery: missing replicas are rebuilt',
+      );
+    } catch (error) {
+      // The metadata group has no leader yet, or no longer knows this node. The next check retries
+      // the report.
+      log('warn', { group, generation, error: String(error) }, 'cannot record the forced recovery yet: retrying');
+    } finally {
+      this.reportsInFlight.delete(group);
+    }
+  }
+}
+
+type Members = CommandOf<'recoverGroup'>['members'];
+
+/**
+ * Lists all members of the group, or none while a membership change is in progress. The list must
+ * be complete, or a recovered metadata group would treat recently added members as unlisted. It is
+ * ordered by priority to keep: the leader, then voters from newest to oldest, then learners.
+ */
+function listCommittedMembers({ id, membership, commitIndex }: RaftStatus): Members {
+  const { index, membership: now } = membership;
+  if (index > commitIndex || isJoint(now)) return [];
+  const rank = (member: number): number =>
+    member === id ? 0 : now.incoming.some((voter) => voter === member) ? 1 : 2;
+  return now.members
+    .map((member) => ({ replica: member.id, node: member.node }))
+    .toSorted((a, b) => rank(a.replica) - rank(b.replica) || b.replica - a.replica);
+}

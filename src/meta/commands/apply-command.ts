@@ -1,0 +1,228 @@
+/**
+ * The transition function of the metadata group's replicated state machine. Given the topology, the
+ * permissions and a command, it returns the next state and a result. The function is pure: it reads
+ * no clock or configuration, and timestamps come from the command.
+ *
+ * Commands are atomic, and each change increments the map version. For example, `setWeight` at
+ * version 7 yields version 8, and repeating the command leaves version 8. A rejected command, or
+ * one that changes nothing, returns the same topology object.
+ */
+import { emptyPermissions, type Permissions } from '../../auth/permissions.js';
+import { applyInit } from './init-command.js';
+import {
+  commandVersion,
+  type MetaCommand,
+  type MetaResult,
+  type DecodedCommand,
+} from './schema.js';
+import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
+import {
+  applyEndMigration,
+  applyFailMigration,
+  applyMoveSlots,
+  applySetMigration,
+  applyStartMigrations,
+  applyThrottleMigration,
+} from './migration-commands.js';
+import { startQueuedMigrations } from '../topology/migrations.js';
+import { applyPinFilled, applyPinGone, applyPinKeys, applyUnpinKeys } from './pin-commands.js';
+import {
+  applyAddNode,
+  applyDrain,
+  applyMoveNode,
+  applyRemoveNode,
+  applySetLabels,
+  applySetNodeState,
+  applySetWeight,
+  applyUndrain,
+} from './node-commands.js';
+import { applyEndOperation } from './operations.js';
+import { applyRecoverGroup } from './recovery-command.js';
+import { isPermissionCommand, type PermissionCommand } from './permission-schema.js';
+import { changePermissions } from './permission-commands.js';
+import { validateSetting } from '../topology/settings.js';
+import {
+  applyAddReplica,
+  applyCreateShard,
+  applyRemoveReplica,
+  applyReplaceReplica,
+  applySetLeaders,
+  applySetMetadata,
+} from './shard-commands.js';
+import { applyMergeShard, applyRemoveShard, applySplitShard } from './merge-split-commands.js';
+import type { Topology } from '../topology/topology.js';
+
+type TopologyCommand = Exclude<MetaCommand, PermissionCommand>;
+
+export interface CommandApplication {
+  readonly topology: Topology;
+  readonly rights: Permissions;
+  readonly result: MetaResult;
+}
+
+export function applyCommand(
+  topology: Topology,
+  { command, ifVersion, version: encodedVersion = commandVersion }: DecodedCommand,
+  rights: Permissions = emptyPermissions,
+): CommandApplication {
+  const effect =
+    checkMapVersion(topology, ifVersion) ??
+    (isPermissionCommand(command)
+      ? applyPermissionCommand(topology, rights, command)
+      : applyTopologyCommand(topology, command, encodedVersion));
+  const { version } = topology;
+  switch (effect.kind) {
+    case 'refused':
+      return { topology, rights, result: { ...effect, version } };
+    case 'unchanged':
+      return {
+        topology,
+        rights,
+        result: { kind: 'done', changed: false, version, issued: effect.issued },
+      };
+    case 'changed': {
+      // Increment the version of the effect, not the old one: a forced recovery has already skipped
+      // versions.
+      const next = effect.topology.version + 1;
+      const changedTopology = { ...startQueuedMigrations(effect.topology), version: next };
+      const changesPermissions = effect.rights !== undefined;
+      return {
+        topology: changesPermissions
+          ? { ...changedTopology, rightsVersion: next }
+          : changedTopology,
+        rights: changesPermissions ? { ...effect.rights, version: next } : rights,
+        result: { kind: 'done', changed: true, version: next, issued: effect.issued },
+      };
+    }
+  }
+}
+
+/** Rejects a conditional command unless the map version equals `ifVersion` (compare-and-swap). */
+function checkMapVersion(
+  { version }: Topology,
+  ifVersion: number | undefined,
+): CommandEffect | undefined {
+  if (ifVersion === undefined || ifVersion === version) return undefined;
+  return ifVersion > version
+    ? rejected(
+        'futureVersion',
+        `the command expects map version ${ifVersion}, but this cluster has only ${version}: the ` +
+          'number comes from another cluster or from before a restore; read the topology again',
+      )
+    : rejected(
+        'versionMoved',
+        `the command expects map version ${ifVersion}, but the cluster has changed since and has ` +
+          `${version}: read the topology again, and repeat the command if it still fits`,
+      );
+}
+
+const noClusterRejection = rejected(
+  'noCluster',
+  'no cluster exists yet: create one with `quorate cluster init`',
+);
+
+/**
+ * Dispatches a command to its handler. `encodedVersion` is the format version that the command was
+ * logged with (D16).
+ */
+function applyTopologyCommand(
+  topology: Topology,
+  command: TopologyCommand,
+  encodedVersion: number,
+): CommandEffect {
+  if (command.kind === 'init') return applyInit(topology, command);
+  if (topology.version === 0) return noClusterRejection;
+  if (command.kind === 'hash') return unchanged();
+  switch (command.kind) {
+    case 'addNode':
+      return applyAddNode(topology, command);
+    case 'setNodeState':
+      return applySetNodeState(topology, command);
+    case 'setWeight':
+      return applySetWeight(topology, command);
+    case 'setLabels':
+      return applySetLabels(topology, command);
+    case 'drain':
+      return applyDrain(topology, command);
+    case 'undrain':
+      return applyUndrain(topology, command);
+    case 'removeNode':
+      return applyRemoveNode(topology, command);
+    case 'addReplica':
+      return applyAddReplica(topology, command);
+    case 'removeReplica':
+      return applyRemoveReplica(topology, command);
+    case 'replaceReplica':
+      return applyReplaceReplica(topology, command);
+    case 'setLeader':
+    case 'setLeaders':
+      return applySetLeaders(topology, command);
+    case 'createShard':
+      return applyCreateShard(topology, command);
+    case 'setSetting':
+      return applySetSetting(topology, command, encodedVersion);
+    case 'endOperation':
+      return applyEndOperation(topology, command);
+    case 'setMetadata':
+      return applySetMetadata(topology, command);
+    case 'recoverGroup':
+      return applyRecoverGroup(topology, command, encodedVersion);
+    case 'startMigrations':
+      return applyStartMigrations(topology, command);
+    case 'setMigration':
+      return applySetMigration(topology, command);
+    case 'throttleMigration':
+      return applyThrottleMigration(topology, command);
+    case 'moveSlots':
+      return applyMoveSlots(topology, command);
+    case 'failMigration':
+      return applyFailMigration(topology, command);
+    case 'endMigration':
+      return applyEndMigration(topology, command);
+    case 'removeShard':
+      return applyRemoveShard(topology, command);
+    case 'mergeShard':
+      return applyMergeShard(topology, command);
+    case 'splitShard':
+      return applySplitShard(topology, command);
+    case 'pinKeys':
+      return applyPinKeys(topology, command);
+    case 'unpinKeys':
+      return applyUnpinKeys(topology, command);
+    case 'pinFilled':
+      return applyPinFilled(topology, command);
+    case 'pinGone':
+      return applyPinGone(topology, command);
+    case 'moveNode':
+      return applyMoveNode(topology, command);
+    case 'setLevel':
+      return applySetLevel(topology, command.level);
+  }
+}
+
+function applyPermissionCommand(
+  topology: Topology,
+  rights: Permissions,
+  command: PermissionCommand,
+): CommandEffect {
+  if (topology.version === 0) return noClusterRejection;
+  const next = changePermissions(rights, command);
+  if (isRejection(next)) return next;
+  return next === rights ? unchanged() : { kind: 'changed', topology, rights: next, issued: {} };
+}
+
+function applySetLevel(topology: Topology, level: number): CommandEffect {
+  return level > topology.level ? changed({ ...topology, level }) : unchanged();
+}
+
+function applySetSetting(
+  topology: Topology,
+  { name, value }: { readonly name: string; readonly value: number },
+  encodedVersion: number,
+): CommandEffect {
+  const { settings } = topology;
+  const problem = validateSetting(settings, { name, value }, encodedVersion);
+  if (problem !== undefined) return rejected('badSetting', problem);
+  if (settings[name] === value) return unchanged();
+  return changed({ ...topology, settings: { ...settings, [name]: value } });
+}

@@ -1,0 +1,123 @@
+/**
+ * Defines the result type of the metadata command handlers, and the lookups and checks that they
+ * share.
+ */
+import type { Permissions } from '../../auth/permissions.js';
+import type { Rejection, RejectionReason } from './schema.js';
+import {
+  getNodeHost,
+  findNode,
+  findShard,
+  type NodeRecord,
+  type ReplicaRecord,
+  type ShardRecord,
+  type Topology,
+} from '../topology/topology.js';
+import type { IssuedIds } from '../../../proto/issued-ids.js';
+
+export type CommandEffect =
+  | {
+      readonly kind: 'changed';
+      readonly topology: Topology;
+      /** The new permissions. The field is absent if the command does not change them. */
+      readonly rights?: Permissions;
+      readonly issued: IssuedIds;
+    }
+  | { readonly kind: 'unchanged'; readonly issued: IssuedIds }
+  | Rejection;
+
+export function changed(topology: Topology, issued: IssuedIds = {}): CommandEffect {
+  return { kind: 'changed', topology, issued };
+}
+
+export function unchanged(issued: IssuedIds = {}): CommandEffect {
+  return { kind: 'unchanged', issued };
+}
+
+export function rejected(reason: RejectionReason, message: string): Rejection {
+  return { kind: 'refused', reason, message };
+}
+
+export function isRejection(value: object): value is Rejection {
+  return 'kind' in value && value.kind === 'refused';
+}
+
+/** Returns the node with this id, or a rejection if the node is unknown or removed. */
+export function requireNode(topology: Topology, id: number): NodeRecord | Rejection {
+  const node = findNode(topology, id);
+  if (node === undefined)
+    return rejected(
+      'unknownNode',
+      `cluster '${topology.clusterId}' has no node ${id}: list the nodes to see their ids`,
+    );
+  if (node.state === 'removed')
+    return rejected(
+      'nodeRemoved',
+      `node ${id} was removed, and its id is never used again: ` +
+        'clear its data directory and let it join as a new node',
+    );
+  return node;
+}
+
+/** Returns the node if it is up and can therefore receive replicas, or else a rejection. */
+export function requireUpNode(topology: Topology, id: number): NodeRecord | Rejection {
+  const node = requireNode(topology, id);
+  if (isRejection(node) || node.state === 'up') return node;
+  return rejected(
+    'nodeNotUp',
+    `node ${id} is ${node.state} and cannot get replicas: choose a node that is up, or ` +
+      (node.state === 'draining' ? 'undrain this one first' : 'restart this one first'),
+  );
+}
+
+/**
+ * Rejects `node` if one of `replicas` is already on the same host, because one host failure would
+ * then take out two replicas.
+ */
+export function checkHostAntiAffinity(
+  topology: Topology,
+  replicas: readonly ReplicaRecord[],
+  node: NodeRecord,
+  groupName: string,
+): Rejection | undefined {
+  const host = getNodeHost(node);
+  for (const { node: id } of replicas) {
+    const other = findNode(topology, id);
+    if (other === undefined || getNodeHost(other) !== host) continue;
+    if (other.id === node.id)
+      return rejected(
+        'sharedHost',
+        `node ${node.id} has a replica of ${groupName} already: choose a node that has none`,
+      );
+    return rejected(
+      'sharedHost',
+      `node ${node.id} shares ${host} with node ${other.id}, which has a replica of ${groupName} ` +
+        'already: choose a node on another host',
+    );
+  }
+  return undefined;
+}
+
+export function requireShard(topology: Topology, id: number): ShardRecord | Rejection {
+  return (
+    findShard(topology, id) ??
+    rejected(
+      'unknownShard',
+      `cluster '${topology.clusterId}' has no shard ${id}: list the shards to see their ids`,
+    )
+  );
+}
+
+export function withNode(topology: Topology, node: NodeRecord): Topology {
+  return {
+    ...topology,
+    nodes: topology.nodes.map((each) => (each.id === node.id ? node : each)),
+  };
+}
+
+export function withShard(topology: Topology, shard: ShardRecord): Topology {
+  return {
+    ...topology,
+    shards: topology.shards.map((each) => (each.id === shard.id ? shard : each)),
+  };
+}

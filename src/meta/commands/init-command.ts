@@ -1,0 +1,229 @@
+/**
+ * Bootstraps a cluster: the `init` command creates the first topology. Repeating the same `init` is
+ * a no-op.
+ */
+import { createHash } from 'node:crypto';
+import { groupId, nodeId, replicaId, type NodeId } from '../../../raft/index.js';
+import { baseClusterLevel } from '../../config/level.js';
+import type { SlotRange } from '../../slots/slot-map.js';
+import { slotCount } from '../../slots/slot.js';
+import type { CommandOf, Rejection } from './schema.js';
+import { changed, isRejection, rejected, unchanged, type CommandEffect } from './effect.js';
+import { checkAddressesFree, nodesMax, validateNode, sortedLabels } from './node-commands.js';
+import { Placement } from '../topology/placement.js';
+import { initialSettings } from '../topology/settings.js';
+import type { ReplicaRecord, ShardRecord, Topology } from '../topology/topology.js';
+
+export const shardCountMax = 1024;
+export const replicationMax = 7;
+/**
+ * The largest node or replica id that `init` accepts. The upper half of the 32-bit range is
+ * reserved for ids allocated later.
+ */
+const idMax = 0x7fff_ffff;
+
+type InitCommand = CommandOf<'init'>;
+
+export function applyInit(topology: Topology, command: InitCommand): CommandEffect {
+  const birth = digestInitCommand(command);
+  if (topology.version > 0) {
+    return topology.birth === birth
+      ? unchanged()
+      : rejected(
+          'initTwice',
+          `cluster '${topology.clusterId}' exists already, at map version ${topology.version}: ` +
+            'change it with other commands, or start with empty data directories',
+        );
+  }
+  const problem = validateInit(command);
+  if (problem !== undefined) return problem;
+  const nodes = withInitialNodes(topology, command);
+  if (isRejection(nodes)) return nodes;
+  const placement = Placement.fromTopology(nodes);
+  if (command.replication > placement.hostCount)
+    return rejectTooFewHosts(command.replication, placement.hostCount);
+  return changed(withInitialShards({ ...nodes, birth }, command, placement));
+}
+
+export function validateReplication(replication: number): Rejection | undefined {
+  if (Number.isInteger(replication) && replication >= 1 && replication <= replicationMax)
+    return undefined;
+  return rejected(
+    'badReplication',
+    `replication must be an integer from 1 to ${replicationMax}, got ${replication}`,
+  );
+}
+
+export function rejectTooFewHosts(replication: number, hosts: number): Rejection {
+  return rejected(
+    'notEnoughHosts',
+    `a replication of ${replication} needs ${replication} hosts, but nodes are up on only ${hosts}: ` +
+      `add nodes on other hosts, or use a replication of ${hosts} or less`,
+  );
+}
+
+function validateInit({ clusterId, shards, replication }: InitCommand): Rejection | undefined {
+  if (!/^[A-Za-z0-9._-]{1,64}$/.test(clusterId))
+    return rejected(
+      'badClusterId',
+      `cluster id must be 1 to 64 letters, digits, dots, dashes or underscores, got '${clusterId}'`,
+    );
+  if (!Number.isInteger(shards) || shards < 1 || shards > shardCountMax)
+    return rejected(
+      'badShardCount',
+      `shards must be an integer from 1 to ${shardCountMax}, got ${shards}`,
+    );
+  return validateReplication(replication);
+}
+
+function withInitialNodes(topology: Topology, command: InitCommand): Topology | Rejection {
+  if (command.nodes.length > nodesMax)
+    return rejected(
+      'tooManyNodes',
+      `a cluster has at most ${nodesMax} nodes, got ${command.nodes.length}`,
+    );
+  let next = topology;
+  for (const { id, labels, ...node } of command.nodes) {
+    if (!isValidInitialId(id))
+      return rejected('badNode', `node id must be from 1 to ${idMax}, got ${id}`);
+    if (next.nodes.some((each) => each.id === id))
+      return rejected('badNode', `node id ${id} is given twice: give each node its own id`);
+    const problem =
+      validateNode({ ...node, labels }, { allowsEmptyDirectoryId: true }) ??
+      checkDirectoryUnique(next, node.directoryId) ??
+      checkAddressesFree(next, node);
+    if (problem !== undefined) return problem;
+    const record = {
+      ...node,
+      id: nodeId(id),
+      labels: sortedLabels(labels),
+      state: 'up' as const,
+      stateSinceMs: command.nowMs,
+    };
+    next = { ...next, nodes: [...next.nodes, record] };
+  }
+  const nodes = next.nodes.toSorted((a, b) => a.id - b.id);
+  const metadata = buildInitialMetadataReplicas({ ...next, nodes }, command);
+  if (isRejection(metadata)) return metadata;
+  return {
+    ...next,
+    clusterId: command.clusterId,
+    level: command.level ?? baseClusterLevel,
+    nodes,
+    metadata,
+    settings: initialSettings(),
+    next: {
+      ...next.next,
+      node: (nodes.at(-1)?.id ?? 0) + 1,
+      // The first metadata replicas already have ids from their Raft membership, so new ids start
+      // above the highest.
+      replica: Math.max(...metadata.map(({ replica }) => replica)) + 1,
+    },
+  };
+}
+
+function checkDirectoryUnique(topology: Topology, directoryId: string): Rejection | undefined {
+  const duplicate = topology.nodes.find((node) => node.directoryId === directoryId);
+  if (directoryId === '' || duplicate === undefined) return undefined;
+  return rejected(
+    'badNode',
+    `data directory ${directoryId} belongs to node ${duplicate.id} already: ` +
+      'give each node its own data directory, never a copy',
+  );
+}
+
+function buildInitialMetadataReplicas(
+  topology: Topology,
+  { metadata }: InitCommand,
+): readonly [ReplicaRecord, ...ReplicaRecord[]] | Rejection {
+  const rejectMetadata = (message: string): Rejection => rejected('badMetadata', message);
+  const replicas: ReplicaRecord[] = [];
+  for (const { replica, node } of metadata) {
+    if (!isValidInitialId(replica))
+      return rejectMetadata(`replica id must be from 1 to ${idMax}, got ${replica}`);
+    if (!topology.nodes.some(({ id }) => id === node))
+      return rejectMetadata(
+        `metadata replica ${replica} is on node ${node}, but no such node is given`,
+      );
+    if (replicas.some((each) => each.replica === replica || each.node === node))
+      return rejectMetadata(
+        `metadata replica ${replica} on node ${node} repeats a replica id or a node`,
+      );
+    replicas.push({ replica: replicaId(replica), node: nodeId(node) });
+  }
+  const [first, ...others] = replicas;
+  if (first === undefined || replicas.length > replicationMax)
+    return rejectMetadata(
+      `the metadata group needs 1 to ${replicationMax} replicas, got ${replicas.length}`,
+    );
+  return [first, ...others];
+}
+
+/** The id of the migration that imports all slots when a backup is restored. */
+export const restoreMigrationId = 1;
+
+/**
+ * Creates the initial shards and divides the slots evenly among them. If a backup is to be
+ * restored, the shards start without slots: the slot map names their future owners, and the restore
+ * migration imports the data.
+ */
+function withInitialShards(
+  topology: Topology,
+  command: InitCommand,
+  placement: Placement,
+): Topology {
+  const { shards: count, replication, restoring } = command;
+  let { replica } = topology.next;
+  const slots: SlotRange[] = [];
+  const allocateReplica = (node: NodeId): ReplicaRecord => ({
+    replica: replicaId(replica++),
+    node,
+  });
+  const shards = placement.placeShards(count, replication).map((nodes, at): ShardRecord => {
+    const replicas = nodes.map(allocateReplica);
+    const first = Math.floor((at * slotCount) / count);
+    const last = Math.floor(((at + 1) * slotCount) / count) - 1;
+    const birthSlots = restoring === undefined ? [{ first, last }] : [];
+    slots.push({ first, last, shard: groupId(at + 1), epoch: 1 });
+    return { id: groupId(at + 1), replicas, replication, founders: replicas, birthSlots };
+  });
+  const migration = topology.next.migration + (restoring === undefined ? 0 : restoreMigrationId);
+  const next = { ...topology.next, replica, migration, shard: count + 1 };
+  return { ...topology, shards, slots, next };
+}
+
+function isValidInitialId(id: number): boolean {
+  return Number.isInteger(id) && id >= 1 && id <= idMax;
+}
+
+/**
+ * Hashes the operator's choices in `init`, to recognize a repeated command. Timestamp and cluster
+ * level are left out, because they differ between attempts.
+ */
+function digestInitCommand({
+  clusterId,
+  nodes,
+  metadata,
+  shards,
+  replication,
+  restoring,
+}: InitCommand): string {
+  const operatorChoices = [
+    clusterId,
+    nodes
+      .toSorted((a, b) => a.id - b.id)
+      .map((node) => [
+        node.id,
+        node.directoryId,
+        node.peerAddress,
+        node.clientAddress,
+        Object.entries(sortedLabels(node.labels)),
+        node.weight,
+      ]),
+    metadata.toSorted((a, b) => a.replica - b.replica).map(({ replica, node }) => [replica, node]),
+    shards,
+    replication,
+    ...(restoring === undefined ? [] : [restoring]),
+  ];
+  return createHash('sha256').update(JSON.stringify(operatorChoices)).digest('hex').slice(0, 32);
+}

@@ -1,0 +1,303 @@
+/**
+ * Assembles the middle layer of a node, between its infrastructure and its client ports: the
+ * metadata service, the local shards, the cluster view, access control and disk space monitoring.
+ */
+import { AccessControl } from '../auth/access.js';
+import { identifyPeer } from '../auth/identity.js';
+import { DenialLog } from '../auth/denial-log.js';
+import type { Permissions } from '../auth/permissions.js';
+import { MiB } from '../bytes.js';
+import { identityOf as clusterIdentityOf } from '../router/cluster-guard.js';
+import { nodeId, replicaId } from '../../raft/index.js';
+import { EngineClosed } from '../../storage/index.js';
+import { ClusterView } from '../cluster/cluster-view.js';
+import { hasAddressChanged, type AddressAnnouncerOptions } from '../cluster/address-announcer.js';
+import { LocalShards } from '../cluster/local-shards.js';
+import { MetadataService } from '../cluster/metadata-service.js';
+import { PermissionCache } from '../cluster/permission-cache.js';
+import { TopologyCacheWriter } from '../cluster/topology-cache.js';
+import { formatAddress } from '../config/address.js';
+import type { Config } from '../config/config.js';
+import {
+  openInfrastructure,
+  collectPeerAddresses,
+  type InfrastructureOptions,
+  type NodeInfrastructure,
+} from './infrastructure.js';
+import { supportedClusterLevel } from '../config/level.js';
+import { getGroupGeneration, type Topology } from '../meta/topology/topology.js';
+import type { Clock } from '../observe/clock.js';
+import { DiskSpace } from '../observe/disk-space.js';
+import type { Log } from '../observe/log.js';
+
+const diskFullWarning =
+  'disk nearly full: other nodes take over the leadership of its shards, and a shard refuses writes once ' +
+  'most of its replicas have such disks; free space in the data directory, or lower --disk-reserve-mib';
+
+const permissionsWithoutTlsWarning =
+  'permissions are enabled, but this node has no TLS: tokens are sent in plaintext, and other nodes cannot authenticate it; ' +
+  'start it with --tls';
+
+export interface NodeComponents {
+  readonly config: Config;
+  readonly clock: Clock;
+  readonly log: Log;
+  /** Called on a fatal error, after which the node must stop. */
+  readonly onFatal: (error: Error) => void;
+  readonly infrastructure: NodeInfrastructure;
+  readonly metadata: MetadataService;
+  readonly shards: LocalShards;
+  readonly view: ClusterView;
+  readonly topologyCache: TopologyCacheWriter;
+  readonly permissions: PermissionCache;
+  readonly accessControl: AccessControl;
+  readonly disk: DiskSpace;
+  /** Adopts a topology from any source, unless it is older than the current one. */
+  readonly onTopology: (topology: Topology) => void;
+  /** This node's directory id and the addresses that it announces to the cluster. */
+  readonly announced: AddressAnnouncerOptions['own'];
+  /**
+   * Returns the possible client addresses of a node, most likely first. The topology and the
+   * `--initial-cluster` option may disagree, and either may be stale.
+   */
+  readonly listClientAddresses: (node: number) => readonly string[];
+  /**
+   * Returns a node's most likely client address, even before the cluster is initialized, or
+   * undefined for an unknown node.
+   */
+  readonly findClientAddress: (node: number) => string | undefined;
+}
+
+/** Recovers the node's state from disk and opens its Raft groups. Errors name the remedy. */
+export async function openComponents(options: InfrastructureOptions): Promise<NodeComponents> {
+  const { config, clock, log, onFatal } = options;
+  const infrastructure = await openInfrastructure(options);
+  const { node: own, host, engine, raftLog, transport } = infrastructure;
+  const disk = await openDiskSpace(options, infrastructure);
+  const view = new ClusterView(own);
+  const topologyCache = createTopologyCacheWriter(options, infrastructure);
+  const permissions = createPermissionCache(options, infrastructure, view);
+  // Use twice the reserve, so that the host reacts before client writes are rejected.
+  host.isNearDiskReserve = () => disk.freeBytes < 2 * disk.reserveBytes;
+  host.generationOf = (group) => getGroupGeneration(view.topology, group);
+  infrastructure.forwarder.cluster = () => clusterIdentityOf(view.topology);
+  const onTopology = (topology: Topology, local?: Permissions): void => {
+    const isNewer = topology.version > view.version;
+    view.update(topology);
+    // Refresh even if the topology is not new: another node may have delivered it before the local
+    // metadata replica had the permissions.
+    permissions.refresh(local);
+    if (!isNewer) return;
+    transport.updatePeers(collectPeerAddresses(config, topology), topology.level);
+    shards.applyTopology(topology);
+    topologyCache.save(topology);
+  };
+  const announced = getAnnouncedAddresses(config, infrastructure.identity, own);
+  const addressesOf = (node: number): readonly string[] =>
+    clientAddressesOf(node, { view, config, announced });
+  const addressOf = (node: number): string | undefined => addressesOf(node)[0];
+  const metadata = new MetadataService({
+    host,
+    engine,
+    getClientAddress: (node) => addressOf(node) ?? '',
+    getNodeLevel: (node) =>
+      node === own
+        ? supportedClusterLevel
+        : transport.peers().find((peer) => peer.node === node)?.level,
+    hasTls: config.tls !== undefined,
+    onTopology,
+  });
+  const shards = new LocalShards({
+    node: own,
+    host,
+    engine,
+    clock,
+    log,
+    onFatal: options.onFatal,
+    isConnected: (node) => transport.peers().some((peer) => peer.node === node && peer.connected),
+    isDiskFull: (node) => (node === own ? disk.full : transport.isDiskFullAt(node)),
+    metadata,
+    onOwner: (slot, owner) => {
+      view.learnOwner(slot, owner);
+    },
+  });
+  // Reopen the replicas without waiting for a topology, so that a restarted node can vote and serve
+  // immediately.
+  await shards.recover(raftLog.recovered);
+  // The initial nodes are the first voters of the metadata group. A joining node gets a metadata
+  // replica only if the topology assigns one.
+  const founders = config.initialCluster.map(({ node }) => ({
+    replica: replicaId(node),
+    node: nodeId(node),
+  }));
+  if (config.join.length === 0) await shards.bootstrapMetadata(replicaId(own), founders);
+  if (infrastructure.topology !== undefined) onTopology(infrastructure.topology);
+  return {
+    config,
+    clock,
+    log,
+    onFatal,
+    infrastructure,
+    metadata,
+    shards,
+    view,
+    topologyCache,
+    permissions,
+    accessControl: createAccessControl(options, permissions, infrastructure),
+    disk,
+    onTopology,
+    announced,
+    listClientAddresses: addressesOf,
+    findClientAddress: addressOf,
+  };
+}
+
+function createAccessControl(
+  { config, clock, log }: InfrastructureOptions,
+  permissions: PermissionCache,
+  { budget }: NodeInfrastructure,
+): AccessControl {
+  const refusals = new DenialLog(log, clock);
+  const control = new AccessControl({
+    permissions: () => (permissions.areMissing ? undefined : permissions.known),
+    isCurrent: () => permissions.isCurrent,
+    identify: (socket) => identifyPeer(socket, config.tlsName),
+    budget,
+    wallMs: () => clock.wallMs(),
+    onDenied: (user, reason) => {
+      refusals.add(user, reason);
+    },
+  });
+  const warn = (): void => {
+    if (control.isEnabled && config.tls === undefined)
+      log('warn', {}, permissionsWithoutTlsWarning);
+  };
+  permissions.onChange = () => {
+    control.reload();
+    warn();
+  };
+  warn();
+  return control;
+}
+
+function createTopologyCacheWriter(
+  options: InfrastructureOptions,
+  { platform }: NodeInfrastructure,
+): TopologyCacheWriter {
+  return new TopologyCacheWriter(options.clock, (topology) => {
+    writeCacheFile('topology', options, () => {
+      platform.writeTopology(options.config, topology);
+    });
+  });
+}
+
+function createPermissionCache(
+  options: InfrastructureOptions,
+  { node: own, link, platform }: NodeInfrastructure,
+  view: ClusterView,
+): PermissionCache {
+  const { config, clock, log } = options;
+  return new PermissionCache({
+    clock,
+    log,
+    stored: platform.readPermissions(config),
+    write: (known) => {
+      writeCacheFile('rights', options, () => {
+        platform.writePermissions(config, known);
+      });
+    },
+    requiredVersion: () => view.topology.rightsVersion,
+    addresses: () =>
+      view.topology.metadata
+        .filter(({ node }) => node !== own)
+        .flatMap(({ node }) => view.findClientAddress(node) ?? []),
+    fetchPermissions: (address) => link.rights(address),
+  });
+}
+
+/**
+ * Writes a cache file and only logs a failure, because no acknowledgement depends on the file. A
+ * failing disk is detected by the next write to the Raft log.
+ */
+function writeCacheFile(
+  what: 'topology' | 'rights',
+  { log }: InfrastructureOptions,
+  write: () => void,
+): void {
+  try {
+    write();
+  } catch (error) {
+    log(
+      'warn',
+      { error: String(error) },
+      `cannot write the ${what} to the data directory, so a restart will need other nodes to get it; ` +
+        'check that the disk has space and the directory is writable',
+    );
+  }
+}
+
+function openDiskSpace(
+  { config, clock, log, onFatal }: InfrastructureOptions,
+  { engine, raftLog, platform, transport }: NodeInfrastructure,
+): Promise<DiskSpace> {
+  return DiskSpace.open({
+    measure: () => platform.freeBytes(config.dataDirectory),
+    reserveBytes: config.diskReserveMib * MiB,
+    clock,
+    writtenBytes: () => raftLog.statistics().writtenBytes,
+    onError: (error) => {
+      log('warn', { error: String(error) }, 'cannot measure the free disk space');
+    },
+    reclaim: async (freeBytes, pause) => {
+      // Reclaiming space first writes new log and table files of up to this size, so skip it if
+      // they would not fit.
+      if (freeBytes < (config.engineMemoryMib * MiB) / 4) return;
+      try {
+        await engine.reclaimSpace(pause);
+      } catch (error) {
+        if (!(error instanceof EngineClosed))
+          onFatal(error instanceof Error ? error : new Error(String(error)));
+      }
+    },
+    onChange: (full, freeBytes) => {
+      transport.isDiskFull = full;
+      log(
+        full ? 'error' : 'info',
+        { freeBytes },
+        full ? diskFullWarning : 'the disk has enough free space again',
+      );
+    },
+  });
+}
+
+/**
+ * Returns the addresses that this node announces. Its entry in `--initial-cluster` takes precedence
+ * over its own address options.
+ */
+function getAnnouncedAddresses(
+  { initialCluster, peerAddress, clientAddress }: Config,
+  { directoryId }: NodeInfrastructure['identity'],
+  own: number,
+): AddressAnnouncerOptions['own'] {
+  const member = initialCluster.find(({ node }) => node === own);
+  return {
+    directoryId: Buffer.from(directoryId).toString('hex'),
+    peerAddress: formatAddress(member?.peer ?? peerAddress),
+    clientAddress: formatAddress(member?.client ?? clientAddress),
+  };
+}
+
+function clientAddressesOf(
+  node: number,
+  { view, config, announced }: Pick<NodeComponents, 'view' | 'config' | 'announced'>,
+): readonly string[] {
+  const member = config.initialCluster.find((each) => each.node === node);
+  const configured = member === undefined ? undefined : formatAddress(member.client);
+  const known = view.findClientAddress(node);
+  // If this node's address has changed, the other nodes may have moved too, so prefer the
+  // configured address over the topology's.
+  const both = hasAddressChanged(view.topology, announced)
+    ? [configured, known]
+    : [known, configured];
+  return [...new Set(both.filter((each) => each !== undefined))];
+}

@@ -1,0 +1,307 @@
+/**
+ * Opens the lower layers of a node: its identity, storage engine, Raft log, peer transport and Raft
+ * host.
+ */
+import { join } from 'node:path';
+import { nodeId, type NodeId } from '../../raft/index.js';
+import { RaftLog, segmentBytesMax, type Engine, type RaftLogOptions } from '../../storage/index.js';
+import { ConnectionBudget } from '../auth/connection-budget.js';
+import { DenialLog } from '../auth/denial-log.js';
+import { KiB, MiB } from '../bytes.js';
+import type { NodeCalls } from '../router/forwarder.js';
+import { fetchTopology, joinCluster, type JoinResult } from './join.js';
+import { stepBytesMax } from '../config/limits.js';
+import { NodeLink } from '../router/node-link.js';
+import { sampleGroupMetrics } from '../cluster/group-metrics.js';
+import { formatAddress, parseAddress, type Address } from '../config/address.js';
+import type { Config } from '../config/config.js';
+import { KvError } from '../errors.js';
+import { Host, type RaftSettings } from '../group/host.js';
+import { DiskOutdated } from '../group/recover.js';
+import { hasKeys } from '../group/removed-replicas.js';
+import { supportedClusterLevel } from '../config/level.js';
+import { realPlatform, type Platform, type NodeIdentity, type PeerTransport } from './platform.js';
+import { NodeTls } from './node-tls.js';
+import type { Topology } from '../meta/topology/topology.js';
+import { createStopwatch, type Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+import { Meters } from '../observe/meters.js';
+import type { MetricsSource } from '../observe/metrics.js';
+import { openFilesMax, checkOpenTableFiles } from './open-files.js';
+
+export interface InfrastructureOptions {
+  readonly config: Config;
+  readonly log: Log;
+  readonly clock: Clock;
+  /**
+   * Called once with the node id, before the Raft log is opened. A joining node gets its id from
+   * the cluster.
+   */
+  readonly onIdentity: (nodeId: number) => void;
+  /** Called once if the node hits a fatal error and must not acknowledge anything more. */
+  readonly onFatal: (error: Error) => void;
+  /** The access to disk and network. It defaults to the real ones; the simulator passes its own. */
+  readonly platform?: Platform;
+}
+
+/** The storage and networking components on which a node's services are built. */
+export interface NodeInfrastructure {
+  readonly node: NodeId;
+  readonly identity: NodeIdentity;
+  readonly engine: Engine;
+  readonly raftLog: RaftLog;
+  readonly transport: PeerTransport;
+  readonly host: Host;
+  readonly forwarder: NodeCalls;
+  readonly link: NodeLink;
+  readonly meters: Meters;
+  /** The topology known at startup, either saved by an earlier run or received when joining. */
+  readonly topology: Topology | undefined;
+  readonly platform: Platform;
+  readonly tls: NodeTls;
+  readonly budget: ConnectionBudget;
+}
+
+/** A node's persistent state, and the topology that it starts with. */
+interface Storage {
+  readonly engine: Engine;
+  readonly identity: NodeIdentity;
+  readonly topology: Topology | undefined;
+  readonly raftLog: RaftLog;
+}
+
+/**
+ * Opens the node's persistent state, starting with the engine, which locks the data directory. A
+ * node writes its identity before its Raft log, and its Raft log before it saves a topology, meets
+ * a peer or writes to the engine. This order distinguishes an interrupted first start from a
+ * directory that has lost its identity, or the log with the node's votes (R24).
+ */
+async function openStorage(
+  options: InfrastructureOptions,
+  { link, meters }: { readonly link: NodeLink; readonly meters: Meters },
+): Promise<Storage> {
+  const { config, platform = realPlatform } = options;
+  const engine = await platform.openEngine(config);
+  const warning = checkOpenTableFiles(engine.statistics());
+  if (warning !== undefined) options.log('warn', {}, warning);
+  try {
+    const cachedTopology = platform.readTopology(config);
+    const hasData = cachedTopology !== undefined || (await hasKeys(engine));
+    const identity = platform.openIdentity(config, hasData);
+    const topology = await loadInitialTopology(options, { identity, cachedTopology, link });
+    options.onIdentity(identity.nodeId);
+    const raftLog = await RaftLog.open(
+      {
+        directory: join(config.dataDirectory, 'raft-log'),
+        mustExist: hasData || identity.hasKnownPeers,
+        ...segmentSizes(config),
+        aheadBytesMax: 256 * KiB,
+        tailBytesMax: 4 * MiB,
+        onFailure: options.onFatal,
+        onWrite: (bytes) => meters.startLogWrite(bytes),
+      },
+      platform.raftLog,
+    );
+    return { engine, identity, topology, raftLog };
+  } catch (error) {
+    await engine.close();
+    throw error;
+  }
+}
+
+/**
+ * Computes the Raft log's segment limits. The log holds as many old segments as one group's
+ * retention needs, and at least two (see `shouldRelocate`).
+ */
+export function segmentSizes({
+  segmentMib,
+  logKeptMib,
+}: Pick<Config, 'segmentMib' | 'logKeptMib'>): Pick<
+  RaftLogOptions,
+  'segmentBytes' | 'heldSegmentsMax'
+> {
+  return {
+    segmentBytes: Math.min(segmentMib * MiB, segmentBytesMax),
+    heldSegmentsMax: Math.max(2, Math.ceil(logKeptMib / segmentMib)),
+  };
+}
+
+/**
+ * Returns the saved topology, or fetches one from the `--join` addresses. On its first start a
+ * joining node also receives and stores its node id.
+ */
+async function loadInitialTopology(
+  { config, log, clock }: InfrastructureOptions,
+  {
+    identity,
+    cachedTopology,
+    link,
+  }: {
+    readonly identity: NodeIdentity;
+    readonly cachedTopology: Topology | undefined;
+    readonly link: NodeLink;
+  },
+): Promise<Topology | undefined> {
+  const { clusterId, join: addresses } = config;
+  // An initial node without a saved topology fetches it from the others after startup
+  // (api/topology-feed.ts).
+  if (addresses.length === 0) return cachedTopology;
+  const joining = { addresses, link, clock, log };
+  if (identity.nodeId > 0) return cachedTopology ?? (await fetchTopology(joining));
+  const joined: JoinResult = await joinCluster(
+    {
+      clusterId,
+      directoryId: identity.directoryId,
+      peerAddress: formatAddress(config.peerAddress),
+      clientAddress: formatAddress(config.clientAddress),
+      labels: [...config.labels],
+      weight: config.weight,
+      level: supportedClusterLevel,
+    },
+    joining,
+  ).catch((error: unknown) => {
+    if (error instanceof KvError && error.code === 'KV_INVALID') identity.deleteIfNew();
+    throw error;
+  });
+  identity.assignNodeId(joined.nodeId);
+  log('info', { joined: joined.nodeId }, 'joined the cluster');
+  return joined.topology;
+}
+
+/** Returns the address to bind for an announced address, taking `--listen-host` into account. */
+export function resolveListenAddress({ listenHost }: Config, { host, port }: Address): Address {
+  return { host: listenHost === '' ? host : listenHost, port };
+}
+
+/**
+ * Returns the peer addresses of the initial nodes and of the topology's nodes, leaving out removed
+ * nodes.
+ */
+export function collectPeerAddresses(
+  config: Config,
+  topology: Topology | undefined,
+): ReadonlyMap<NodeId, Address> {
+  const addresses = new Map<NodeId, Address>(
+    config.initialCluster.map(({ node, peer }) => [nodeId(node), peer]),
+  );
+  for (const { id, peerAddress, state } of topology?.nodes ?? []) {
+    const address = parseAddress(peerAddress);
+    if (state === 'removed') addresses.delete(id);
+    else if (address !== undefined) addresses.set(id, address);
+  }
+  return addresses;
+}
+
+function createConnectionBudget({ log, clock }: InfrastructureOptions): ConnectionBudget {
+  const refusals = new DenialLog(log, clock);
+  return new ConnectionBudget(openFilesMax(), (address) => {
+    refusals.add('', `too many connections: closed one from ${address} that had not logged in`);
+  });
+}
+
+/**
+ * Opens the node's storage and creates its transport and Raft host, without listening on any port
+ * yet. Errors name the remedy.
+ */
+export async function openInfrastructure(
+  options: InfrastructureOptions,
+): Promise<NodeInfrastructure> {
+  const { config, log, clock, onFatal, platform = realPlatform } = options;
+  const meters = new Meters(createStopwatch(clock));
+  const tls = new NodeTls(options);
+  await tls.verify();
+  const budget = createConnectionBudget(options);
+  const forwarder = platform.openForwarder(clock, tls.dial);
+  const link = new NodeLink(forwarder, clock);
+  const { engine, identity, topology, raftLog } = await openStorage(options, { link, meters });
+  const own = {
+    clusterId: config.clusterId,
+    nodeId: nodeId(identity.nodeId),
+    directoryId: identity.directoryId,
+    level: supportedClusterLevel,
+  };
+  const transport = platform.createTransport({
+    own,
+    listen: resolveListenAddress(config, config.peerAddress),
+    peers: collectPeerAddresses(config, topology),
+    startPeers: collectPeerAddresses(config, undefined),
+    clock,
+    log,
+    registry: identity,
+    onFrame: (bytes) => {
+      meters.frameBytes.add(bytes);
+    },
+    dial: tls.dial,
+    tls: tls.ports,
+    budget,
+  });
+  const host = new Host({
+    node: own.nodeId,
+    log: raftLog,
+    engine,
+    transport,
+    clock,
+    tickMs: config.tickMs,
+    raft: buildRaftSettings(config),
+    limits: {
+      proposalsMax: 100_000,
+      readsMax: 100_000,
+      durableMarkBytes: Math.min(8, config.logKeptMib / 2) * MiB,
+      logKeptBytes: config.logKeptMib * MiB,
+    },
+    logLine: log,
+    seed: platform.randomSeed(),
+    readContexts: `${platform.randomSeed().toString(16)}-${platform.randomSeed().toString(16)}-`,
+    onFatal: (error) => {
+      if (error instanceof DiskOutdated) identity.retire();
+      onFatal(error);
+    },
+  });
+  const node = own.nodeId;
+  const core = { node, identity, engine, raftLog, transport, host };
+  return { ...core, forwarder, link, meters, topology, platform, tls, budget };
+}
+
+function buildRaftSettings(config: Config): RaftSettings {
+  const { electionTicks, heartbeatTicks } = config;
+  return {
+    electionTicks,
+    heartbeatTicks,
+    // The lease is shorter than the election timeout, and the difference is the allowance for clock
+    // drift (R31, R33).
+    leaseTicks: config.leases ? Math.floor((electionTicks * config.leasePercent) / 100) : 0,
+    preVote: true,
+    checkQuorum: true,
+    entryBytesMax: stepBytesMax(config.requestBytesMax, config.batchLengthMax),
+    messageBytesMax: MiB,
+    inflightMessagesMax: 256,
+    inflightBytesMax: 16 * MiB,
+    uncommittedBytesMax: config.uncommittedMib * MiB,
+    windowBytesMax: 16 * MiB,
+    // A disk or apply loop counts as hung after two election timeouts without progress.
+    stalledTicksMax: electionTicks * 2,
+    quietTicks: Math.ceil(config.quietAfterMs / config.tickMs),
+    promoteLagMax: 64,
+    busyAfter: 3,
+  };
+}
+
+/**
+ * Creates the data source for `/metrics`. `rest` supplies the metrics of the layers above the
+ * infrastructure.
+ */
+export function createMetricsSource(
+  { host, transport, raftLog, engine, forwarder, budget }: NodeInfrastructure,
+  rest: Pick<MetricsSource, 'loopDelay' | 'gauges' | 'queues' | 'shardTimes'>,
+): MetricsSource {
+  return {
+    ...rest,
+    shards: () => host.allGroups().map(sampleGroupMetrics),
+    peers: () => transport.peers(),
+    queues: () => [...host.queues(), ...transport.queues(), ...budget.queues(), ...rest.queues()],
+    transport: () => transport.statistics(),
+    raftLog: () => ({ ...raftLog.statistics() }),
+    engine: () => engine.statistics(),
+    forwarded: () => forwarder.forwarded,
+  };
+}

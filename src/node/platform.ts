@@ -1,0 +1,133 @@
+/**
+ * Abstracts a node's access to files, sockets and randomness, so that the simulator can run the
+ * same node code on a simulated platform.
+ */
+import { randomInt } from 'node:crypto';
+import { statfs } from 'node:fs/promises';
+import { join } from 'node:path';
+import type { Dial } from '../../proto/dial.js';
+import { watchTopology, type TopologyWatchOptions } from '../../proto/topology-watch.js';
+import { MemoryEngine, RocksEngine, defaultDependencies as realLog } from '../../storage/index.js';
+import type { Engine, RaftLogDependencies } from '../../storage/index.js';
+import type { Permissions } from '../auth/permissions.js';
+import { MiB } from '../bytes.js';
+import { Forwarder, type NodeCalls } from '../router/forwarder.js';
+import { readPermissionsFile, writePermissionsFile } from '../cluster/permission-cache.js';
+import { readTopologyCache, writeTopologyCache } from '../cluster/topology-cache.js';
+import type { Config } from '../config/config.js';
+import { Identity, makeDataDirectory } from '../config/identity.js';
+import type { Topology } from '../meta/topology/topology.js';
+import type { Clock } from '../observe/clock.js';
+import { TcpTransport, type TcpTransportOptions } from '../transport/tcp-transport.js';
+import type { Transport } from '../transport/transport.js';
+import { recordCacheMib } from '../config/limits.js';
+
+/**
+ * The Raft transport, extended with peer address updates and the status that nodes share with their
+ * peers.
+ */
+export type PeerTransport = Transport &
+  Pick<
+    TcpTransport,
+    'updatePeers' | 'queues' | 'isDiskFull' | 'isDiskFullAt' | 'redisAddress' | 'ledShards'
+  >;
+
+export type NodeIdentity = Pick<
+  Identity,
+  | 'nodeId'
+  | 'directoryId'
+  | 'hasKnownPeers'
+  | 'assignNodeId'
+  | 'deleteIfNew'
+  | 'retire'
+  | 'findDirectoryId'
+  | 'remember'
+>;
+
+export interface Platform {
+  /**
+   * Opens the storage engine, which also locks the data directory until the engine is closed or the
+   * process exits. Call this before touching anything else in the directory. Rejects with
+   * EngineLocked.
+   */
+  openEngine(config: Config): Promise<Engine>;
+  /**
+   * Opens or creates the data directory's identity. If `hasData` is true, a missing identity is an
+   * error. Throws IdentityMismatch.
+   */
+  openIdentity(config: Config, hasData: boolean): NodeIdentity;
+  readonly raftLog: RaftLogDependencies;
+  /** Reads the topology that an earlier run saved. */
+  readTopology(config: Config): Topology | undefined;
+  writeTopology(config: Config, topology: Topology): void;
+  /** Reads the permissions that an earlier run saved. */
+  readPermissions(config: Config): Permissions | undefined;
+  writePermissions(config: Config, rights: Permissions): void;
+  /** Returns the free space on the file system of `directory`. */
+  freeBytes(directory: string): Promise<number>;
+  /** Creates the RPC client that forwards requests to the client ports of other nodes. */
+  openForwarder(clock: Clock, dial: Dial): NodeCalls;
+  watchTopology(options: TopologyWatchOptions): () => void;
+  createTransport(options: TcpTransportOptions): PeerTransport;
+  /** Returns a random unsigned 32-bit integer. */
+  randomSeed(): number;
+}
+
+/**
+ * An in-memory engine that keeps a RocksDB instance open, only to hold the lock on the data
+ * directory.
+ */
+class LockingMemoryEngine extends MemoryEngine {
+  private readonly lockHolder: RocksEngine;
+
+  constructor(lockHolder: RocksEngine) {
+    super();
+    this.lockHolder = lockHolder;
+  }
+
+  override async close(): Promise<void> {
+    await super.close();
+    await this.lockHolder.close();
+  }
+}
+
+export const realPlatform: Platform = {
+  async openEngine({ engine, dataDirectory, engineMemoryMib, clusterId, nodeId }) {
+    makeDataDirectory(dataDirectory);
+    // Check ownership before taking the lock: if another node is running in the directory, this
+    // gives the clearer error.
+    Identity.checkOwner({ directory: dataDirectory, clusterId, nodeId });
+    const directory = join(dataDirectory, 'state');
+    if (engine === 'memory') {
+      // RocksDB is opened only for its file lock.
+      return new LockingMemoryEngine(
+        await RocksEngine.open({ directory, memoryBytesMax: 8 * MiB }),
+      );
+    }
+    const memoryBytesMax = engineMemoryMib * MiB;
+    const recordCacheBytes = recordCacheMib(engineMemoryMib) * MiB;
+    return RocksEngine.open({ directory, memoryBytesMax, recordCacheBytes });
+  },
+  openIdentity({ clusterId, nodeId, dataDirectory: directory, join: addresses }, hasData) {
+    return addresses.length === 0
+      ? Identity.open({ directory, clusterId, nodeId, hasData })
+      : Identity.openToJoin({ directory, clusterId, hasData });
+  },
+  raftLog: realLog,
+  readTopology: ({ dataDirectory }) => readTopologyCache(dataDirectory),
+  writeTopology: ({ dataDirectory }, topology) => {
+    writeTopologyCache(dataDirectory, topology);
+  },
+  readPermissions: ({ dataDirectory }) => readPermissionsFile(dataDirectory),
+  writePermissions: ({ dataDirectory }, rights) => {
+    writePermissionsFile(dataDirectory, rights);
+  },
+  async freeBytes(directory) {
+    const { bavail, bsize } = await statfs(directory);
+    return bavail * bsize;
+  },
+  openForwarder: (clock, dial) => new Forwarder(clock, dial),
+  watchTopology,
+  createTransport: (options) => new TcpTransport(options),
+  randomSeed: () => randomInt(2 ** 32),
+};

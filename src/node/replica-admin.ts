@@ -1,0 +1,81 @@
+/**
+ * Exposes this node's replicas to the Admin service, for status, leadership transfer, state hashes
+ * and migration steps.
+ */
+import { invalid } from '../errors.js';
+import { groupId, replicaId, type GroupId } from '../../raft/index.js';
+import type { NodeComponents } from './components.js';
+import type { MigrationStatsSource, NodeStatus } from './node-status.js';
+import type { AdminGroup } from '../router/leader-calls.js';
+import { metadataGroup } from '../meta/topology/topology.js';
+import type {
+  ShardFiguresReply,
+  StepMigrationRequest,
+  StepMigrationReply,
+} from '../../proto/messages.js';
+import { shardFigures } from '../router/shard-stats.js';
+import { stepHere } from '../router/migration-steps.js';
+
+export class ReplicaAdmin {
+  private readonly components: NodeComponents;
+  private readonly status: NodeStatus;
+  private readonly listMigrationStats: MigrationStatsSource;
+
+  constructor(
+    components: NodeComponents,
+    status: NodeStatus,
+    listMigrationStats: MigrationStatsSource,
+  ) {
+    this.components = components;
+    this.status = status;
+    this.listMigrationStats = listMigrationStats;
+  }
+
+  groups(): readonly AdminGroup[] {
+    return this.components.infrastructure.host.allGroups().map((group) => ({
+      id: group.id,
+      isLeader: () => group.isLeader,
+      leaderNode: () => group.leaderNode,
+      status: () => this.status.groupStatus(group),
+      transferLeadership: (to) => group.transferLeadership(to === 0 ? noTarget : replicaId(to)),
+      hash: () => group.hash(),
+      hashAt: (index) => group.hashAt(index),
+      takeHash: () => this.takeHash(group.id),
+      stepMigration: (request) => this.stepMigration(request),
+      shardFigures: (withSlots) => this.shardFigures(group.id, withSlots),
+    }));
+  }
+
+  private takeHash(id: GroupId): Promise<number> {
+    if (id === metadataGroup) return this.components.metadata.proposeHash();
+    return new Promise((resolve, reject) => {
+      const local = this.components.shards.get(id);
+      if (local === undefined) throw new Error(`this node no longer has a replica of group ${id}`);
+      local.shard.takeHash((error, index) => {
+        if (error === undefined) resolve(index);
+        else reject(error);
+      });
+    });
+  }
+
+  private shardFigures(id: GroupId, withSlots: boolean): ShardFiguresReply {
+    const local = this.components.shards.get(id);
+    if (local === undefined) throw invalid('only shards have slots: name one, from 1 up');
+    return shardFigures(local.shard.slotFigures(), this.listMigrationStats(id), withSlots);
+  }
+
+  private async stepMigration(request: StepMigrationRequest): Promise<StepMigrationReply> {
+    const { shards, infrastructure, config } = this.components;
+    const nowMs = shards.get(groupId(request.shardId))?.shard.nowMs ?? 0;
+    const bytes = request.steps.reduce((sum, step) => sum + step.length, 0);
+    await infrastructure.host.throttle.wait('bulk', bytes);
+    const local = shards.get(groupId(request.shardId));
+    if (local === undefined) throw invalid('only shards take part in migrations');
+    return stepHere(local.shard, request, !shards.hasDiskCapacity(local.id), {
+      nowMs,
+      gapMsMax: config.migrationTimeGapMs,
+    });
+  }
+}
+
+const noTarget = 0 as ReturnType<typeof replicaId>;
