@@ -66,7 +66,8 @@ export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
   const { groups, nodeStatus, leaderCalls } = options;
   // The casts are safe, because each request was decoded with its own method's codec.
   return {
-    Status: () => Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
+    Status: () =>
+      Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
     InitCluster: async (request, forwarded) =>
       buildTopologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
     Join: async (request, forwarded) => {

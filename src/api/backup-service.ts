@@ -173,7 +173,11 @@ function toSlotInView([slot, state]: readonly [Slot, SlotState]): SlotInView {
   const { ownership, epoch, change, sum, migration, pins } = state;
   const isHandedOver = ownership === SlotOwnership.handedOver;
   return {
-    slot, epoch, change, sum, owned: isServing(state) || owningStates.has(ownership),
+    slot,
+    epoch,
+    change,
+    sum,
+    owned: isServing(state) || owningStates.has(ownership),
     handedTo: isHandedOver ? (migration?.peer ?? 0) : 0,
     pins: pins.map((pin) => ({ slot: pin.slot, key: pin.key, prefix: pin.isPrefix })),
   };

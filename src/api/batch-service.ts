@@ -337,7 +337,8 @@ class BatchExecution {
             this.buildResultHeader(index, () => positionsAt(key)),
           ),
         );
-      else if (!this.rerouteIfMoved(routed, result.error, misrouted)) this.fail(index, result.error);
+      else if (!this.rerouteIfMoved(routed, result.error, misrouted))
+        this.fail(index, result.error);
     }
     for (const each of groupBySlot(misrouted)) this.write(each);
   }

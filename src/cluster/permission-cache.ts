@@ -71,7 +71,9 @@ export class PermissionCache {
   get current(): Permissions {
     if (this.isCurrent) return this.known;
     throw new KvError('this node does not have the latest permissions yet: ask another node', {
-      code: 'KV_UNAVAILABLE', outcome: 'notApplied', retryAfterMs: 200,
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+      retryAfterMs: 200,
     });
   }
 

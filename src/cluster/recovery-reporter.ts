@@ -75,7 +75,11 @@ export class RecoveryReporter {
     } catch (error) {
       // The metadata group has no leader yet, or no longer knows this node. The next check retries
       // the report.
-      log('warn', { group, generation, error: String(error) }, 'cannot record the forced recovery yet: retrying');
+      log(
+        'warn',
+        { group, generation, error: String(error) },
+        'cannot record the forced recovery yet: retrying',
+      );
     } finally {
       this.reportsInFlight.delete(group);
     }

@@ -205,7 +205,8 @@ export class RedisPorts {
       return isHttp || clientAddress === text || peerAddress === text;
     });
     if (owner === undefined && address.port > 0) return address;
-    const why = owner === undefined ? 'is not a valid address' : `is an address of node ${owner.id}`;
+    const why =
+      owner === undefined ? 'is not a valid address' : `is an address of node ${owner.id}`;
     throw new Error(`${text} ${why}: choose another one with --redis-address, or off`);
   }
 

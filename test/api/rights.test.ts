@@ -29,7 +29,8 @@ for (const kind of endpointKinds)
         done(undefined, new Uint8Array());
       };
       const port = await openPort({
-        kind, accessControl: control,
+        kind,
+        accessControl: control,
         unaryMethods: new Map([[rpc.get.path, get]]),
         adminMethods: {
           TransferLeader: (_, forwarded) => {
@@ -133,7 +134,9 @@ for (const kind of endpointKinds)
         done(undefined, new Uint8Array());
       };
       const port = await openPort({
-        kind, accessControl: control, unaryMethods: new Map([[rpc.put.path, put]]),
+        kind,
+        accessControl: control,
+        unaryMethods: new Map([[rpc.put.path, put]]),
         adminMethods: { TransferLeader: () => Promise.resolve({ changes: ++changes }) },
       });
       const session = connectTo(port.port);

@@ -12,7 +12,10 @@ describe('the rights that a node knows', () => {
 
   const keeper = (kept?: Permissions): PermissionCache =>
     new PermissionCache({
-      clock, stored: kept, log: () => undefined, write: () => undefined,
+      clock,
+      stored: kept,
+      log: () => undefined,
+      write: () => undefined,
       requiredVersion: () => state.wanted,
       addresses: () => ['node'],
       fetchPermissions: () => Promise.resolve(state.answer),

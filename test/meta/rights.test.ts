@@ -100,7 +100,9 @@ describe('The rights in the metadata group', () => {
       for (let at = 0; at < commands.length; at += size) {
         const batch = engine.batch();
         const entries = commands.slice(at, at + size).map((command, n) => ({
-          index: at + n + 1, term: 1, kind: EntryKind.command,
+          index: at + n + 1,
+          term: 1,
+          kind: EntryKind.command,
           data: encodeMetaCommand(command),
         }));
         await machine.apply(entries, batch);

@@ -67,7 +67,9 @@ describe('what a node says of its TLS', () => {
     clock.jump(40 * dayMs);
     clock.jump(dayMs);
     expect(lines).to.have.length(2);
-    expect(lines[0]).to.match(/^warn the certificate in .* expires in 24 days: .*`quorate cert node`/);
+    expect(lines[0]).to.match(
+      /^warn the certificate in .* expires in 24 days: .*`quorate cert node`/,
+    );
     expect(tls.status().warnings[0]).to.include('expires in 23 days');
     tls.close();
   });

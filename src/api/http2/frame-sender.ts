@@ -106,7 +106,9 @@ export class FrameSender {
   /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
     if (this.control.length >= this.options.controlFramesMax) {
-      this.options.onOverflow(`${this.control.length} control frames that the client does not read`);
+      this.options.onOverflow(
+        `${this.control.length} control frames that the client does not read`,
+      );
       return;
     }
     this.control.push(frame);

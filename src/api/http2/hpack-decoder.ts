@@ -160,7 +160,8 @@ export class HpackDecoder {
     const length = this.readInteger(7);
     const from = this.at;
     this.at += length;
-    if (this.at > this.block.length) throw compressionError('string extends past the end of the block');
+    if (this.at > this.block.length)
+      throw compressionError('string extends past the end of the block');
     if (!huffman) return this.block.toString('latin1', from, this.at);
     const text = decodeHuffman(this.block.subarray(from, this.at));
     if (text === undefined) throw compressionError('invalid Huffman code');

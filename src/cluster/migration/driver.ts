@@ -195,7 +195,8 @@ export class MigrationDriver {
 
   private recordStall(message: string): void {
     const { id, log } = this.options;
-    if (message !== this.stallReason) log('warn', { migration: id, message }, 'migration is stalled');
+    if (message !== this.stallReason)
+      log('warn', { migration: id, message }, 'migration is stalled');
     this.stallReason = message;
   }
 

@@ -191,9 +191,7 @@ export function decodeTopology(records: Iterable<readonly [name: string, text: s
     else if (kind === 'migration') migrations.push(decodeMigration(migrationSchema.parse(value)));
     else if (kind === 'pin') pins.push(pinSchema.parse(value));
     else
-      throw new Error(
-        `this binary does not know the record '${name}' of the topology: upgrade it`,
-      );
+      throw new Error(`this binary does not know the record '${name}' of the topology: upgrade it`);
   }
   return { ...header, nodes, shards, slots, operations, migrations, pins };
 }

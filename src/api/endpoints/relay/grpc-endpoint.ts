@@ -163,11 +163,7 @@ export class GrpcEndpoint {
   }
 
   private getSession(server: Server): LoopbackSession {
-    const {
-      publicServer,
-      dataDirectory,
-      streamsMax = sessionStreamsMax,
-    } = this.options;
+    const { publicServer, dataDirectory, streamsMax = sessionStreamsMax } = this.options;
     const current = this.current.get(server);
     if (current !== undefined && current.streams >= streamsMax) current.client.close();
     if (current?.acceptsCalls === true) return current;
