@@ -58,7 +58,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'batch-in-order-of-completion',
     breaks: 'Batch results come in order of completion (R51)',
     file: 'src/api/batch-service.ts',
-    find: 'this.results[at] = result;',
+    find: 'this.results[index] = result;',
     replace: 'this.results.push(result);',
     checks: [answers],
   },
