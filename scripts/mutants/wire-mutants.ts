@@ -17,9 +17,9 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
   {
     name: 'interleaved-requests-refused',
     breaks: 'A client that sends many large requests at once is refused',
-    file: 'src/api/endpoints/request-parts.ts',
-    find: 'length < pieceBytes ? length + pieceBytes : 0',
-    replace: 'length + pieceBytes',
+    file: 'src/api/endpoints/fragment-budget.ts',
+    find: 'length < fragmentOverheadBytes ? length + fragmentOverheadBytes : 0',
+    replace: 'length + fragmentOverheadBytes',
     checks: [tests('api/endpoints-alike')],
   },
   {
@@ -34,8 +34,8 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'slow-reader-cut',
     breaks: 'A slow client loses its connection',
     file: 'src/api/endpoints/reply-flow.ts',
-    find: 'if (this.reader.takenBytes() > before) this.watch();',
-    replace: 'if (this.reader.takenBytes() < before) this.watch();',
+    find: 'if (this.connection.flushedBytes() > before) this.startReadTimeout();',
+    replace: 'if (this.connection.flushedBytes() < before) this.startReadTimeout();',
     checks: [replies],
   },
   {
@@ -58,7 +58,7 @@ export const wireMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'batch-in-order-of-completion',
     breaks: 'Batch results come in order of completion (R51)',
     file: 'src/api/batch-service.ts',
-    find: 'this.results[at] = result;',
+    find: 'this.results[index] = result;',
     replace: 'this.results.push(result);',
     checks: [answers],
   },

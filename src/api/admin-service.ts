@@ -1,4 +1,7 @@
-/** The Admin service: what a node says of itself, and the little an operator can ask of it. */
+/**
+ * Implements the Admin gRPC service: node status, topology queries and the operator's cluster
+ * commands.
+ */
 import type { Permissions } from '../auth/permissions.js';
 import { invalid } from '../errors.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
@@ -21,24 +24,30 @@ import type {
   TopologyReply,
   TransferLeaderRequest,
 } from '../../proto/messages.js';
-import { openMigrationsMax as migrationsOpenMax } from '../meta/migration-commands.js';
-import { openMigrations } from '../meta/migrations.js';
-import { decodePinKey } from '../meta/pins.js';
+import { openMigrationsMax as migrationsOpenMax } from '../meta/commands/migration-commands.js';
+import { openMigrations } from '../meta/topology/migrations.js';
+import { decodePinKey } from '../meta/topology/pins.js';
 import { planRebalance, validateRebalanceOptions } from '../meta/rebalance.js';
-import { describeSettings, getSetting } from '../meta/settings.js';
+import { describeSettings, getSetting } from '../meta/topology/settings.js';
 import { slotOf } from '../slots/slot.js';
 import { countSlots, type SlotSpan } from '../slots/slot-spans.js';
-import type { MigrationRecord, PinRecord, Topology } from '../meta/topology.js';
+import type { MigrationRecord, PinRecord, Topology } from '../meta/topology/topology.js';
 import type { AdminGroup, LeaderCalls } from '../router/leader-calls.js';
-import type { AdminMethods } from './endpoints/grpc-server.js';
+import type { AdminMethods } from './endpoints/relay/grpc-server.js';
 
 export interface AdminServiceOptions {
   readonly groups: () => readonly AdminGroup[];
   readonly leaderCalls: LeaderCalls;
   readonly topology: () => Topology;
-  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  /**
+   * Returns the patches that lead from an earlier topology to the current one, or undefined if they
+   * are no longer available.
+   */
   readonly patchesSince: (version: number, digest: number) => string[] | undefined;
-  /** Rejects with KvError, KV_NOT_LEADER among them: only the metadata group's leader does it. */
+  /**
+   * Bootstraps the cluster through the metadata leader. Rejects with KvError, including
+   * KV_NOT_LEADER.
+   */
   readonly initCluster: (request: InitClusterRequest, forwarded: boolean) => Promise<Topology>;
   readonly join: (
     request: JoinRequest,
@@ -49,28 +58,30 @@ export interface AdminServiceOptions {
     forwarded: boolean,
   ) => Promise<ChangeClusterReply>;
   readonly rights: () => Permissions;
-  /** Everything of the node's status but the groups. */
-  readonly node: () => Omit<StatusReply, 'groups'>;
+  /** Returns the node-level fields of the Status reply, without the Raft groups. */
+  readonly nodeStatus: () => Omit<StatusReply, 'groups'>;
 }
 
-export function adminMethods(options: AdminServiceOptions): AdminMethods {
-  const { groups, node, leaderCalls } = options;
-  // The decoder of each method made its request of the very type that stands here.
+export function createAdminMethods(options: AdminServiceOptions): AdminMethods {
+  const { groups, nodeStatus, leaderCalls } = options;
+  // The casts are safe, because each request was decoded with its own method's codec.
   return {
-    Status: () => Promise.resolve({ ...node(), groups: groups().map((group) => group.status()) }),
+    Status: () =>
+      Promise.resolve({ ...nodeStatus(), groups: groups().map((group) => group.status()) }),
     InitCluster: async (request, forwarded) =>
-      topologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
+      buildTopologyReply(await options.initCluster(request as InitClusterRequest, forwarded)),
     Join: async (request, forwarded) => {
       const { nodeId, topology } = await options.join(request as JoinRequest, forwarded);
-      return { nodeId, topology: topologyReply(topology) };
+      return { nodeId, topology: buildTopologyReply(topology) };
     },
     ChangeCluster: (request, forwarded) =>
       options.changeCluster(request as ChangeClusterRequest, forwarded),
-    GetTopology: (request) => Promise.resolve(newsReply(options, request as GetTopologyRequest)),
+    GetTopology: (request) =>
+      Promise.resolve(buildTopologyUpdate(options, request as GetTopologyRequest)),
     GetRights: () => Promise.resolve({ document: JSON.stringify(options.rights()) }),
     PlanRebalance: (request) =>
       new Promise((resolve) => {
-        resolve(rebalanceReply(options.topology(), request as PlanRebalanceRequest));
+        resolve(buildRebalanceReply(options.topology(), request as PlanRebalanceRequest));
       }),
     TransferLeader: (request, forwarded) =>
       leaderCalls.transferLeader(request as TransferLeaderRequest, forwarded),
@@ -83,8 +94,8 @@ export function adminMethods(options: AdminServiceOptions): AdminMethods {
   };
 }
 
-/** Throws KvError for options that make no sense. */
-function rebalanceReply(
+/** Builds the reply to PlanRebalance. Throws KvError if the options are invalid. */
+function buildRebalanceReply(
   topology: Topology,
   { weights, thresholdPercent }: PlanRebalanceRequest,
 ): PlanRebalanceReply {
@@ -101,7 +112,7 @@ function rebalanceReply(
   return {
     version: topology.version,
     moves: shown.map(({ slots, source, target }) => ({
-      slots: slots.map(plainSpan),
+      slots: slots.map(toSpanMessage),
       source,
       target,
     })),
@@ -110,13 +121,13 @@ function rebalanceReply(
   };
 }
 
-function plainSpan({ first, last }: SlotSpan): SlotSpanMessage {
+function toSpanMessage({ first, last }: SlotSpan): SlotSpanMessage {
   return { first, last };
 }
 
-function knownReply(topology: Topology): TopologyReply {
+function buildVersionOnlyReply(topology: Topology): TopologyReply {
   const { clusterId, version, level } = topology;
-  const nothing = {
+  const emptyLists = {
     nodes: [],
     shards: [],
     slots: [],
@@ -127,27 +138,34 @@ function knownReply(topology: Topology): TopologyReply {
     pins: [],
   };
   const identity = formatClusterIdentity(topology);
-  return { clusterId, version, level, ...nothing, document: '', identity };
+  return { clusterId, version, level, ...emptyLists, document: '', identity };
 }
 
-/** Answers GetTopology with as little as the caller needs. */
-export function newsReply(
+/**
+ * Builds the smallest GetTopology reply that brings the caller up to date: only the version, a list
+ * of patches, or the full topology.
+ */
+export function buildTopologyUpdate(
   source: Pick<AdminServiceOptions, 'topology' | 'patchesSince'>,
   { knownVersion = 0, knownDigest = 0 }: GetTopologyRequest,
 ): TopologyReply {
   const topology = source.topology();
-  if (knownVersion > 0 && knownVersion === topology.version) return knownReply(topology);
-  if (knownDigest === 0) return topologyReply(topology);
+  if (knownVersion > 0 && knownVersion === topology.version) return buildVersionOnlyReply(topology);
+  if (knownDigest === 0) return buildTopologyReply(topology);
   const patches =
     knownVersion > topology.version ? [] : source.patchesSince(knownVersion, knownDigest);
-  return patches === undefined ? topologyReply(topology) : { ...knownReply(topology), patches };
+  return patches === undefined
+    ? buildTopologyReply(topology)
+    : { ...buildVersionOnlyReply(topology), patches };
 }
 
-/** A topology as it is told to others. */
-export function topologyReply(topology: Topology): TopologyReply {
+/**
+ * Converts a topology to the full reply message, including the JSON document that other nodes use.
+ */
+export function buildTopologyReply(topology: Topology): TopologyReply {
   const { operations, settings } = topology;
   return {
-    ...routingReply(topology),
+    ...buildRoutingReply(topology),
     document: JSON.stringify(topology),
     operations: operations.map(({ id, kind, what, state, progress, sinceMs, node }) => ({
       operationId: id,
@@ -159,12 +177,12 @@ export function topologyReply(topology: Topology): TopologyReply {
       node: node ?? 0,
     })),
     settings: describeSettings(settings).map(({ since: _, ...setting }) => setting),
-    migrations: topology.migrations.map((each) => migrationInfo(topology, each)),
+    migrations: topology.migrations.map((each) => toMigrationInfo(topology, each)),
   };
 }
 
-/** What clients find their way by. */
-export function routingReply(topology: Topology): TopologyReply {
+/** Converts a topology to a reply that has only the fields that clients need for routing. */
+export function buildRoutingReply(topology: Topology): TopologyReply {
   const { clusterId, version, level, nodes, shards, slots, metadata } = topology;
   return {
     clusterId,
@@ -191,25 +209,25 @@ export function routingReply(topology: Topology): TopologyReply {
     operations: [],
     settings: [],
     migrations: [],
-    pins: topology.pins.map(pinInfo),
+    pins: topology.pins.map(toPinInfo),
     identity: formatClusterIdentity(topology),
   };
 }
 
-function pinInfo(pin: PinRecord): PinInfo {
+function toPinInfo(pin: PinRecord): PinInfo {
   const { slot, isPrefix: prefix, shard: shardId, epoch, state, target, sinceMs } = pin;
   const key = decodePinKey(pin);
   return { slot, key, prefix, hashSlot: slotOf(key), shardId, epoch, state, target, sinceMs };
 }
 
-function migrationInfo(topology: Topology, migration: MigrationRecord): MigrationInfo {
+function toMigrationInfo(topology: Topology, migration: MigrationRecord): MigrationInfo {
   const { id, source, target, slots, state, hasRun, bytesPerSecond, reason } = migration;
   const { moved, keys, bytes, freezeMsMax, sinceMs, endedMs } = migration;
   return {
     migrationId: id,
     source,
     target,
-    slots: slots.map(plainSpan),
+    slots: slots.map(toSpanMessage),
     slotCount: countSlots(slots),
     state,
     hasRun,

@@ -1,6 +1,7 @@
 /**
- * The KV service: decode, check, route, carry out or pass on, encode. One implementation behind
- * both endpoints. Callbacks and no Promise, because every put and get comes through here.
+ * Implements the unary KV RPCs: Get, Put, Delete, Increment and Txn. Each handler decodes and
+ * validates the request, dispatches it to the owning shard, and encodes the reply. The handlers use
+ * callbacks instead of promises, because they are on the hot path.
  */
 import { type Call } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
@@ -25,18 +26,21 @@ import type { Dispatch } from '../router/dispatch.js';
 import type { ApiLimits } from '../config/limits.js';
 import { toKvError } from '../wire/status.js';
 import { parseReadLevel } from '../router/read-level.js';
-import { fitted, replyBytesMaxOf } from './reply-size.js';
+import { fitResultsToLimit, getReplyBytesMax } from './reply-size.js';
 import { decodeToken, buildReplyToken } from '../router/session-token.js';
 import type { CallContext, UnaryDone, UnaryMethod, UnaryMethods } from '../router/unary.js';
 import type { WriteKind, WriteBody } from '../wire/operations.js';
 import { rpc } from '../wire/rpc.js';
 import { writeKinds } from '../wire/operations.js';
 import type { WriteOutcome } from '../router/outcomes.js';
-import { askedBy } from './request-header.js';
+import { readRequestOptions } from './request-header.js';
 import { toRejectionError } from '../router/rejections.js';
 
-/** Decoding fails on the client's bytes, not on ours: say so. */
-function decoded<T extends object>(
+/**
+ * Decodes a request, and reports a failure as the client's error (KV_INVALID) instead of an
+ * internal one.
+ */
+function decodeRequest<T extends object>(
   { request }: Pick<Call<T, object>, 'request'>,
   bytes: Uint8Array,
 ): T {
@@ -47,8 +51,8 @@ function decoded<T extends object>(
   }
 }
 
-/** A throw on the way in is an error of the request. */
-function guard(method: UnaryMethod): UnaryMethod {
+/** Wraps a handler so that a synchronous exception becomes the error reply of the request. */
+function catchErrors(method: UnaryMethod): UnaryMethod {
   return (bytes, call, done) => {
     try {
       method(bytes, call, done);
@@ -58,16 +62,19 @@ function guard(method: UnaryMethod): UnaryMethod {
   };
 }
 
-/** What one unary write needs, taken out of its request. */
+/** A decoded unary write, ready to be dispatched. */
 interface WriteCall {
   readonly header: RequestHeader | null | undefined;
   readonly write: Write;
-  /** One of them. */
+  /** The key used for routing. For a transaction, this is any one of its keys. */
   readonly key: Uint8Array;
   readonly reply: (result: WriteOutcome, header: ReplyHeader) => Uint8Array;
 }
 
-/** The calls of single writes: their replies are the results of a batch. */
+/**
+ * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
+ * results in a batch.
+ */
 const writeCalls: Readonly<Record<WriteKind, Call<WriteBody['request'], object>>> = rpc;
 
 export class KvService {
@@ -78,25 +85,27 @@ export class KvService {
   constructor(options: { readonly dispatch: Dispatch; readonly limits: ApiLimits }) {
     this.dispatch = options.dispatch;
     this.limits = options.limits;
-    const guarded = (method: UnaryMethod): UnaryMethod => guard(method.bind(this));
+    const guarded = (method: UnaryMethod): UnaryMethod => catchErrors(method.bind(this));
     this.unaryMethods = new Map([
       [rpc.get.path, guarded(this.get)],
       [rpc.txn.path, guarded(this.txn)],
-      ...writeKinds.map((kind) => [writeCalls[kind].path, guarded(this.single(kind))] as const),
+      ...writeKinds.map(
+        (kind) => [writeCalls[kind].path, guarded(this.createWriteHandler(kind))] as const,
+      ),
     ]);
   }
 
   private get(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
-    const request = decoded(rpc.get, bytes);
+    const request = decodeRequest(rpc.get, bytes);
     checkKey(request.key, this.limits);
     const mayRead = call.access === undefined || authorizeGet(call.access, request);
     const destination = this.dispatch.findDestination(request.key);
     const positions = decodeToken(request.header, this.dispatch.clusterId, destination.hashSlot);
     const level = parseReadLevel(request, positions);
-    const { redirect, mapVersion, wantPositions } = askedBy(request.header, call);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(request.header, call);
     this.dispatch.read(
       {
-        // Field by field: a spread here takes 8 % of a read's CPU time.
+        // List the fields explicitly: an object spread here costs 8 % of a read's CPU time.
         call,
         redirect,
         mapVersion,
@@ -125,13 +134,13 @@ export class KvService {
     );
   }
 
-  /** A put, delete or increment as a call of its own. */
-  private single(kind: WriteKind): UnaryMethod {
+  /** Creates the handler of the Put, Delete or Increment RPC. */
+  private createWriteHandler(kind: WriteKind): UnaryMethod {
     const { reply, ...codecs } = writeCalls[kind];
     const encode: WriteCall['reply'] = (result, header) =>
       reply.encode(toResultMessage(expectKind(result, kind), header)[kind] ?? {});
     return (bytes, call, done) => {
-      const request = decoded(codecs, bytes);
+      const request = decodeRequest(codecs, bytes);
       const body = { kind, request } as WriteBody;
       const write = parseWrite(body, this.limits);
       if (call.access !== undefined) authorizeOperation(call.access, body);
@@ -140,15 +149,15 @@ export class KvService {
   }
 
   private txn(bytes: Uint8Array, call: CallContext, done: UnaryDone): void {
-    const request = decoded(rpc.txn, bytes);
+    const request = decodeRequest(rpc.txn, bytes);
     const operation = parseTransaction(request, this.limits);
     if (call.access !== undefined) authorizeTransaction(call.access, request);
     const keys = listTransactionKeys(operation);
     const [key] = keys;
-    // Whether some of them are pinned is for the shard to say.
+    // Check only the hash slots here. The shard checks whether some of the keys are pinned.
     if (key === undefined || new Set(keys.map(slotOf)).size !== 1)
       throw toRejectionError('tooManySlots');
-    const bytesMax = replyBytesMaxOf(request.header, this.limits);
+    const bytesMax = getReplyBytesMax(request.header, this.limits);
     call.replyBudget = { bytesMax, bytes: 0 };
     this.write(
       call,
@@ -164,19 +173,23 @@ export class KvService {
           const bytes = encoded.length;
           return bytes <= bytesMax
             ? encoded
-            : rpc.txn.reply.encode({ ...reply, results: fitted(messages, { bytes, bytesMax }) });
+            : rpc.txn.reply.encode({
+                ...reply,
+                results: fitResultsToLimit(messages, { bytes, bytesMax }),
+              });
         },
       },
       done,
     );
   }
 
-  private write(call: CallContext, called: WriteCall, done: UnaryDone): void {
-    const { header, write, key, reply } = called;
-    // Names no condition of a write, but it must be of this cluster.
+  private write(call: CallContext, writeCall: WriteCall, done: UnaryDone): void {
+    const { header, write, key, reply } = writeCall;
+    // A write ignores the positions in a session token, but must still reject a token from another
+    // cluster.
     decodeToken(header, this.dispatch.clusterId);
     const destination = this.dispatch.findDestination(key);
-    const { redirect, mapVersion, wantPositions } = askedBy(header, call);
+    const { redirect, mapVersion, wantPositions } = readRequestOptions(header, call);
     this.dispatch.write(
       { call, redirect, mapVersion, wantPositions, destination, writes: [write] },
       (error, result) => {
@@ -204,7 +217,10 @@ export class KvService {
   }
 }
 
-/** The result of a write is of the write's own kind: anything else is a bug. */
+/**
+ * Narrows a write's result to the expected kind. A different kind is a bug, and is reported as an
+ * internal error.
+ */
 function expectKind<K extends WriteOutcome['kind']>(
   result: WriteOutcome,
   kind: K,

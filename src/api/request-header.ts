@@ -1,10 +1,10 @@
-/** The header that all KV requests have. */
+/** Interprets the header that all KV requests share. */
 import type { RequestHeader } from '../../proto/messages.js';
 import type { RequestContext } from '../router/dispatch.js';
 import type { CallContext } from '../router/unary.js';
 
-/** What a request says beside its operations. */
-export function askedBy(
+/** Extracts the routing and session token options from a request's header. */
+export function readRequestOptions(
   header: RequestHeader | null | undefined,
   call: CallContext,
 ): RequestContext {

@@ -1,6 +1,7 @@
 /**
- * Scan: pages of keys in order, each page one consistent view, read at the level the client asked
- * for. The stream goes only as fast as its client reads.
+ * Implements the Scan and ScanPage RPCs, which return keys in pages. Each page comes from one
+ * engine snapshot, at the consistency level that the client requested. The streaming RPC reads
+ * pages only as fast as the client consumes them.
  */
 import type { UserPermissions } from '../auth/access.js';
 import { invalid, messageOf } from '../errors.js';
@@ -19,7 +20,7 @@ import { toKvError } from '../wire/status.js';
 import { deadlineError } from './endpoints/unary-call.js';
 import type { CallContext, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
-import { askedBy } from './request-header.js';
+import { readRequestOptions } from './request-header.js';
 
 const { request: requestCodec, reply: replyCodec } = rpc.scanPage;
 
@@ -41,53 +42,62 @@ export class ScanService {
     this.options = options;
   }
 
-  /** One page as a unary call: what clients ask, and a node of another that has the shard. */
+  /**
+   * Handles the ScanPage RPC, which clients call directly and other nodes use to forward a page
+   * read.
+   */
   readonly unaryPage: UnaryMethod = (bytes, call, done) => {
     try {
-      const request = decoded(bytes);
-      checkPrefix(request, call.access);
+      const request = decodeRequest(bytes);
+      checkReadPermission(request, call.access);
       const lengthMax = Math.min(request.limit || pageLengthMax, pageLengthMax);
-      this.page({ ...this.firstPage(request), lengthMax }, request, call, (error, page) => {
+      this.page({ ...this.parseFirstPage(request), lengthMax }, request, call, (error, page) => {
         if (page === undefined) done(error, undefined);
-        else done(undefined, replyCodec.encode(this.replyOf(page, request)));
+        else done(undefined, replyCodec.encode(this.buildReply(page, request)));
       });
     } catch (error) {
       done(toKvError(error), undefined);
     }
   };
 
-  private replyOf(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
+  private buildReply(page: ScanPage, { header: asked }: ScanRequest): ScanReply {
     const { kvs, cursor, done, positions, logTimeMs, leftOut = 0 } = page;
     const { dispatch } = this.options;
     const token = buildReplyToken(asked, dispatch.clusterId, () => positions);
     const header = { mapVersion: dispatch.mapVersion(), logTimeMs, ...token };
-    const next = cursor.byteLength === 0 ? {} : { nextSlot: this.slotBehind(cursor) };
+    const next = cursor.byteLength === 0 ? {} : { nextSlot: this.findNextSlot(cursor) };
     return { header, kvs: [...kvs], cursor, done, leftOut, ...next };
   }
 
-  /** Whom to ask next: a pin's shard, if the keys that follow are pinned. */
-  private slotBehind(cursor: Uint8Array): Slot {
+  /**
+   * Returns the slot at which the scan continues after `cursor`. That is a pin if the next keys are
+   * pinned.
+   */
+  private findNextSlot(cursor: Uint8Array): Slot {
     return this.options.dispatch.findScanSlot({ cursor, slot: undefined, afterKey: undefined });
   }
 
-  /** Sends pages until the keys, the limit or the client's patience end. Rejects with KvError. */
+  /**
+   * Streams pages until the keys are exhausted, the limit is reached, or the client disconnects.
+   * Rejects with KvError.
+   */
   async scan(request: ScanRequest, sink: ReplySink<ScanReply>): Promise<void> {
-    let page = this.firstPage(request);
+    let page = this.parseFirstPage(request);
     let left = request.limit ?? 0;
     while (!sink.ended) {
-      checkPrefix(request, sink.access());
+      checkReadPermission(request, sink.access());
       const lengthMax = left === 0 ? pageLengthMax : Math.min(left, pageLengthMax);
       const found = await this.read({ ...page, lengthMax }, request);
       const { kvs, cursor, done } = found;
       const limited = left > 0 && kvs.length >= left;
       left = Math.max(0, left - kvs.length);
-      await sink.send(this.replyOf({ ...found, done: done || limited }, request));
+      await sink.send(this.buildReply({ ...found, done: done || limited }, request));
       if (done || limited) return;
       page = { ...page, cursor, afterKey: undefined };
     }
   }
 
-  private firstPage(request: ScanRequest): Omit<ScanPageRequest, 'lengthMax'> {
+  private parseFirstPage(request: ScanRequest): Omit<ScanPageRequest, 'lengthMax'> {
     const cursor = request.cursor?.byteLength === 0 ? undefined : request.cursor;
     const afterKey = request.afterKey?.byteLength === 0 ? undefined : request.afterKey;
     if (cursor !== undefined && afterKey !== undefined) {
@@ -103,7 +113,7 @@ export class ScanService {
       request.pageBytes === undefined || request.pageBytes === 0
         ? pageBytesDefault
         : request.pageBytes;
-    const slot = slotOfRequest(request.slot);
+    const slot = parseSlot(request.slot);
     const positions = decodeToken(request.header, this.options.dispatch.clusterId);
     return {
       prefix: request.prefix ?? new Uint8Array(),
@@ -141,16 +151,16 @@ export class ScanService {
     call: CallContext,
     done: (error: KvError | undefined, page: ScanPage | undefined) => void,
   ): void {
-    this.options.dispatch.scan({ ...askedBy(header, call), page }, done);
+    this.options.dispatch.scan({ ...readRequestOptions(header, call), page }, done);
   }
 }
 
-/** Throws KvError unless the user may read all keys that the scan can find. */
-function checkPrefix({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
+/** Throws KvError unless the user has read permission for every key with the scan's prefix. */
+function checkReadPermission({ prefix }: ScanRequest, access: UserPermissions | undefined): void {
   access?.requireKey('read', prefix ?? new Uint8Array());
 }
 
-function decoded(bytes: Uint8Array): ScanRequest {
+function decodeRequest(bytes: Uint8Array): ScanRequest {
   try {
     return requestCodec.decode(bytes);
   } catch (error) {
@@ -158,13 +168,13 @@ function decoded(bytes: Uint8Array): ScanRequest {
   }
 }
 
-function slotOfRequest(value: number | null | undefined): Slot | undefined {
+function parseSlot(value: number | null | undefined): Slot | undefined {
   if (value === null || value === undefined) return undefined;
   if (value < slotCount) return slot(value);
   throw invalid(`slot must be an integer from 0 to ${slotCount - 1}, got ${value}`);
 }
 
-/** The wait for one page, with a deadline of its own. */
+/** The request context for one page of a streaming scan, with its own deadline. */
 class PageCall implements CallContext, DeadlineWaiter {
   readonly forwarded = false;
   mayHaveApplied = false;

@@ -1,105 +1,129 @@
 /**
- * How a node hears of topologies that it does not apply itself. One whose replica of the metadata
- * group does not hear from the group, or that has none, watches a node that has one. And every node
- * asks around when somebody names a version that is newer than its own, and now and then unasked: the
- * metadata group that it hears from may have been recovered without it (rule D07).
+ * Delivers topology updates to a node from other nodes, in two ways:
+ * - A node without a connected metadata replica watches a node that has one.
+ * - Every node polls a few others when a request mentions a newer map version. It also polls
+ *   periodically, because the metadata group may have been recovered by force without this node
+ *   (D07).
  *
- * Both ways bring patches where the other node has them, and otherwise the whole topology.
- * Whatever comes in by these ways goes through `onTopology`, which takes nothing older.
+ * Both ways transfer patches if the other node has them, and otherwise the full topology. Every
+ * update goes through `onTopology`, which ignores older versions.
  */
 import { watchTopology } from '../../proto/topology-watch.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import type { ClusterView } from '../cluster/cluster-view.js';
-import { digestTopology, applyPatch } from '../meta/topology-patch.js';
-import { findNode, parseTopology, type Topology } from '../meta/topology.js';
+import { digestTopology, applyPatch } from '../meta/topology/patch.js';
+import { findNode, parseTopology, type Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
 import type { Log } from '../observe/log.js';
 import { clusterHeader, formatClusterIdentity } from '../router/cluster-guard.js';
 import type { NodeLink } from '../router/node-link.js';
 
-/** Between two looks at whether a node is to be watched. */
-const lookEveryMs = 500;
-/** Then another node is watched: this one may be cut off from the others, and not know it. */
-const turnMs = 15_000;
-/** While nothing is known: who is watched may know nothing either, or take 5 s to say so. */
-const firstTurnMs = 6000;
-/** Pause between two rounds of questions; doubles each time that no node had a newer version. */
-const askMsMin = 250;
-const askMsMax = 30_000;
-/** Between two rounds unasked; the first one comes soon after the start. */
-const unaskedEveryMs = 10_000;
-/** Nodes asked in one round. */
-const askedMax = 3;
+/** The interval between checks of whether to start, stop or rotate the watch. */
+const checkIntervalMs = 500;
+/**
+ * How long one node is watched before switching to the next, because the watched node may be
+ * partitioned without knowing it.
+ */
+const watchRotationMs = 15_000;
+/**
+ * The shorter rotation interval used while no topology is known. The watched node may have none
+ * either, or take 5 s to say so.
+ */
+const initialRotationMs = 6000;
+/**
+ * The minimum delay between polls triggered by a newer map version. It doubles after each poll that
+ * finds nothing newer.
+ */
+const pollDelayMsMin = 250;
+const pollDelayMsMax = 30_000;
+/** The interval between periodic polls. The first one runs soon after startup. */
+const periodicPollIntervalMs = 10_000;
+/** The maximum number of nodes contacted in one poll. */
+const nodesPerPollMax = 3;
 
 export interface TopologyFeedOptions {
   readonly clock: Clock;
   readonly log: Log;
   readonly node: number;
   readonly clusterId: string;
-  /** Id of this node's data directory, as in the topology. */
+  /** The id of this node's data directory, in the topology's hexadecimal form. */
   readonly directoryId: string;
-  /** Client addresses of the other first nodes: the ones to ask while no topology is known. */
-  readonly firstAddresses: readonly string[];
+  /**
+   * The client addresses of the other initial nodes, which are contacted while no topology is
+   * known.
+   */
+  readonly initialAddresses: readonly string[];
   readonly view: ClusterView;
   readonly link: Pick<NodeLink, 'getTopology'>;
-  /** True if this node has a replica of the metadata group, and need not watch another node. */
-  readonly isInformed: () => boolean;
+  /**
+   * Returns true if this node's own metadata replica receives updates, so that no watch is needed.
+   */
+  readonly hasLocalSource: () => boolean;
   readonly onTopology: (topology: Topology) => void;
-  /** How another node is watched, if not over a connection of HTTP/2. */
+  /** Replaces the HTTP/2 implementation of the watch, for the simulator and tests. */
   readonly watch?: typeof watchTopology;
 }
 
 export class TopologyFeed {
   private readonly options: TopologyFeedOptions;
-  private turn = 0;
-  /** Undefined while no node is watched. */
+  private rotation = 0;
+  /** Cancels the current watch. It is undefined while no node is watched. */
   private stopWatch: Cancel | undefined;
   private watchedSinceMs = 0;
-  private readonly stopLooking: Cancel;
-  private asking = false;
-  private askMs = askMsMin;
-  private nextAskMs = 0;
-  private nextUnaskedMs = 0;
+  private readonly stopTimer: Cancel;
+  private isPolling = false;
+  private pollDelayMs = pollDelayMsMin;
+  private nextPollMs = 0;
+  private nextPeriodicPollMs = 0;
   private closed = false;
-  /** The last topology that a patch did not fit. Its successor is requested whole. */
-  private unfit: Topology | undefined;
-  /** Said already, by whom it came from; of a watch until it works again. */
-  private readonly troubles = new Map<string, string>();
+  /**
+   * The last topology that a patch failed to apply to. While it is current, the feed requests the
+   * full topology instead of patches.
+   */
+  private failedPatchBase: Topology | undefined;
+  /**
+   * The problems already logged, by source, so that each is logged once. A watch's entry is cleared
+   * when it works again.
+   */
+  private readonly loggedProblems = new Map<string, string>();
 
   constructor(options: TopologyFeedOptions) {
     this.options = options;
-    this.stopLooking = options.clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopTimer = options.clock.every(checkIntervalMs, () => {
+      this.checkWatch();
     });
   }
 
   /**
-   * Somebody named this version of the map. Nothing is believed but what a node of the cluster hands
-   * out: a version that no node has costs a few questions, ever more seldom.
+   * Called when a request or reply mentions a map version. A newer version only triggers a poll and
+   * is not trusted by itself, so a bogus version costs just a few polls with exponential backoff.
    */
   onMapVersion(version: number): void {
     const { view, clock } = this.options;
-    if (version <= view.version || this.asking || this.closed) return;
-    if (clock.monotonicMs() < this.nextAskMs) return;
-    void this.askForNewer();
+    if (version <= view.version || this.isPolling || this.closed) return;
+    if (clock.monotonicMs() < this.nextPollMs) return;
+    void this.pollWithBackoff();
   }
 
   close(): void {
     this.closed = true;
-    this.stopLooking();
+    this.stopTimer();
     this.endWatch();
   }
 
-  private look(): void {
+  private checkWatch(): void {
     const watched = this.stopWatch !== undefined;
-    this.askUnasked();
-    if (this.options.isInformed()) this.endWatch();
-    else if (!watched || this.options.clock.monotonicMs() - this.watchedSinceMs > this.turnMs)
+    this.pollIfDue();
+    if (this.options.hasLocalSource()) this.endWatch();
+    else if (
+      !watched ||
+      this.options.clock.monotonicMs() - this.watchedSinceMs > this.watchRotationMs
+    )
       this.watchNext();
   }
 
-  private get turnMs(): number {
-    return this.options.view.version === 0 ? firstTurnMs : turnMs;
+  private get watchRotationMs(): number {
+    return this.options.view.version === 0 ? initialRotationMs : watchRotationMs;
   }
 
   private endWatch(): void {
@@ -115,17 +139,18 @@ export class TopologyFeed {
     this.watchedSinceMs = clock.monotonicMs();
     const onEnd = (reason: string): void => {
       this.stopWatch = undefined;
-      if (this.troubles.get(endpoint) === reason) return;
-      this.troubles.set(endpoint, reason);
-      log('warn', { endpoint, reason }, 'the watch of the topology ended: trying another node');
+      if (this.loggedProblems.get(endpoint) === reason) return;
+      this.loggedProblems.set(endpoint, reason);
+      log('warn', { endpoint, reason }, 'the topology watch ended: trying another node');
     };
-    // Patches follow what this watch has told, even if the view learns more by another way.
-    let told = view.topology;
+    // Track the topology of this watch separately, because its patches build on what it sent, even
+    // if the view is updated from elsewhere.
+    let watchedTopology = view.topology;
     this.stopWatch = watch({
       endpoint,
       request: {
-        fromVersion: told.version,
-        fromDigest: this.digestToName(told),
+        fromVersion: watchedTopology.version,
+        fromDigest: this.getRequestDigest(watchedTopology),
         withDocument: true,
         withChanges: true,
       },
@@ -134,9 +159,9 @@ export class TopologyFeed {
       holdsProcess: true,
       onEvent: (event) => {
         try {
-          told = this.read(told, event);
-          this.take(told);
-          this.troubles.delete(endpoint);
+          watchedTopology = this.applyEvent(watchedTopology, event);
+          this.adoptTopology(watchedTopology);
+          this.loggedProblems.delete(endpoint);
         } catch (error) {
           this.endWatch();
           onEnd(`its reply cannot be read: ${String(error)}`);
@@ -146,107 +171,122 @@ export class TopologyFeed {
     });
   }
 
-  /** Nodes with the metadata group only: those without it might watch one another in a ring. */
+  /**
+   * Returns the next address to watch. Only nodes with a metadata replica qualify, because the
+   * others could end up watching each other in a cycle.
+   */
   private nextSource(): string | undefined {
-    const { view, firstAddresses } = this.options;
+    const { view, initialAddresses } = this.options;
     const sources =
       view.version === 0
-        ? firstAddresses
-        : this.addressesOf(view.topology.metadata.map(({ node }) => node));
-    return sources[this.turn++ % Math.max(1, sources.length)];
+        ? initialAddresses
+        : this.toClientAddresses(view.topology.metadata.map(({ node }) => node));
+    return sources[this.rotation++ % Math.max(1, sources.length)];
   }
 
-  /** Returns 0 to get the whole topology. */
-  private digestToName(known: Topology): number {
-    return known.version === 0 || known === this.unfit ? 0 : digestTopology(known);
+  /**
+   * Returns the digest to send with a request, or 0 to request the full topology instead of
+   * patches.
+   */
+  private getRequestDigest(known: Topology): number {
+    return known.version === 0 || known === this.failedPatchBase ? 0 : digestTopology(known);
   }
 
-  /** Returns what an event makes of `known`. Throws for a document or patch that is damaged or does not fit. */
-  private read(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
+  /**
+   * Returns the topology that results from applying a watch event to `known`. Throws if the
+   * document or a patch is corrupt or does not apply.
+   */
+  private applyEvent(known: Topology, { topology, patches = [] }: WatchEvent): Topology {
     if (topology) return parseTopology(topology.document);
     try {
       return patches.reduce(applyPatch, known);
     } catch (error) {
-      this.unfit = known;
+      this.failedPatchBase = known;
       throw error;
     }
   }
 
-  private take(document: Topology): void {
+  private adoptTopology(document: Topology): void {
     const { view, clusterId, onTopology } = this.options;
     if (document.version <= view.version) return;
-    // An address that was a node's may be one of another cluster by now.
+    // Ignore another cluster's topology: that cluster may have taken over a former node's address.
     if (document.clusterId !== clusterId) return;
-    // Or of a younger one with the same name.
+    // Also ignore a cluster that has the same name but was initialized separately.
     if (view.version > 0 && document.birth !== view.topology.birth) return;
     if (view.version > 0 || this.isOwnDirectory(document)) onTopology(document);
   }
 
   /**
-   * A node whose disk was wiped has forgotten its votes and its data. It must not learn by this way which
-   * replicas were its own, and begin them anew (rule D01, R24).
+   * Returns true if the topology lists this node with its current data directory. A node whose disk
+   * was wiped has lost its votes and data, so it must not learn its old replica ids and recreate
+   * those replicas (D01, R24).
    */
   private isOwnDirectory(topology: Topology): boolean {
     const { node, directoryId, log } = this.options;
     const known = findNode(topology, node)?.directoryId;
     if (known === directoryId) return true;
-    const trouble = 'the cluster knows another data directory of this node, or none';
-    if (!this.troubles.has(trouble))
-      log('error', { known, directoryId }, `${trouble}: was its disk wiped? Add it as a new node`);
-    this.troubles.set(trouble, '');
+    const problem = 'the cluster knows another data directory of this node, or none';
+    if (!this.loggedProblems.has(problem))
+      log('error', { known, directoryId }, `${problem}: was its disk wiped? Add it as a new node`);
+    this.loggedProblems.set(problem, '');
     return false;
   }
 
-  private askUnasked(): void {
+  private pollIfDue(): void {
     const nowMs = this.options.clock.monotonicMs();
-    if (nowMs < this.nextUnaskedMs) return;
-    this.nextUnaskedMs = nowMs + unaskedEveryMs;
-    void this.ask();
+    if (nowMs < this.nextPeriodicPollMs) return;
+    this.nextPeriodicPollMs = nowMs + periodicPollIntervalMs;
+    void this.poll();
   }
 
-  /** Asks ever more seldom while no node has a newer version. */
-  private async askForNewer(): Promise<void> {
+  /** Polls for a newer topology, and backs off exponentially while no node has one. */
+  private async pollWithBackoff(): Promise<void> {
     const { clock } = this.options;
-    this.asking = true;
-    const isNewer = await this.ask();
-    this.asking = false;
-    this.askMs = isNewer ? askMsMin : Math.min(askMsMax, this.askMs * 2);
-    this.nextAskMs = clock.monotonicMs() + this.askMs;
+    this.isPolling = true;
+    const isNewer = await this.poll();
+    this.isPolling = false;
+    this.pollDelayMs = isNewer ? pollDelayMsMin : Math.min(pollDelayMsMax, this.pollDelayMs * 2);
+    this.nextPollMs = clock.monotonicMs() + this.pollDelayMs;
   }
 
-  /** True: one of a few others knew more. */
-  private async ask(): Promise<boolean> {
+  /** Asks a few other nodes for a newer topology. Returns true if the view was updated. */
+  private async poll(): Promise<boolean> {
     const { view, link } = this.options;
     const known = view.topology;
     const before = known.version;
-    for (const address of this.others()) {
+    for (const address of this.choosePollTargets()) {
       try {
-        const topology = await link.getTopology(address, before, this.digestToName(known));
+        const topology = await link.getTopology(address, before, this.getRequestDigest(known));
         const { version, patches = [] } = topology;
         if (version > view.version)
-          this.take(this.read(known, patches.length > 0 ? { patches } : { topology }));
+          this.adoptTopology(
+            this.applyEvent(known, patches.length > 0 ? { patches } : { topology }),
+          );
       } catch {
-        // That node does not answer, or says no more than we can read: the next one is asked.
+        // The node is unreachable or its reply is unusable, so try the next one.
       }
       if (view.version > before || this.closed) break;
     }
     return view.version > before;
   }
 
-  /** A few of them, others each time; the metadata group's first. */
-  private others(): readonly string[] {
-    const { view, firstAddresses } = this.options;
+  /**
+   * Returns the addresses for one poll. The list starts with the metadata nodes, and successive
+   * polls rotate through it.
+   */
+  private choosePollTargets(): readonly string[] {
+    const { view, initialAddresses } = this.options;
     const { metadata, nodes } = view.topology;
     const present = nodes.filter(({ state }) => state !== 'removed').map(({ id }) => id);
     const addresses =
       view.version === 0
-        ? firstAddresses
-        : this.addressesOf([...metadata.map((each) => each.node), ...present]);
-    const first = addresses.length <= askedMax ? 0 : this.turn++ % addresses.length;
-    return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, askedMax);
+        ? initialAddresses
+        : this.toClientAddresses([...metadata.map((each) => each.node), ...present]);
+    const first = addresses.length <= nodesPerPollMax ? 0 : this.rotation++ % addresses.length;
+    return [...addresses.slice(first), ...addresses.slice(0, first)].slice(0, nodesPerPollMax);
   }
 
-  private addressesOf(nodes: readonly number[]): readonly string[] {
+  private toClientAddresses(nodes: readonly number[]): readonly string[] {
     const { view, node: own } = this.options;
     return [...new Set(nodes)]
       .filter((node) => node !== own)

@@ -1,24 +1,25 @@
 /**
- * Topology.Watch: the topology of this node and the leaders it knows, told to every watcher as far as
- * the watcher has not heard them. It is this node's own knowledge: no quorum is asked.
+ * Implements the Topology.Watch RPC, which streams topology and leader changes to clients and other
+ * nodes. The data is this node's local knowledge, and is not confirmed by a quorum.
  *
- * A watcher that reads slowly has one event under way and nothing queued: the next event is made when
- * it has room, of what is newest then. It brings changes if the watcher takes them and this node still has
- * all that the watcher lacks. Otherwise it brings the whole topology.
+ * Updates are coalesced: a watcher has at most one event in flight and no queue, and its next event
+ * is built from the newest state once the stream has capacity. An event carries deltas if the
+ * watcher accepts them and the history has all that it missed. Otherwise it carries the full
+ * topology.
  */
 import { codecOf } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
-import { digestTopology } from '../meta/topology-patch.js';
-import type { Topology } from '../meta/topology.js';
+import { digestTopology } from '../meta/topology/patch.js';
+import type { Topology } from '../meta/topology/topology.js';
 import type { Cancel, Clock } from '../observe/clock.js';
-import { routingReply, topologyReply } from './admin-service.js';
+import { buildRoutingReply, buildTopologyReply } from './admin-service.js';
 import type { ReplySink } from './endpoints/stream-methods.js';
 import { TopologyHistory } from './topology-history.js';
 
 const heartbeatMs = 2000;
-/** Between two looks at who leads. */
-const lookEveryMs = 100;
+/** The interval between checks for leader changes. */
+const leaderCheckIntervalMs = 100;
 
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
@@ -31,23 +32,26 @@ export interface KnownLeader {
 export interface TopologyServiceOptions {
   readonly clock: Clock;
   readonly topology: () => Topology;
-  /** Leaders of the shards, where known. */
+  /** Returns the known leader of each shard. */
   readonly leaders: () => Iterable<KnownLeader>;
-  /** A watcher names this version, which may not exist. */
+  /** Called with the map version that a watcher claims to have, which may not exist. */
   readonly onMapVersion: (version: number) => void;
   readonly watchersMax: number;
 }
 
-/** What a watcher has been told. */
+/** One Watch stream, and the state that has been sent on it so far. */
 interface Watcher {
   readonly sink: ReplySink<Uint8Array>;
   readonly withDocument: boolean;
   readonly withChanges: boolean;
   version: number;
   digest: number;
-  /** Leaders that changed later are news. */
+  /**
+   * The value of the leader change counter at the last event. Leaders with a higher count have yet
+   * to be sent.
+   */
   change: number;
-  /** Ends its wait; undefined while it does not wait. */
+  /** Wakes the watcher's loop. It is undefined while the loop is not waiting. */
   wake: (() => void) | undefined;
 }
 
@@ -56,12 +60,15 @@ export class TopologyService {
   private readonly watchers = new Set<Watcher>();
   private readonly history = new TopologyHistory();
   private readonly leaders = new Map<number, KnownLeader & { readonly change: number }>();
-  /** Counts changes of leaders. */
+  /** A counter that increases with every observed leader change. */
   private change = 0;
   private sinceHeartbeatMs = 0;
-  /** Runs while there are watchers. */
-  private stopLooking: Cancel | undefined;
-  /** Encoded once for all watchers: without and with the document. */
+  /** Cancels the leader check timer, which runs only while there are watchers. */
+  private stopLeaderCheck: Cancel | undefined;
+  /**
+   * The current topology, encoded once for all watchers. Index 0 is without the JSON document, and
+   * index 1 with it.
+   */
   private encoded: { readonly version: number; readonly bytes: (Uint8Array | undefined)[] } = {
     version: 0,
     bytes: [],
@@ -70,24 +77,33 @@ export class TopologyService {
 
   constructor(options: TopologyServiceOptions) {
     this.options = options;
-    this.history.follow(options.topology());
+    this.history.record(options.topology());
   }
 
-  /** Must be called at once after each change of the topology. */
+  /**
+   * Records a topology change and wakes the watchers. Must be called immediately after every
+   * change.
+   */
   onTopology(): void {
-    this.history.follow(this.options.topology());
+    this.history.record(this.options.topology());
     this.wakeAll();
   }
 
-  /** Lists the patches from an earlier topology to the current one; undefined: they are not known. */
+  /**
+   * Returns the patches that lead from an earlier topology to the current one, or undefined if they
+   * are no longer available.
+   */
   patchesSince(version: number, digest: number): string[] | undefined {
     return this.history.since(version, digest)?.map(({ patch }) => patch);
   }
 
-  /** Until the watcher leaves. Rejects with KvError when there are too many. */
+  /**
+   * Streams events until the watcher disconnects. Rejects with KvError if the node has too many
+   * watchers.
+   */
   async watch(request: WatchRequest, sink: ReplySink<Uint8Array>): Promise<void> {
     const { watchersMax, onMapVersion, clock } = this.options;
-    if (this.watchers.size >= watchersMax) throw tooMany(watchersMax);
+    if (this.watchers.size >= watchersMax) throw tooManyWatchersError(watchersMax);
     const version = request.fromVersion ?? 0;
     onMapVersion(version);
     const { withDocument = false, withChanges = false, fromDigest: digest = 0 } = request;
@@ -100,18 +116,18 @@ export class TopologyService {
       change: 0,
       wake: undefined,
     };
-    this.findLeaders();
+    this.refreshLeaders();
     this.watchers.add(watcher);
-    this.stopLooking ??= clock.every(lookEveryMs, () => {
-      this.look();
+    this.stopLeaderCheck ??= clock.every(leaderCheckIntervalMs, () => {
+      this.checkLeaders();
     });
     try {
       while (!sink.ended && !this.closed) {
-        // A user who is gone learns nothing more.
+        // Authenticate again before each event. This throws if the user has been removed.
         sink.access();
-        await sink.flush(this.eventFor(watcher));
-        // What changed while it was sent is told at once.
-        if (this.hasNews(watcher)) continue;
+        await sink.flush(this.buildEvent(watcher));
+        // If something changed while the event was being sent, send the next one without waiting.
+        if (this.hasUpdates(watcher)) continue;
         await new Promise<void>((resolve) => {
           watcher.wake = resolve;
         });
@@ -120,28 +136,28 @@ export class TopologyService {
     } finally {
       this.watchers.delete(watcher);
       if (this.watchers.size === 0) {
-        this.stopLooking?.();
-        this.stopLooking = undefined;
+        this.stopLeaderCheck?.();
+        this.stopLeaderCheck = undefined;
       }
     }
   }
 
-  /** Watchers are let go: they find another node. */
+  /** Ends all watches, so that the watchers reconnect to another node. */
   close(): void {
     this.closed = true;
     this.wakeAll();
   }
 
-  private look(): void {
-    this.sinceHeartbeatMs += lookEveryMs;
+  private checkLeaders(): void {
+    this.sinceHeartbeatMs += leaderCheckIntervalMs;
     const due = this.sinceHeartbeatMs >= heartbeatMs;
     if (due) this.sinceHeartbeatMs = 0;
-    if (this.findLeaders() || due) this.wakeAll();
+    if (this.refreshLeaders() || due) this.wakeAll();
     else for (const { sink, wake } of this.watchers) if (sink.ended) wake?.();
   }
 
-  /** True: there are changes. */
-  private findLeaders(): boolean {
+  /** Updates the known shard leaders, and returns true if any has changed. */
+  private refreshLeaders(): boolean {
     const before = this.change;
     for (const leader of this.options.leaders()) {
       const known = this.leaders.get(leader.shard);
@@ -156,22 +172,23 @@ export class TopologyService {
     for (const { wake } of this.watchers) wake?.();
   }
 
-  private hasNews({ version, change }: Watcher): boolean {
+  private hasUpdates({ version, change }: Watcher): boolean {
     return this.options.topology().version > version || this.change > change;
   }
 
-  private eventFor(watcher: Watcher): Uint8Array {
+  private buildEvent(watcher: Watcher): Uint8Array {
     const topology = this.options.topology();
     const { version } = topology;
     const rest = { leaders: this.leadersSince(watcher.change), version, heartbeatMs };
     watcher.change = this.change;
     if (version <= watcher.version) return eventCodec.encode(rest);
-    const news = this.newsFor(watcher);
+    const updates = this.encodeUpdates(watcher);
     const digest = digestTopology(topology);
     watcher.version = version;
     watcher.digest = digest;
-    // Encoded messages one after the other are one with the fields of all.
-    return Buffer.concat([...news, eventCodec.encode({ ...rest, digest })]);
+    // Concatenated protobuf messages decode as one merged message, so the cached encodings can be
+    // reused.
+    return Buffer.concat([...updates, eventCodec.encode({ ...rest, digest })]);
   }
 
   private leadersSince(known: number): ShardLeader[] {
@@ -181,23 +198,28 @@ export class TopologyService {
       .map(({ shard, node, term }) => ({ shardId: shard, nodeId: node, term }));
   }
 
-  private newsFor({ withChanges, withDocument, version, digest }: Watcher): readonly Uint8Array[] {
+  private encodeUpdates({
+    withChanges,
+    withDocument,
+    version,
+    digest,
+  }: Watcher): readonly Uint8Array[] {
     const steps = withChanges ? this.history.since(version, digest) : undefined;
-    if (steps === undefined) return [this.topologyBytes(withDocument)];
+    if (steps === undefined) return [this.encodeTopology(withDocument)];
     return steps.map((step) => (withDocument ? step.forNodes : step.forClients));
   }
 
-  private topologyBytes(withDocument: boolean): Uint8Array {
+  private encodeTopology(withDocument: boolean): Uint8Array {
     const topology = this.options.topology();
     if (this.encoded.version !== topology.version)
       this.encoded = { version: topology.version, bytes: [] };
     const { bytes } = this.encoded;
-    const reply = withDocument ? topologyReply : routingReply;
+    const reply = withDocument ? buildTopologyReply : buildRoutingReply;
     return (bytes[Number(withDocument)] ??= eventCodec.encode({ topology: reply(topology) }));
   }
 }
 
-function tooMany(watchersMax: number): KvError {
+function tooManyWatchersError(watchersMax: number): KvError {
   return new KvError(`this node has ${watchersMax} watchers already: ask another node`, {
     code: 'KV_OVERLOADED',
     outcome: 'notApplied',

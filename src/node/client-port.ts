@@ -1,22 +1,29 @@
-/** A node's client port with its two endpoints, health, and the HTTP port. */
+/**
+ * Opens and closes a node's client-facing listeners: the gRPC port, the Redis ports, and the HTTP
+ * port for health and metrics.
+ */
 import { Caller } from '../auth/access.js';
 import { formatClusterIdentity } from '../router/cluster-guard.js';
-import { ClientListener, methodName, type OpenPort } from '../api/endpoints/client-listener.js';
-import { GrpcEndpoint } from '../api/endpoints/grpc-endpoint.js';
+import {
+  ClientListener,
+  methodName,
+  type ListeningPort,
+} from '../api/endpoints/client-listener.js';
+import { GrpcEndpoint } from '../api/endpoints/relay/grpc-endpoint.js';
 import {
   createGrpcServer,
   type AdminMethods,
   type GrpcServer,
-} from '../api/endpoints/grpc-server.js';
-import { watchersMax } from '../api/endpoints/health.js';
+} from '../api/endpoints/relay/grpc-server.js';
+import { watchersMax } from '../api/endpoints/relay/health.js';
 import { HttpEndpoint } from '../api/endpoints/http-endpoint.js';
 import { LeanListener } from '../api/endpoints/lean-listener.js';
 import { StoppablePipelines } from '../api/endpoints/stoppable-pipelines.js';
 import { stepMigrationMethod } from '../api/migration-call.js';
 import { stepMigrationPath } from '../router/unary.js';
 import type { ClientServices } from './client-services.js';
-import { resolveListenAddress, createMetricsSource } from './foundations.js';
-import type { NodeComponents } from './node-parts.js';
+import { resolveListenAddress, createMetricsSource } from './infrastructure.js';
+import type { NodeComponents } from './components.js';
 import type { NodeStatus } from './node-status.js';
 import { RedisPorts } from './redis-port.js';
 import type { Cancel } from '../observe/clock.js';
@@ -30,7 +37,10 @@ export interface ClientPortOptions {
   readonly adminMethods: AdminMethods;
 }
 
-/** Calls in flight have so long to end when the node stops, ms. A Pipeline has less, so that its status still leaves. */
+/**
+ * How long in-flight RPCs may take to finish at shutdown. Pipeline streams get less time, so that
+ * their final status can still be sent.
+ */
 const drainTimeoutMs = 2000;
 const pipelineDrainTimeoutMs = 1500;
 const healthIntervalMs = 200;
@@ -39,7 +49,7 @@ export class ClientPort {
   private readonly options: ClientPortOptions;
   private readonly loopDelay: LoopDelayWindow;
   private grpc: GrpcServer | undefined;
-  private listener: OpenPort | undefined;
+  private listener: ListeningPort | undefined;
   private httpEndpoint: HttpEndpoint | undefined;
   private readonly redis: RedisPorts;
   private readonly pipelines: StoppablePipelines;
@@ -54,7 +64,10 @@ export class ClientPort {
     this.loopDelay = new LoopDelayWindow(options.components.clock);
   }
 
-  /** Listens; rejects with a message that names the address when somebody else does. */
+  /**
+   * Starts listening on all client ports. Rejects with a message that names the address if one is
+   * already in use.
+   */
   async open(): Promise<void> {
     const { components, services, adminMethods, status } = this.options;
     const { config, clock, infrastructure, accessControl } = components;
@@ -78,7 +91,10 @@ export class ClientPort {
     this.listener = await open({
       ...resolveListenAddress(config, config.clientAddress),
       terms: {
-        ...{ limits, clock, deadlines, accessControl },
+        limits,
+        clock,
+        deadlines,
+        accessControl,
         cluster: () => formatClusterIdentity(components.view.topology),
       },
       unaryMethods: new Map([
@@ -94,8 +110,9 @@ export class ClientPort {
     this.httpEndpoint = await HttpEndpoint.open({
       address: config.httpAddress,
       metrics: this.createMetrics(),
-      notReady: () => (this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason()),
-      admit: (authorization) => {
+      notReadyReason: () =>
+        this.isShuttingDown ? 'the node is shutting down' : status.notReadyReason(),
+      authenticate: (authorization) => {
         new Caller(accessControl, () => undefined).access(authorization);
       },
       tls: infrastructure.tls.ports,
@@ -109,19 +126,25 @@ export class ClientPort {
     });
   }
 
-  /** The cluster may have come to the level that Redis clients need. */
+  /**
+   * Called after each topology change, because the cluster may have reached the level that the
+   * Redis Cluster port requires.
+   */
   onTopology(): void {
     this.redis.openIfLevelReached();
   }
 
-  /** Reports this node as not serving, so that clients go elsewhere; it still answers. */
+  /**
+   * Makes the health checks fail, so that clients move to other nodes. The node keeps answering
+   * requests.
+   */
   markNotServing(): void {
     this.isShuttingDown = true;
     this.stopHealth();
-    this.grpc?.health.leave();
+    this.grpc?.health.markNotServing();
   }
 
-  /** Lets calls end for a moment. */
+  /** Closes all listeners, after giving in-flight RPCs a short time to finish. */
   async close(): Promise<void> {
     this.pipelines.stop(pipelineDrainTimeoutMs);
     this.grpc?.health.close();
@@ -134,7 +157,7 @@ export class ClientPort {
     const { components, status, services } = this.options;
     const { infrastructure, disk } = components;
     const { tls } = infrastructure;
-    const watching = (): number => this.grpc?.health.watching ?? 0;
+    const watching = (): number => this.grpc?.health.watcherCount ?? 0;
     const source = createMetricsSource(infrastructure, {
       loopDelay: this.loopDelay,
       queues: () => {

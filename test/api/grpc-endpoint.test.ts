@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { Server } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
+import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
 import { connectTo, endpointKinds, framed, openPort, RawCall, waitUntil } from './client-port.js';
 
 const origin = { identity: '', isUser: false };
@@ -10,7 +10,7 @@ describe('the internal connection to grpc-js', () => {
   it('opens a new session before its stream ids run out', async () => {
     const endpoint = new GrpcEndpoint({
       server: new Server(),
-      openServer: new Server(),
+      publicServer: new Server(),
       streamsMax: 4,
     });
     const call = async (): Promise<unknown> => {

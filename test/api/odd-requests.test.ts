@@ -1,8 +1,8 @@
 import { expect } from 'chai';
 import { ClientListener } from '../../src/api/endpoints/client-listener.js';
 import { Deadlines } from '../../src/router/deadlines.js';
-import { GrpcEndpoint } from '../../src/api/endpoints/grpc-endpoint.js';
-import { createGrpcServer } from '../../src/api/endpoints/grpc-server.js';
+import { GrpcEndpoint } from '../../src/api/endpoints/relay/grpc-endpoint.js';
+import { createGrpcServer } from '../../src/api/endpoints/relay/grpc-server.js';
 import { ErrorCode, FrameType } from '../../src/api/http2/frames.js';
 import { LeanListener } from '../../src/api/endpoints/lean-listener.js';
 import { defaultLimits } from '../../src/config/limits.js';
@@ -121,7 +121,7 @@ for (const kind of ['http2', 'lean'] as const) {
       const [goodbye] = peer.of(FrameType.GOAWAY);
       expect(goodbye?.payload.readUInt32BE(4)).to.equal(ErrorCode.ENHANCE_YOUR_CALM);
       expect(goodbye?.payload.subarray(8).toString()).to.match(
-        /^too many calls given up: the limit .* 3[03] more each second; use longer deadlines/,
+        /^too many cancelled calls: the limit .* 3[03] more each second; use longer deadlines/,
       );
     });
 

@@ -2,14 +2,14 @@ import { deepStrictEqual } from 'node:assert';
 import { expect } from 'chai';
 import fc from 'fast-check';
 import type { WatchEvent } from '../../proto/messages.js';
-import { routingReply } from '../../src/api/admin-service.js';
+import { buildRoutingReply } from '../../src/api/admin-service.js';
 import { Routes } from '../../src/client/routing/routes.js';
-import type { MetaCommand } from '../../src/meta/commands.js';
-import { applyEdits, diffLists } from '../../src/meta/list-edits.js';
-import { decodePinKey } from '../../src/meta/pins.js';
-import { digestTopology } from '../../src/meta/topology-patch.js';
-import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
-import { emptyTopology, type Topology } from '../../src/meta/topology.js';
+import type { MetaCommand } from '../../src/meta/commands/schema.js';
+import { applyEdits, diffLists } from '../../src/meta/topology/list-edits.js';
+import { decodePinKey } from '../../src/meta/topology/pins.js';
+import { digestTopology } from '../../src/meta/topology/patch.js';
+import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology/storage-format.js';
+import { emptyTopology, type Topology } from '../../src/meta/topology/topology.js';
 import { rangeOf } from '../../src/slots/slot-map.js';
 import { anySlot } from '../../src/slots/slot.js';
 import { after, apply, directoryOf } from '../meta/clusters.js';
@@ -117,7 +117,7 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
     }
     deepStrictEqual(node.view.topology, topology);
     const whole = new Routes(['seed:1']);
-    whole.useTopology(routingReply(topology));
+    whole.useTopology(buildRoutingReply(topology));
     deepStrictEqual(waysOf(routes, [before, topology]), waysOf(whole, [before, topology]));
   }
   expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));

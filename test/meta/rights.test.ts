@@ -2,14 +2,14 @@ import { expect } from 'chai';
 import { EntryKind, groupId, replicaId } from '../../raft/index.js';
 import { hashReplica, MemoryEngine, replicaPrefix } from '../../storage/index.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import { applyCommand } from '../../src/meta/apply-command.js';
+import { applyCommand } from '../../src/meta/commands/apply-command.js';
 import {
   encodeMetaCommand,
   type MetaCommand,
   requiredCommandVersion,
-} from '../../src/meta/commands.js';
+} from '../../src/meta/commands/schema.js';
 import { MetaMachine } from '../../src/meta/meta-machine.js';
-import type { PermissionCommand } from '../../src/meta/rights-commands.js';
+import type { PermissionCommand } from '../../src/meta/commands/permission-schema.js';
 import { clusterOf, firstNodes, initOf } from './clusters.js';
 
 const hash = 'a1'.repeat(32);
@@ -100,7 +100,9 @@ describe('The rights in the metadata group', () => {
       for (let at = 0; at < commands.length; at += size) {
         const batch = engine.batch();
         const entries = commands.slice(at, at + size).map((command, n) => ({
-          ...{ index: at + n + 1, term: 1, kind: EntryKind.command },
+          index: at + n + 1,
+          term: 1,
+          kind: EntryKind.command,
           data: encodeMetaCommand(command),
         }));
         await machine.apply(entries, batch);

@@ -1,10 +1,13 @@
-/** Holds the body of a streaming request, and cuts it into gRPC messages. It copies, so tiny frames cost only their bytes. */
+/**
+ * Buffers the body of a streaming request and splits it into length-prefixed gRPC messages. Chunks
+ * are copied, so tiny frames use no more memory than their content.
+ */
 import { framePrefixBytes } from '../../wire/grpc-frame.js';
 
-const nothing = Buffer.alloc(0);
+const emptyBuffer = Buffer.alloc(0);
 
 export class MessageQueue {
-  private buffer = nothing;
+  private buffer = emptyBuffer;
   private start = 0;
   private end = 0;
 
@@ -12,22 +15,25 @@ export class MessageQueue {
     return this.end - this.start;
   }
 
-  /** Size that the next message announces; 0 until its prefix is here. */
-  get nextBytes(): number {
+  /** The length of the next message, or 0 while its length prefix is incomplete. */
+  get nextMessageBytes(): number {
     return this.bytes < framePrefixBytes ? 0 : this.buffer.readUInt32BE(this.start + 1);
   }
 
-  push(piece: Buffer): void {
-    if (this.end + piece.length > this.buffer.length)
-      this.moveTo(Buffer.allocUnsafe(2 * (this.bytes + piece.length)));
-    this.buffer.set(piece, this.end);
-    this.end += piece.length;
+  push(chunk: Buffer): void {
+    if (this.end + chunk.length > this.buffer.length)
+      this.moveTo(Buffer.allocUnsafe(2 * (this.bytes + chunk.length)));
+    this.buffer.set(chunk, this.end);
+    this.end += chunk.length;
   }
 
-  /** Returns the next message if it is whole. Its bytes are never overwritten. */
-  take(): Buffer | undefined {
+  /**
+   * Removes and returns the next message if it is complete. The returned bytes are never
+   * overwritten.
+   */
+  takeMessage(): Buffer | undefined {
     const from = this.start + framePrefixBytes;
-    const to = from + this.nextBytes;
+    const to = from + this.nextMessageBytes;
     if (to > this.end) return undefined;
     const message = this.buffer.subarray(from, to);
     this.start = to;
@@ -36,7 +42,7 @@ export class MessageQueue {
   }
 
   clear(): void {
-    this.moveTo(nothing);
+    this.moveTo(emptyBuffer);
   }
 
   private moveTo(buffer: Buffer<ArrayBuffer>): void {

@@ -1,43 +1,57 @@
 /**
- * Flow control for the replies of one connection. A client takes replies as fast as it can; calls that begin
- * meanwhile would fill this node's memory. So a call waits until the replies before it have left.
+ * Applies backpressure to the unary calls of one connection. If a client sends requests faster than
+ * it reads replies, the unread replies would fill the node's memory. A call therefore starts only
+ * while the unread bytes, plus the expected replies of running calls, are below a limit. For
+ * example, a client that stops reading 1 MiB values soon has its further gets queued instead of
+ * executed.
  */
 import type { DeadlineWaiter } from '../../router/deadlines.js';
 import type { RpcEnvironment } from '../../router/unary.js';
 
-/** Calls whose replies may be large that run at once while replies are small; fewer when they are large. */
+/**
+ * The maximum number of concurrent calls that return values. The effective limit is lower when
+ * recent replies have been large.
+ */
 const runningMax = 256;
-/** The same for a new connection, whose replies are not known yet. */
-const runningAtFirst = 32;
-/** Calls with small replies run until this many times the limit waits. */
-const smallRoom = 4;
-/** Weight of the latest reply in the average. */
-const latestShare = 1 / 8;
+/** The concurrency limit for a new connection, whose reply sizes are not known yet. */
+const initialRunningMax = 32;
+/**
+ * Calls with small replies keep starting until the unread bytes reach this multiple of the limit.
+ */
+const smallReplyFactor = 4;
+/** The weight of the latest reply in the exponential moving average of reply sizes. */
+const latestReplyWeight = 1 / 8;
 
-export interface ReplyRoomLimits {
-  /** While as many bytes of replies wait to be read, no further call that reads values begins. */
+export interface ReplyBudgetLimits {
+  /** No further call that returns values starts while this many reply bytes are unread. */
   readonly unreadBytesMax: number;
 }
 
-/** Counts the replies that wait to be read, and foresees those of calls under way. */
-export class ReplyRoom {
+/**
+ * Tracks a connection's unread reply bytes, and estimates the size of the replies that running
+ * calls will add.
+ */
+export class ReplyBudget {
   unreadBytes = 0;
   private running = 0;
   private replyBytes: number;
   private readonly bytesMax: number;
 
-  constructor({ unreadBytesMax }: ReplyRoomLimits) {
+  constructor({ unreadBytesMax }: ReplyBudgetLimits) {
     this.bytesMax = unreadBytesMax;
-    this.replyBytes = unreadBytesMax / runningAtFirst;
+    this.replyBytes = unreadBytesMax / initialRunningMax;
   }
 
   get isFull(): boolean {
     return this.unreadBytes >= this.bytesMax;
   }
 
-  /** `mayBeLarge`: the reply brings values. Others go on for longer: they add next to nothing. */
-  has(mayBeLarge: boolean): boolean {
-    if (!mayBeLarge) return this.unreadBytes < smallRoom * this.bytesMax;
+  /**
+   * Returns true if another call may start. `mayBeLarge` marks calls that return values; other
+   * calls have a higher limit, because their replies are tiny.
+   */
+  hasCapacity(mayBeLarge: boolean): boolean {
+    if (!mayBeLarge) return this.unreadBytes < smallReplyFactor * this.bytesMax;
     const replyBytes = Math.max(this.replyBytes, this.bytesMax / runningMax);
     return this.unreadBytes + this.running * replyBytes < this.bytesMax;
   }
@@ -46,117 +60,134 @@ export class ReplyRoom {
     if (mayBeLarge) this.running += 1;
   }
 
-  /** `bytes`: of the reply, which now waits to be read; undefined: there is none. */
+  /**
+   * Records the end of a call. `bytes` is the size of its reply, which now counts as unread, or
+   * undefined if it has no reply.
+   */
   end(mayBeLarge: boolean, bytes: number | undefined): void {
     if (mayBeLarge) this.running -= 1;
     if (bytes === undefined) return;
     this.unreadBytes += bytes;
-    if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestShare;
+    if (mayBeLarge) this.replyBytes += (bytes - this.replyBytes) * latestReplyWeight;
   }
 
-  /** The client has taken so much, or never will. */
-  taken(bytes: number): void {
+  /** Records that reply bytes have been sent to the client or discarded. */
+  releaseBytes(bytes: number): void {
     this.unreadBytes -= bytes;
   }
 }
 
-/** A call that begins when there is room for its reply. */
-export interface FlowingCall {
+/** A call whose start is delayed until the connection has capacity for its reply. */
+export interface ThrottledCall {
   readonly mayBeLarge: boolean;
   run(): void;
 }
 
-/** The connection's other end. */
-export interface Reader {
-  /** Bytes that it has taken since the connection began. */
-  readonly takenBytes: () => number;
-  /** Ends the connection and says why. */
-  readonly cut: (reason: string) => void;
+/** The connection on which the client reads its replies. */
+export interface ClientConnection {
+  /** Returns the total number of bytes sent to the client on this connection. */
+  readonly flushedBytes: () => number;
+  /** Closes the connection and tells the client the reason. */
+  readonly disconnect: (reason: string) => void;
 }
 
 export class ReplyFlow {
   readonly terms: RpcEnvironment;
-  /** Another node passes its clients' calls on here. It is never cut: one slow client must not harm the others. */
+  /**
+   * True if the connection carries requests forwarded by another node. Such a connection is never
+   * closed for slow reading, because that would affect all of that node's clients.
+   */
   isFromNode = false;
-  private readonly reader: Reader;
-  private readonly room: ReplyRoom;
-  /** In order of arrival. Calls with small replies do not wait for those with large ones. */
-  private readonly waiting = { large: new Set<FlowingCall>(), small: new Set<FlowingCall>() };
-  private isDue = false;
-  private patience: DeadlineWaiter | undefined;
+  private readonly connection: ClientConnection;
+  private readonly budget: ReplyBudget;
+  /**
+   * The waiting calls in arrival order. There are two queues, so that calls with small replies do
+   * not wait behind those with large ones.
+   */
+  private readonly waiting = { large: new Set<ThrottledCall>(), small: new Set<ThrottledCall>() };
+  private isRunScheduled = false;
+  private readTimeout: DeadlineWaiter | undefined;
 
-  constructor(terms: RpcEnvironment, reader: Reader) {
+  constructor(terms: RpcEnvironment, connection: ClientConnection) {
     this.terms = terms;
-    this.reader = reader;
-    this.room = new ReplyRoom(terms.limits);
+    this.connection = connection;
+    this.budget = new ReplyBudget(terms.limits);
   }
 
-  /** Runs the call, now or as soon as there is room for its reply. */
-  begin(call: FlowingCall): void {
-    const line = this.lineOf(call);
-    if (line.size > 0 || !this.room.has(call.mayBeLarge)) line.add(call);
+  /** Runs the call now, or as soon as there is capacity for its reply. */
+  begin(call: ThrottledCall): void {
+    const queue = this.selectQueue(call);
+    if (queue.size > 0 || !this.budget.hasCapacity(call.mayBeLarge)) queue.add(call);
     else this.run(call);
   }
 
-  /** The call is over, also one that never ran. `bytes`: of its reply, if it has one. */
-  end(call: FlowingCall, bytes?: number): void {
-    const line = this.lineOf(call);
-    if (line.size > 0 && line.delete(call)) return;
-    this.room.end(call.mayBeLarge, bytes);
-    if (this.room.isFull) this.watch();
+  /**
+   * Records the end of a call, including one that never started. `bytes` is the size of its reply,
+   * if any.
+   */
+  end(call: ThrottledCall, bytes?: number): void {
+    const queue = this.selectQueue(call);
+    if (queue.size > 0 && queue.delete(call)) return;
+    this.budget.end(call.mayBeLarge, bytes);
+    if (this.budget.isFull) this.startReadTimeout();
     this.runSoon();
   }
 
-  /** So many bytes of replies have left, or are not wanted any more. */
-  taken(bytes: number): void {
-    this.room.taken(bytes);
-    if (this.patience !== undefined && !this.room.isFull) {
-      this.terms.deadlines.remove(this.patience);
-      this.patience = undefined;
+  /** Records that reply bytes have been sent or discarded, which may let waiting calls start. */
+  releaseBytes(bytes: number): void {
+    this.budget.releaseBytes(bytes);
+    if (this.readTimeout !== undefined && !this.budget.isFull) {
+      this.terms.deadlines.remove(this.readTimeout);
+      this.readTimeout = undefined;
     }
     this.runSoon();
   }
 
-  private lineOf({ mayBeLarge }: FlowingCall): Set<FlowingCall> {
+  private selectQueue({ mayBeLarge }: ThrottledCall): Set<ThrottledCall> {
     return mayBeLarge ? this.waiting.large : this.waiting.small;
   }
 
-  private run(call: FlowingCall): void {
-    this.room.begin(call.mayBeLarge);
+  private run(call: ThrottledCall): void {
+    this.budget.begin(call.mayBeLarge);
     call.run();
   }
 
-  /** At the end of the turn: of a connection that breaks all calls end in one turn, and none is to begin. */
+  /**
+   * Starts waiting calls at the end of the event-loop tick. The delay matters when a connection
+   * breaks: all its calls end within one tick, and none of them should start.
+   */
   private runSoon(): void {
     const { large, small } = this.waiting;
-    if (this.isDue || large.size + small.size === 0) return;
-    this.isDue = true;
+    if (this.isRunScheduled || large.size + small.size === 0) return;
+    this.isRunScheduled = true;
     this.terms.clock.atEndOfTick(() => {
-      this.isDue = false;
-      for (const line of [small, large])
-        for (const call of line) {
-          if (!this.room.has(call.mayBeLarge)) break;
-          line.delete(call);
+      this.isRunScheduled = false;
+      for (const queue of [small, large])
+        for (const call of queue) {
+          if (!this.budget.hasCapacity(call.mayBeLarge)) break;
+          queue.delete(call);
           this.run(call);
         }
     });
   }
 
-  /** Cuts a client that takes nothing for too long while it has much to read. */
-  private watch(): void {
+  /**
+   * Starts a timer that disconnects the client if it reads nothing while its reply buffer is full.
+   */
+  private startReadTimeout(): void {
     const { clock, deadlines, limits } = this.terms;
-    if (this.patience !== undefined || this.isFromNode) return;
-    const before = this.reader.takenBytes();
-    this.patience = {
+    if (this.readTimeout !== undefined || this.isFromNode) return;
+    const before = this.connection.flushedBytes();
+    this.readTimeout = {
       deadlineMs: clock.monotonicMs() + limits.unreadMsMax,
       expire: () => {
-        this.patience = undefined;
+        this.readTimeout = undefined;
         if (this.isFromNode) return;
-        if (this.reader.takenBytes() > before) this.watch();
-        else this.reader.cut(unreadReason(this.room.unreadBytes, limits.unreadMsMax));
+        if (this.connection.flushedBytes() > before) this.startReadTimeout();
+        else this.connection.disconnect(unreadReason(this.budget.unreadBytes, limits.unreadMsMax));
       },
     };
-    deadlines.add(this.patience);
+    deadlines.add(this.readTimeout);
   }
 }
 

@@ -1,46 +1,55 @@
 /**
- * Ends the Pipelines of a node that stops, on either endpoint. Each takes no further batch, answers those that it has
- * begun, and ends with a status that says that every batch without a reply was not applied.
+ * Drains Pipeline streams when the node shuts down, on either listener. Each stream stops reading
+ * batches and answers those that it has started. Its final status then tells the client that every
+ * batch without a reply was not applied.
  */
 import type { BatchRequest } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import type { Clock } from '../../observe/clock.js';
 import type { StreamMethods } from './stream-methods.js';
 
-const noMore = { done: true, value: undefined } as const;
+const endOfRequests = { done: true, value: undefined } as const;
 
-interface Running {
-  /** The client has ended its request, and all batches were taken. */
-  isWhole: boolean;
-  /** Ends the wait for the next batch. */
-  wake: (result: typeof noMore) => void;
-  /** Ends the call without waiting for its batches. */
+interface ActivePipeline {
+  /** True once the client has ended its side of the stream and all its batches have been read. */
+  isRequestComplete: boolean;
+  /** Interrupts the wait for the next batch, as if the requests had ended. */
+  wake: (result: typeof endOfRequests) => void;
+  /** Fails the call without waiting for its running batches. */
   fail: (error: KvError) => void;
 }
 
 export class StoppablePipelines {
   private readonly method: StreamMethods['pipeline'];
   private readonly clock: Clock;
-  private readonly running = new Set<Running>();
+  private readonly running = new Set<ActivePipeline>();
   private isStopping = false;
 
-  /** `method` resolves when its requests have ended and it has answered all of them. */
+  /**
+   * `method` is the Pipeline handler. It must resolve once its requests have ended and all of them
+   * are answered.
+   */
   constructor(method: StreamMethods['pipeline'], clock: Clock) {
     this.method = method;
     this.clock = clock;
   }
 
   readonly serve: StreamMethods['pipeline'] = async (requests, sink) => {
-    const call: Running = { isWhole: false, wake: () => undefined, fail: () => undefined };
+    const call: ActivePipeline = {
+      isRequestComplete: false,
+      wake: () => undefined,
+      fail: () => undefined,
+    };
     const source = requests[Symbol.asyncIterator]();
-    // A race with one promise for the stop would keep every batch of the stream in memory.
+    // Avoid `Promise.race` with a shared stop promise, which would keep every batch of the stream
+    // in memory.
     const next = (): Promise<IteratorResult<BatchRequest>> =>
       new Promise((resolve, reject) => {
         call.wake = resolve;
-        if (this.isStopping) resolve(noMore);
+        if (this.isStopping) resolve(endOfRequests);
         else
           source.next().then((result) => {
-            call.isWhole = result.done === true;
+            call.isRequestComplete = result.done === true;
             resolve(result);
           }, reject);
       });
@@ -53,17 +62,20 @@ export class StoppablePipelines {
     } finally {
       this.running.delete(call);
     }
-    if (this.isStopping && !call.isWhole)
+    if (this.isStopping && !call.isRequestComplete)
       throw new KvError(
         'the node is shutting down: batches without a reply were not applied; send them to another node',
         { code: 'KV_UNAVAILABLE', outcome: 'notApplied' },
       );
   };
 
-  /** A Pipeline whose batches take longer than `graceMs` ends with an unknown outcome. */
+  /**
+   * Starts draining all Pipeline streams. A stream whose batches take longer than `graceMs` fails
+   * with outcome `unknown`.
+   */
   stop(graceMs: number): void {
     this.isStopping = true;
-    for (const { wake } of this.running) wake(noMore);
+    for (const { wake } of this.running) wake(endOfRequests);
     if (this.running.size === 0) return;
     this.clock.after(graceMs, () => {
       const error = new KvError(

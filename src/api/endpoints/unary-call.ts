@@ -1,7 +1,8 @@
 /**
- * One unary call, whatever carries it: collects its body, keeps its deadline, and gives exactly one
- * answer. gRPC over HTTP/2 is a POST whose body is one framed message, answered by headers, one framed
- * message and trailers with the status.
+ * The life cycle of one unary gRPC call, independent of the HTTP/2 implementation. It collects the
+ * request body, enforces the deadline, and produces exactly one reply or error. On the wire, the
+ * request is a POST whose body is one length-prefixed message, and the response consists of
+ * headers, one message, and trailers with the status.
  */
 import type { UserPermissions } from '../../auth/access.js';
 import { KvError } from '../../errors.js';
@@ -14,29 +15,38 @@ import {
   parseTimeoutMs,
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
-import type { FlowingCall, ReplyFlow } from './reply-flow.js';
+import type { ThrottledCall, ReplyFlow } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
 import { statusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
 
 export const replyContentType = 'application/grpc+proto';
 
-/** The error of a call whose deadline passed. */
+/**
+ * Creates the error for a call whose deadline has passed. The outcome is `unknown` if the write may
+ * have been applied.
+ */
 export function deadlineError(mayHaveApplied: boolean): KvError {
   const outcome = mayHaveApplied ? 'unknown' : 'notApplied';
   const text = mayHaveApplied
-    ? 'deadline passed while the request was under way: it may have been applied; ' +
+    ? 'deadline passed while the request was in flight: it may have been applied; ' +
       'retry with the same session, or read'
-    : 'deadline passed before the request was carried out';
+    : 'deadline passed before the request was executed';
   return new KvError(text, { code: 'KV_DEADLINE', outcome });
 }
 
-/** A timeout from a client as an absolute, bounded deadline. */
-export function deadlineOf(timeoutMs: number | undefined, now: number, limits: ApiLimits): number {
+/**
+ * Converts a client's timeout to an absolute deadline, applying the default and maximum timeouts.
+ */
+export function computeDeadline(
+  timeoutMs: number | undefined,
+  now: number,
+  limits: ApiLimits,
+): number {
   return now + Math.min(timeoutMs ?? limits.timeoutMsDefault, limits.timeoutMsMax);
 }
 
-export function tooLarge(what: string, size: number, limit: number): KvError {
+export function tooLargeError(what: string, size: number, limit: number): KvError {
   return new KvError(`${what} is ${size} bytes, the limit is ${limit}`, {
     code: 'KV_TOO_LARGE',
     outcome: 'notApplied',
@@ -45,8 +55,8 @@ export function tooLarge(what: string, size: number, limit: number): KvError {
   });
 }
 
-/** The fields of a response that is an error and nothing else. */
-export function refusalFields(error: KvError): Readonly<Record<string, string>> {
+/** Returns the headers of a trailers-only error response. */
+export function errorResponseFields(error: KvError): Readonly<Record<string, string>> {
   return {
     'content-type': replyContentType,
     ...statusFields(error),
@@ -54,7 +64,7 @@ export function refusalFields(error: KvError): Readonly<Record<string, string>> 
   };
 }
 
-/** The trailers of a call that ends with an error. */
+/** Returns the trailers that encode an error as a gRPC status. */
 export function statusFields(error: KvError): Readonly<Record<string, string>> {
   const { code, message, details } = statusTrailers(error);
   return {
@@ -64,116 +74,139 @@ export function statusFields(error: KvError): Readonly<Record<string, string>> {
   };
 }
 
-/** Where the one answer of a call goes; called once at most, while there is somebody to answer. */
-export interface Answers {
+/**
+ * Sends the response of a unary call. At most one of these methods is called, and only while the
+ * call is still open.
+ */
+export interface UnaryResponder {
   reply(message: Uint8Array): void;
-  refuse(error: KvError): void;
-  /** Refuses once the rest of the request has been discarded: `RequestBudget.deferRefusal`. */
-  refuseAfterRequest(error: KvError): void;
+  sendError(error: KvError): void;
+  /**
+   * Sends an error once the rest of the request has been discarded. See
+   * `RequestBudget.deferRejection`.
+   */
+  sendErrorAfterRequest(error: KvError): void;
 }
 
 /**
- * The HTTP status of a request that is none of gRPC; undefined: it is one. Other clients of HTTP/2 would take a
- * gRPC error, whose HTTP status is 200, for a success.
+ * Returns the HTTP error status for a request that is not gRPC, or undefined for a gRPC request. A
+ * gRPC error has HTTP status 200, which other HTTP/2 clients would take for success.
  */
-export function foreignStatus(
+export function nonGrpcStatus(
   method: string | undefined,
   contentType: string | undefined,
 ): 405 | 415 | undefined {
   if (method !== 'POST') return 405;
-  // Most calls name just this, and `startsWith` compares character by character.
+  // Check the most common value first, because string equality is faster than `startsWith`.
   if (contentType === 'application/grpc') return undefined;
   return contentType?.startsWith('application/grpc') === true ? undefined : 415;
 }
 
-/** What the fields of a request say of the call. */
+/** The properties of a call that are derived from its request headers. */
 export interface CallHead {
   readonly path: string;
-  /** The header grpc-timeout. */
+  /** The value of the `grpc-timeout` header. */
   readonly timeout: string | undefined;
-  /** The header grpc-encoding. */
+  /** The value of the `grpc-encoding` header. */
   readonly encoding: string | undefined;
-  /** The header of this name is there. */
+  /** True if the request has the header that marks it as forwarded by another node. */
   readonly forwarded: boolean;
   readonly access: UserPermissions | undefined;
-  /** Asks for `access` again: the request may come long after its headers. Throws KvError. Undefined: for no user. */
-  readonly accessNow: (() => UserPermissions | undefined) | undefined;
+  /**
+   * Authorizes the caller again, because the body may arrive long after the headers. Throws KvError
+   * if access is now denied. It is undefined for unrestricted callers.
+   */
+  readonly reauthorize: (() => UserPermissions | undefined) | undefined;
 }
 
-/** Replies of these bring values. */
+/** The RPCs whose replies contain values, and may therefore be large. */
 const pathsWithValues: ReadonlySet<string> = new Set(
   ['Get', 'Txn', 'Batch', 'ScanPage'].map((method) => `/quorate.v1.KV/${method}`),
 );
 
-export class UnaryCall implements CallContext, DeadlineWaiter, FlowingCall, Evictable {
+export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Evictable {
   deadlineMs = 0;
   waiterIndex = 0;
   forwarded = false;
   access: UserPermissions | undefined;
-  private accessNow: CallHead['accessNow'];
+  private reauthorize: CallHead['reauthorize'];
   ended = false;
   mayHaveApplied = false;
   mayBeLarge = false;
-  /** The whole request, once it has come. */
+  /** The complete request message, once it has been received. */
   private request: Uint8Array | undefined;
-  /** Bytes of the reply, until it has left. */
+  /** The size of the reply while it is waiting to be sent. */
   private unreadBytes = 0;
-  private first: Buffer | undefined;
-  private rest: Buffer[] | undefined;
+  private firstChunk: Buffer | undefined;
+  private laterChunks: Buffer[] | undefined;
   private bytes = 0;
   private bytesMax = 0;
   private encoding: string | undefined;
   private readonly flow: ReplyFlow;
   private readonly budget: RequestBudget;
   private readonly method: UnaryMethod;
-  private readonly answers: Answers;
+  private readonly responder: UnaryResponder;
 
-  /** `flow`: of its connection. */
-  constructor(flow: ReplyFlow, budget: RequestBudget, method: UnaryMethod, answers: Answers) {
+  /** `flow` is the reply flow control of the call's connection. */
+  constructor(
+    flow: ReplyFlow,
+    budget: RequestBudget,
+    method: UnaryMethod,
+    responder: UnaryResponder,
+  ) {
     this.flow = flow;
     this.budget = budget;
     this.method = method;
-    this.answers = answers;
+    this.responder = responder;
   }
 
   begin(head: CallHead): void {
     const { clock, limits, deadlines } = this.flow.terms;
     this.mayBeLarge = pathsWithValues.has(head.path);
     this.access = head.access;
-    this.accessNow = head.accessNow;
+    this.reauthorize = head.reauthorize;
     this.forwarded = head.forwarded && head.access === undefined;
     if (this.forwarded) this.flow.isFromNode = true;
     this.bytesMax = head.path === stepMigrationPath ? limits.stepBytesMax : limits.requestBytesMax;
     this.encoding = head.encoding;
     try {
-      this.deadlineMs = deadlineOf(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
+      this.deadlineMs = computeDeadline(parseTimeoutMs(head.timeout), clock.monotonicMs(), limits);
     } catch (error) {
-      this.refuseEarly(toKvError(error));
+      this.rejectEarly(toKvError(error));
       return;
     }
     deadlines.add(this);
   }
 
-  /** A piece of the body, which is kept until the body is whole. `isLast`: `onEnd` follows at once. */
+  /** Buffers a chunk of the request body. `isLast` means that `onEnd` follows immediately. */
   onData(chunk: Buffer, isLast = false): void {
     if (this.ended) return;
     this.bytes += chunk.length;
-    if (this.first === undefined) this.first = chunk;
-    else (this.rest ??= []).push(chunk);
+    if (this.firstChunk === undefined) this.firstChunk = chunk;
+    else (this.laterChunks ??= []).push(chunk);
     if (this.bytes > this.bytesMax + framePrefixBytes) {
-      // The rest has not arrived, but the prefix tells its size.
-      const prefix = Buffer.concat([this.first, ...(this.rest ?? [])], framePrefixBytes);
+      // Report the size from the length prefix, because the rest of the message has not arrived.
+      const prefix = Buffer.concat(
+        [this.firstChunk, ...(this.laterChunks ?? [])],
+        framePrefixBytes,
+      );
       const size = Math.max(prefix.readUInt32BE(1), this.bytes - framePrefixBytes);
-      this.refuseEarly(tooLarge('request', size, this.bytesMax));
+      this.rejectEarly(tooLargeError('request', size, this.bytesMax));
     } else if (!isLast && this.bytes > uncountedBytesMax) this.budget.hold(this, this.bytes);
   }
 
-  /** The body is whole. */
+  /**
+   * Called when the request body is complete. Extracts the message, decompresses it if needed, and
+   * starts the call.
+   */
   onEnd(): void {
     if (this.ended) return;
-    const first = this.first ?? Buffer.alloc(0);
-    const body = this.rest === undefined ? first : Buffer.concat([first, ...this.rest]);
-    this.dropPieces();
+    const firstChunk = this.firstChunk ?? Buffer.alloc(0);
+    const body =
+      this.laterChunks === undefined
+        ? firstChunk
+        : Buffer.concat([firstChunk, ...this.laterChunks]);
+    this.dropChunks();
     try {
       const { bytes, isCompressed } = messageIn(body);
       if (!isCompressed) this.start(bytes);
@@ -195,7 +228,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, FlowingCall, Evic
       return;
     }
     try {
-      if (this.accessNow !== undefined) this.access = this.accessNow();
+      if (this.reauthorize !== undefined) this.access = this.reauthorize();
     } catch (error) {
       this.fail(toKvError(error));
       return;
@@ -204,51 +237,57 @@ export class UnaryCall implements CallContext, DeadlineWaiter, FlowingCall, Evic
     this.flow.begin(this);
   }
 
-  /** Called by the flow of replies, when there is room for one more. */
+  /** Invokes the handler. ReplyFlow calls this once the connection has capacity for the reply. */
   run(): void {
     if (this.request === undefined) return;
     this.method(this.request, this, (error, reply) => {
       if (error !== undefined) this.fail(error);
-      else if (reply !== undefined && this.leave(reply.length)) this.answers.reply(reply);
+      else if (reply !== undefined && this.markEnded(reply.length)) this.responder.reply(reply);
     });
   }
 
-  /** Called by the watch of the deadlines. */
+  /** Called by the deadline timer when the call's deadline has passed. */
   expire(): void {
     this.fail(deadlineError(this.mayHaveApplied));
   }
 
   fail(error: KvError): void {
-    if (this.leave()) this.answers.refuse(error);
+    if (this.markEnded()) this.responder.sendError(error);
   }
 
   evict(error: KvError): void {
     this.fail(error);
   }
 
-  private refuseEarly(error: KvError): void {
-    if (this.leave()) this.answers.refuseAfterRequest(error);
+  private rejectEarly(error: KvError): void {
+    if (this.markEnded()) this.responder.sendErrorAfterRequest(error);
   }
 
-  private dropPieces(): void {
+  private dropChunks(): void {
     if (this.bytes > uncountedBytesMax) this.budget.release(this);
     this.bytes = 0;
-    this.first = undefined;
-    this.rest = undefined;
+    this.firstChunk = undefined;
+    this.laterChunks = undefined;
   }
 
-  /** Called when its stream is closed: the reply has left, or the client is gone. */
+  /**
+   * Called when the call's stream closes, either because the reply was sent or because the client
+   * is gone.
+   */
   close(): void {
-    this.leave();
-    this.flow.taken(this.unreadBytes);
+    this.markEnded();
+    this.flow.releaseBytes(this.unreadBytes);
     this.unreadBytes = 0;
   }
 
-  /** Ends the call once; false when it has ended already. `estimateReplyBytes`: if it has a reply. */
-  private leave(replyBytes?: number): boolean {
+  /**
+   * Ends the call and releases its resources. Returns false if it had already ended. `estimateReplyBytes`
+   * is the size of its reply, if any.
+   */
+  private markEnded(replyBytes?: number): boolean {
     if (this.ended) return false;
     this.ended = true;
-    this.dropPieces();
+    this.dropChunks();
     this.flow.terms.deadlines.remove(this);
     this.unreadBytes = replyBytes ?? 0;
     if (this.request !== undefined) this.flow.end(this, replyBytes);

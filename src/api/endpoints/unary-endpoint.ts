@@ -1,6 +1,6 @@
 /**
- * The fast endpoint: unary calls served straight on `node:http2`. grpc-js spends 35-60 us of the one core
- * a leader has on such a call, this about half.
+ * The unary fast path of the `node:http2` listener, which bypasses grpc-js. grpc-js spends 35-60 us
+ * of the leader's single core on each call, and this path about half of that.
  */
 import {
   constants,
@@ -14,14 +14,14 @@ import { frameMessage } from '../../wire/grpc-frame.js';
 import type { RequestBudget } from './request-budget.js';
 import { ReplyFlow } from './reply-flow.js';
 import {
-  foreignStatus,
-  refusalFields,
+  nonGrpcStatus,
+  errorResponseFields,
   replyContentType,
   UnaryCall,
-  type Answers,
+  type UnaryResponder,
   type CallHead,
 } from './unary-call.js';
-import { streamsRequests } from './stream-methods.js';
+import { isBidirectional } from './stream-methods.js';
 import { forwardedHeader, type RpcEnvironment, type UnaryMethod } from '../../router/unary.js';
 
 const okHeaders = { ':status': 200, 'content-type': replyContentType } as const;
@@ -38,35 +38,38 @@ export class UnaryEndpoint {
     this.budget = budget;
   }
 
-  /** Takes over a stream; `method` is the implementation of its path, `rights` says what the caller may do. */
+  /**
+   * Serves a unary call on a stream. `method` is the handler for its path, and `permissions`
+   * describes what the caller may do.
+   */
   accept(
     stream: ServerHttp2Stream,
     headers: IncomingHttpHeaders,
     method: UnaryMethod,
-    rights: Pick<CallHead, 'access' | 'accessNow'>,
+    permissions: Pick<CallHead, 'access' | 'reauthorize'>,
   ): void {
     stream.on('error', () => {
-      // The peer reset the stream; 'close' follows.
+      // The peer reset the stream, and a 'close' event follows.
     });
-    const foreign = foreignStatus(headers[':method'], headers['content-type']);
-    if (foreign !== undefined) {
-      answerAtOnce(stream, { ':status': foreign });
+    const httpStatus = nonGrpcStatus(headers[':method'], headers['content-type']);
+    if (httpStatus !== undefined) {
+      respondWithHeadersOnly(stream, { ':status': httpStatus });
       return;
     }
     const { session } = stream;
-    // The connection is gone already.
+    // The connection has already closed.
     if (session === undefined) return;
-    const answers = new StreamAnswers(stream, this.budget);
-    const call = new UnaryCall(this.flowOf(session), this.budget, method, answers);
+    const responder = new StreamResponder(stream, this.budget);
+    const call = new UnaryCall(this.getReplyFlow(session), this.budget, method, responder);
     stream.on('close', () => {
       call.close();
     });
     call.begin({
       path: headers[':path'] ?? '',
-      timeout: single(headers['grpc-timeout']),
-      encoding: single(headers['grpc-encoding']),
+      timeout: firstHeaderValue(headers['grpc-timeout']),
+      encoding: firstHeaderValue(headers['grpc-encoding']),
       forwarded: headers[forwardedHeader] !== undefined,
-      ...rights,
+      ...permissions,
     });
     if (call.ended) return;
     stream.on('data', (chunk: Buffer) => {
@@ -77,23 +80,23 @@ export class UnaryEndpoint {
     });
   }
 
-  /** Answers a stream of any kind with an error. */
-  refuse(stream: ServerHttp2Stream, path: string, error: KvError): void {
+  /** Rejects a unary or streaming call with a gRPC error. */
+  rejectCall(stream: ServerHttp2Stream, path: string, error: KvError): void {
     stream.on('error', () => {
-      // The peer reset the stream: it has its answer.
+      // The peer reset the stream, so there is nobody left to answer.
     });
-    const answers = new StreamAnswers(stream, this.budget);
-    if (streamsRequests(path)) answers.refuse(error);
-    else answers.refuseAfterRequest(error);
+    const responder = new StreamResponder(stream, this.budget);
+    if (isBidirectional(path)) responder.sendError(error);
+    else responder.sendErrorAfterRequest(error);
   }
 
-  private flowOf(session: Http2Session): ReplyFlow {
+  private getReplyFlow(session: Http2Session): ReplyFlow {
     let flow = this.flows.get(session);
     if (flow === undefined) {
       flow = new ReplyFlow(this.terms, {
-        takenBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
-        cut: (reason) => {
-          endCalmly(session, reason);
+        flushedBytes: () => (session.destroyed ? 0 : session.socket.bytesWritten),
+        disconnect: (reason) => {
+          closeForOverload(session, reason);
         },
       });
       this.flows.set(session, flow);
@@ -102,7 +105,7 @@ export class UnaryEndpoint {
   }
 }
 
-class StreamAnswers implements Answers {
+class StreamResponder implements UnaryResponder {
   private readonly stream: ServerHttp2Stream;
   private readonly budget: RequestBudget;
 
@@ -121,38 +124,41 @@ class StreamAnswers implements Answers {
     stream.end(frameMessage(message));
   }
 
-  refuse(error: KvError): void {
+  sendError(error: KvError): void {
     const { stream } = this;
     if (stream.destroyed || stream.closed) return;
-    answerAtOnce(stream, { ':status': 200, ...refusalFields(error) });
+    respondWithHeadersOnly(stream, { ':status': 200, ...errorResponseFields(error) });
   }
 
-  refuseAfterRequest(error: KvError): void {
-    const send = this.budget.deferRefusal(() => {
-      this.refuse(error);
+  sendErrorAfterRequest(error: KvError): void {
+    const send = this.budget.deferRejection(() => {
+      this.sendError(error);
     });
     this.stream.on('end', send).on('close', send).resume();
   }
 }
 
-/** Headers and nothing else. */
-export function answerAtOnce(stream: ServerHttp2Stream, headers: OutgoingHttpHeaders): void {
+/** Sends a response that consists only of headers, and then closes the stream. */
+export function respondWithHeadersOnly(
+  stream: ServerHttp2Stream,
+  headers: OutgoingHttpHeaders,
+): void {
   stream.respond(headers, { endStream: true });
-  // The request may still be arriving: tell the client that this node no longer reads it. Not before the headers
-  // are sent: from Node 22 on a reset drops those that still wait.
+  // If the request is still arriving, tell the client to stop sending it. Wait until the headers
+  // are sent, because from Node 22 on a reset discards queued headers.
   setImmediate(() => {
     if (!stream.destroyed && !stream.readableEnded) stream.close(constants.NGHTTP2_NO_ERROR);
   });
 }
 
-/** Ends a connection whose client asks too much, and tells it why. */
-export function endCalmly(session: Http2Session, reason: string): void {
+/** Closes a connection with ENHANCE_YOUR_CALM, and tells the client which limit it exceeded. */
+export function closeForOverload(session: Http2Session, reason: string): void {
   if (session.destroyed) return;
   const code = constants.NGHTTP2_ENHANCE_YOUR_CALM;
   session.goaway(code, 0, Buffer.from(reason));
   session.destroy(new Error(reason), code);
 }
 
-export function single(value: string | string[] | undefined): string | undefined {
+export function firstHeaderValue(value: string | string[] | undefined): string | undefined {
   return Array.isArray(value) ? value[0] : value;
 }

@@ -1,7 +1,8 @@
 /**
- * The way out of a connection. What is said in one go (the answers to all writes of a command, say) leaves
- * in one write: frames of control first, then the responses in turns, as far as the peer's windows and its socket have
- * room. Everything else waits, in order, and is bounded.
+ * The output side of an HTTP/2 connection. It coalesces the frames queued by one burst of work,
+ * such as the replies to all writes of a Raft command, into one socket write. Control frames go
+ * first. Responses follow in round-robin order, as far as the flow-control windows and the socket
+ * allow, and the rest waits in a bounded queue.
  */
 import type { Duplex } from 'node:stream';
 import {
@@ -9,38 +10,43 @@ import {
   Flag,
   frameBytesMax,
   FrameType,
-  headBytes,
+  frameHeaderBytes,
   resetFrame,
   windowDefault,
-  writeHead,
+  writeFrameHeader,
 } from './frames.js';
-import { noTable } from './hpack-encoder.js';
+import { zeroTableSizeUpdate } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
 import { copyOf } from '../../bytes.js';
 
-/** Bytes that one stream sends before the next one has its turn. */
-const turnBytesMax = 64 * 1024;
-/** Size of one write; the next follows when the socket has taken it. */
+/** The number of bytes that one stream may send before the next stream gets its turn. */
+const quantumBytes = 64 * 1024;
+/** The target size of one socket write. The next write follows when the socket has drained. */
 const writeBytesMax = 256 * 1024;
-/** A stream whose waiting body is at most this has room again. */
-const fewBytes = 16 * 1024;
+/**
+ * The low-water mark: a stream may produce more data once its queued body has shrunk to this size.
+ */
+const lowWaterBytes = 16 * 1024;
 
 const slabBytes = 64 * 1024;
 
 /**
- * Memory that frames are written into, piece by piece, for all connections of a port: a piece that was
- * handed to a socket is not written again.
+ * A bump allocator for outgoing frames, shared by all connections of a port. Memory that was handed
+ * to a socket is never reused.
  */
 export class Slab {
   private buffer = Buffer.allocUnsafeSlow(slabBytes);
   private used = 0;
   private from = 0;
   private full: Buffer[] = [];
-  /** Size of the current collection. */
+  /** The number of bytes allocated since the last `take`. */
   bytes = 0;
 
-  /** Calls `write` with a place for `length` bytes, at most `slabBytes`. */
-  add(length: number): { readonly out: Buffer; readonly at: number } {
+  /**
+   * Allocates `length` bytes, at most `slabBytes`, and returns the buffer and offset to write them
+   * at.
+   */
+  allocate(length: number): { readonly out: Buffer; readonly at: number } {
     if (this.used + length > slabBytes) {
       if (this.used > this.from) this.full.push(this.buffer.subarray(this.from, this.used));
       this.buffer = Buffer.allocUnsafeSlow(slabBytes);
@@ -53,7 +59,7 @@ export class Slab {
     return { out: this.buffer, at };
   }
 
-  /** All pieces since the last `take`. */
+  /** Returns the buffers written since the previous call, and starts a new batch. */
   take(): Buffer[] {
     const pieces = this.full;
     if (this.used > this.from) pieces.push(this.buffer.subarray(this.from, this.used));
@@ -68,16 +74,18 @@ export interface FrameSenderOptions {
   readonly socket: Duplex;
   readonly slab: Slab;
   readonly controlFramesMax: number;
-  /** Calls `flush` when the running code is done. */
+  /** Schedules a call of `flush` for after the currently running code. */
   readonly flushSoon: () => void;
-  /** A stream's last frame was handed to the socket. */
+  /** Called when a stream's last frame has been written. */
   readonly onSent: (stream: ServerStream) => void;
-  /** The peer makes us hold too much. */
-  readonly onFull: (what: string) => void;
+  /** Called when too many control frames are queued because the peer does not read. */
+  readonly onOverflow: (what: string) => void;
 }
 
 export class FrameSender {
-  /** What the peer allows the whole connection to send in DATA frames. */
+  /**
+   * The connection's flow-control window: the number of DATA bytes that the peer currently allows.
+   */
   window = windowDefault;
   private readonly options: FrameSenderOptions;
   private control: Uint8Array[] = [];
@@ -87,7 +95,7 @@ export class FrameSender {
 
   constructor(options: FrameSenderOptions) {
     this.options = options;
-    // By the connection: it may have waited for this to say goodbye.
+    // Flush through the connection, which may be waiting for the socket to drain before it closes.
     options.socket.on('drain', options.flushSoon);
   }
 
@@ -95,17 +103,22 @@ export class FrameSender {
     return this.control.length === 0 && this.queue.length === 0;
   }
 
-  /** A whole frame; goes before all responses that wait. */
+  /** Queues an encoded control frame, which is sent before any waiting responses. */
   sendControl(frame: Uint8Array): void {
     if (this.control.length >= this.options.controlFramesMax) {
-      this.options.onFull(`${this.control.length} frames that it does not read`);
+      this.options.onOverflow(
+        `${this.control.length} control frames that the client does not read`,
+      );
       return;
     }
     this.control.push(frame);
     this.options.flushSoon();
   }
 
-  /** A stream has something to send, or a window that may let it. */
+  /**
+   * Schedules a stream for sending. Called when it has new data or its flow-control window has
+   * grown.
+   */
   add(stream: ServerStream): void {
     if (stream.queued || stream.closed) return;
     stream.queued = true;
@@ -113,50 +126,50 @@ export class FrameSender {
     this.options.flushSoon();
   }
 
-  /** Bytes that the socket has taken. */
-  get takenBytes(): number {
+  /** The total number of bytes that the socket has passed to the operating system. */
+  get flushedBytes(): number {
     return this.writtenBytes - this.options.socket.writableLength;
   }
 
-  /** The stream is closed; what it had to say is dropped. */
-  drop(stream: ServerStream): void {
+  /** Discards the unsent response of a closed stream. */
+  discardOutput(stream: ServerStream): void {
     stream.body = [];
     stream.bodyBytes = 0;
-    stream.head = undefined;
-    stream.tail = undefined;
+    stream.headers = undefined;
+    stream.trailers = undefined;
   }
 
   flush(): void {
     const { socket, slab } = this.options;
     if (socket.writableNeedDrain || !socket.writable) return;
-    for (const frame of this.control) put(slab, frame);
+    for (const frame of this.control) appendFrame(slab, frame);
     this.control = [];
     const { queue } = this;
     this.queue = [];
-    // Behind those whose turn has not come.
-    const again: ServerStream[] = [];
+    // Streams that have had their turn are requeued behind those that have not.
+    const requeued: ServerStream[] = [];
     let more = false;
     for (const stream of queue) {
       stream.queued = false;
       if (stream.closed) continue;
       const isTurn = slab.bytes < writeBytesMax;
-      if (isTurn) this.emit(stream);
-      if (stream.closed || stream.queued || !hasMore(stream)) continue;
-      const blocked = stream.head === undefined && stream.bodyBytes > 0;
-      // Blocked by its own window it comes back with a WINDOW_UPDATE of its own.
+      if (isTurn) this.writeStream(stream);
+      if (stream.closed || stream.queued || !hasPendingOutput(stream)) continue;
+      const blocked = stream.headers === undefined && stream.bodyBytes > 0;
+      // A stream blocked by its own window leaves the queue. Its next WINDOW_UPDATE adds it again.
       if (blocked && stream.sendWindow <= 0) continue;
       stream.queued = true;
-      (isTurn ? again : this.queue).push(stream);
+      (isTurn ? requeued : this.queue).push(stream);
       more ||= !(blocked && this.window <= 0);
     }
-    for (const stream of again) this.queue.push(stream);
+    for (const stream of requeued) this.queue.push(stream);
     this.write(slab.take());
     if (more) this.options.flushSoon();
   }
 
   private write(pieces: readonly Buffer[]): void {
     const { socket } = this.options;
-    // What waits for a slow peer must not keep the whole slab that it lies in.
+    // Copy data that has to wait for a slow peer, so that it does not keep the whole slab alive.
     const isSlow = socket.writableLength > 0;
     for (const { length } of pieces) this.writtenBytes += length;
     if (pieces.length > 1) socket.cork();
@@ -164,65 +177,72 @@ export class FrameSender {
     if (pieces.length > 1) socket.uncork();
   }
 
-  private emit(stream: ServerStream): void {
+  private writeStream(stream: ServerStream): void {
     const { slab, onSent } = this.options;
-    if (stream.head !== undefined) {
-      this.putBlock(stream.id, stream.head, 0);
-      stream.head = undefined;
+    if (stream.headers !== undefined) {
+      this.writeHeaderBlock(stream.id, stream.headers, 0);
+      stream.headers = undefined;
     }
-    if (stream.bodyBytes > 0) this.emitBody(stream);
-    if (stream.bodyBytes > 0 || stream.tail === undefined) return;
-    this.putBlock(stream.id, stream.tail, Flag.END_STREAM);
-    stream.tail = undefined;
-    // The request may still be arriving: tell the client that this node no longer reads it.
-    if (!stream.remoteEnded) put(slab, resetFrame(stream.id, ErrorCode.NO_ERROR));
+    if (stream.bodyBytes > 0) this.writeBody(stream);
+    if (stream.bodyBytes > 0 || stream.trailers === undefined) return;
+    this.writeHeaderBlock(stream.id, stream.trailers, Flag.END_STREAM);
+    stream.trailers = undefined;
+    // If the request is still arriving, tell the client to stop sending it.
+    if (!stream.remoteEnded) appendFrame(slab, resetFrame(stream.id, ErrorCode.NO_ERROR));
     onSent(stream);
   }
 
-  private emitBody(stream: ServerStream): void {
+  private writeBody(stream: ServerStream): void {
     const before = stream.bodyBytes;
-    let allowed = Math.min(before, stream.sendWindow, this.window, turnBytesMax);
+    let allowed = Math.min(before, stream.sendWindow, this.window, quantumBytes);
     while (allowed > 0) {
       const length = Math.min(allowed, frameBytesMax);
-      const { out, at } = this.options.slab.add(headBytes + length);
-      writeHead(out, at, { length, type: FrameType.DATA, flags: 0, streamId: stream.id });
-      takeBody(stream, out, at + headBytes, length);
+      const { out, at } = this.options.slab.allocate(frameHeaderBytes + length);
+      writeFrameHeader(out, at, { length, type: FrameType.DATA, flags: 0, streamId: stream.id });
+      takeBody(stream, out, at + frameHeaderBytes, length);
       allowed -= length;
     }
     const sent = before - stream.bodyBytes;
     stream.sendWindow -= sent;
     this.window -= sent;
-    if (before > fewBytes && stream.bodyBytes <= fewBytes) stream.onRoom?.();
+    if (before > lowWaterBytes && stream.bodyBytes <= lowWaterBytes) stream.onDrain?.();
   }
 
-  /** HEADERS, and CONTINUATION as long as it takes. */
-  private putBlock(streamId: number, block: Uint8Array, endStream: number): void {
-    const whole = this.firstBlock ? Buffer.concat([noTable, block]) : block;
+  /**
+   * Writes a header block as a HEADERS frame, followed by as many CONTINUATION frames as needed.
+   */
+  private writeHeaderBlock(streamId: number, block: Uint8Array, endStream: number): void {
+    const whole = this.firstBlock ? Buffer.concat([zeroTableSizeUpdate, block]) : block;
     this.firstBlock = false;
     for (let from = 0; from === 0 || from < whole.length; from += frameBytesMax) {
       const length = Math.min(whole.length - from, frameBytesMax);
       const last = from + length === whole.length ? Flag.END_HEADERS : 0;
       const type = from === 0 ? FrameType.HEADERS : FrameType.CONTINUATION;
-      const { out, at } = this.options.slab.add(headBytes + length);
-      writeHead(out, at, { length, type, flags: last | (from === 0 ? endStream : 0), streamId });
+      const { out, at } = this.options.slab.allocate(frameHeaderBytes + length);
+      writeFrameHeader(out, at, {
+        length,
+        type,
+        flags: last | (from === 0 ? endStream : 0),
+        streamId,
+      });
       out.set(
         from === 0 && last !== 0 ? whole : whole.subarray(from, from + length),
-        at + headBytes,
+        at + frameHeaderBytes,
       );
     }
   }
 }
 
-function hasMore({ head, bodyBytes, tail }: ServerStream): boolean {
-  return head !== undefined || bodyBytes > 0 || tail !== undefined;
+function hasPendingOutput({ headers, bodyBytes, trailers }: ServerStream): boolean {
+  return headers !== undefined || bodyBytes > 0 || trailers !== undefined;
 }
 
-function put(slab: Slab, frame: Uint8Array): void {
-  const { out, at } = slab.add(frame.length);
+function appendFrame(slab: Slab, frame: Uint8Array): void {
+  const { out, at } = slab.allocate(frame.length);
   out.set(frame, at);
 }
 
-/** Moves `bytes` from the front of the waiting body to `out`. */
+/** Moves `bytes` bytes from the front of the stream's queued body into `out`. */
 function takeBody(stream: ServerStream, out: Buffer, from: number, bytes: number): void {
   const end = from + bytes;
   let at = from;

@@ -1,6 +1,6 @@
 /**
- * HTTP/2 frames (RFC 9113, section 4 and 6) as bytes: numbers of the protocol, and the frames that a
- * server of this folder sends.
+ * HTTP/2 protocol constants, and encoders for the frames that this server sends (RFC 9113, sections
+ * 4 and 6).
  */
 export const FrameType = {
   DATA: 0x0,
@@ -49,23 +49,29 @@ export const Setting = {
 } as const;
 
 export const preface = Buffer.from('PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n', 'latin1');
-export const headBytes = 9;
+export const frameHeaderBytes = 9;
 export const settingBytes = 6;
-/** Before any SETTINGS; also what this server takes and sends at most. */
+/**
+ * The protocol's default maximum frame payload, which is also the largest that this server accepts
+ * or sends.
+ */
 export const frameBytesMax = 16_384;
-/** Window of a stream and of the connection, before any SETTINGS or WINDOW_UPDATE. */
+/**
+ * The initial flow-control window of a stream and of the connection, before any SETTINGS or
+ * WINDOW_UPDATE.
+ */
 export const windowDefault = 65_535;
 export const windowMax = 0x7fff_ffff;
 export const streamIdMax = 0x7fff_ffff;
 
-export interface FrameHead {
+export interface FrameHeader {
   readonly length: number;
   readonly type: number;
   readonly flags: number;
   readonly streamId: number;
 }
 
-/** Breaks the rules in a way that ends the whole connection, with GOAWAY. */
+/** An HTTP/2 connection error, which closes the whole connection with a GOAWAY frame. */
 export class ConnectionError extends Error {
   override readonly name = 'ConnectionError';
   readonly code: number;
@@ -76,22 +82,22 @@ export class ConnectionError extends Error {
   }
 }
 
-export function writeHead(out: Buffer, at: number, head: FrameHead): void {
-  // length is 24 bits; the highest bit of the id is reserved and 0.
+export function writeFrameHeader(out: Buffer, at: number, head: FrameHeader): void {
+  // The length field has 24 bits. The top bit of the stream id is reserved and stays 0.
   out.writeUIntBE(head.length, at, 3);
   out[at + 3] = head.type;
   out[at + 4] = head.flags;
   out.writeUInt32BE(head.streamId, at + 5);
 }
 
-function frame(head: Omit<FrameHead, 'length'>, payload: Uint8Array): Buffer {
-  const out = Buffer.allocUnsafe(headBytes + payload.byteLength);
-  writeHead(out, 0, { ...head, length: payload.byteLength });
-  out.set(payload, headBytes);
+function encodeFrame(head: Omit<FrameHeader, 'length'>, payload: Uint8Array): Buffer {
+  const out = Buffer.allocUnsafe(frameHeaderBytes + payload.byteLength);
+  writeFrameHeader(out, 0, { ...head, length: payload.byteLength });
+  out.set(payload, frameHeaderBytes);
   return out;
 }
 
-function words(...values: number[]): Buffer {
+function encodeUint32s(...values: number[]): Buffer {
   const out = Buffer.allocUnsafe(4 * values.length);
   values.forEach((value, at) => out.writeUInt32BE(value, 4 * at));
   return out;
@@ -103,31 +109,34 @@ export function settingsFrame(settings: readonly (readonly [number, number])[]):
     payload.writeUInt16BE(id, settingBytes * at);
     payload.writeUInt32BE(value, settingBytes * at + 2);
   });
-  return frame({ type: FrameType.SETTINGS, flags: 0, streamId: 0 }, payload);
+  return encodeFrame({ type: FrameType.SETTINGS, flags: 0, streamId: 0 }, payload);
 }
 
-export const settingsAck = frame(
+export const settingsAck = encodeFrame(
   { type: FrameType.SETTINGS, flags: Flag.ACK, streamId: 0 },
   new Uint8Array(),
 );
 
 export function pingFrame(): Buffer {
-  return frame({ type: FrameType.PING, flags: 0, streamId: 0 }, new Uint8Array(8));
+  return encodeFrame({ type: FrameType.PING, flags: 0, streamId: 0 }, new Uint8Array(8));
 }
 
 export function pingAck(opaque: Uint8Array): Buffer {
-  return frame({ type: FrameType.PING, flags: Flag.ACK, streamId: 0 }, opaque);
+  return encodeFrame({ type: FrameType.PING, flags: Flag.ACK, streamId: 0 }, opaque);
 }
 
 export function resetFrame(streamId: number, code: number): Buffer {
-  return frame({ type: FrameType.RST_STREAM, flags: 0, streamId }, words(code));
+  return encodeFrame({ type: FrameType.RST_STREAM, flags: 0, streamId }, encodeUint32s(code));
 }
 
 export function windowUpdateFrame(streamId: number, increment: number): Buffer {
-  return frame({ type: FrameType.WINDOW_UPDATE, flags: 0, streamId }, words(increment));
+  return encodeFrame(
+    { type: FrameType.WINDOW_UPDATE, flags: 0, streamId },
+    encodeUint32s(increment),
+  );
 }
 
 export function goawayFrame(lastStreamId: number, code: number, reason = ''): Buffer {
-  const payload = Buffer.concat([words(lastStreamId, code), Buffer.from(reason, 'utf8')]);
-  return frame({ type: FrameType.GOAWAY, flags: 0, streamId: 0 }, payload);
+  const payload = Buffer.concat([encodeUint32s(lastStreamId, code), Buffer.from(reason, 'utf8')]);
+  return encodeFrame({ type: FrameType.GOAWAY, flags: 0, streamId: 0 }, payload);
 }

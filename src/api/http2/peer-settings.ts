@@ -1,15 +1,21 @@
-/** What a SETTINGS frame says (RFC 9113, 6.5.2). */
+/** Parses and validates the peer's SETTINGS frames (RFC 9113, 6.5.2). */
 import { ConnectionError, ErrorCode, Setting, settingBytes, windowMax } from './frames.js';
 
 export interface PeerSettings {
-  /** The last one in the frame: several of them change windows no more than one does. */
+  /**
+   * The last INITIAL_WINDOW_SIZE in the frame. Applying only the last value has the same result as
+   * applying each in turn.
+   */
   initialWindowSize: number | undefined;
 }
 
 const frameSizeMin = 16_384;
 const frameSizeMax = 16_777_215;
 
-/** Throws ConnectionError for values that are not allowed; unknown ones are ignored. */
+/**
+ * Parses a SETTINGS payload. Throws ConnectionError for an illegal value, and ignores unknown
+ * settings.
+ */
 export function readSettings(payload: Buffer): PeerSettings {
   if (payload.length % settingBytes !== 0) {
     throw new ConnectionError(ErrorCode.FRAME_SIZE_ERROR, 'SETTINGS that are not 6 bytes each');
@@ -19,17 +25,17 @@ export function readSettings(payload: Buffer): PeerSettings {
     const value = payload.readUInt32BE(at + 2);
     switch (payload.readUInt16BE(at)) {
       case Setting.ENABLE_PUSH:
-        if (value > 1) throw refused('ENABLE_PUSH', value, ErrorCode.PROTOCOL_ERROR);
+        if (value > 1) throw illegalSettingError('ENABLE_PUSH', value, ErrorCode.PROTOCOL_ERROR);
         break;
       case Setting.INITIAL_WINDOW_SIZE:
         if (value > windowMax) {
-          throw refused('INITIAL_WINDOW_SIZE', value, ErrorCode.FLOW_CONTROL_ERROR);
+          throw illegalSettingError('INITIAL_WINDOW_SIZE', value, ErrorCode.FLOW_CONTROL_ERROR);
         }
         settings.initialWindowSize = value;
         break;
       case Setting.MAX_FRAME_SIZE:
         if (value < frameSizeMin || value > frameSizeMax) {
-          throw refused('MAX_FRAME_SIZE', value, ErrorCode.PROTOCOL_ERROR);
+          throw illegalSettingError('MAX_FRAME_SIZE', value, ErrorCode.PROTOCOL_ERROR);
         }
         break;
       default:
@@ -38,6 +44,6 @@ export function readSettings(payload: Buffer): PeerSettings {
   return settings;
 }
 
-function refused(name: string, value: number, code: number): ConnectionError {
+function illegalSettingError(name: string, value: number, code: number): ConnectionError {
   return new ConnectionError(code, `${name} ${value} is not allowed`);
 }

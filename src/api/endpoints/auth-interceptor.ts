@@ -1,0 +1,170 @@
+/**
+ * Authenticates and authorizes the gRPC calls of one connection. Every call passes through the
+ * interceptor, which rejects calls meant for another cluster and callers who lack permission for
+ * the method.
+ */
+import type { Socket } from 'node:net';
+import { Caller, CertificateExpired, type UserPermissions } from '../../auth/access.js';
+import type { Identity } from '../../auth/identity.js';
+import type { Cancel } from '../../observe/clock.js';
+import { authorizeRpc, isPublicRpc } from '../../router/rpc-permissions.js';
+import { findClusterMismatch } from '../../router/cluster-guard.js';
+import type { RpcEnvironment } from '../../router/unary.js';
+
+/**
+ * The internal header that passes the caller's TLS identity to the in-process grpc-js server. Any
+ * value that a client sends is overwritten.
+ */
+export const identityHeader = 'x-quorate-identity';
+
+export interface IncomingCall {
+  readonly path: string;
+  /** The cluster identity that the caller expects, if it sent one. */
+  readonly cluster: string | undefined;
+  /** The value of the `authorization` header. */
+  readonly authorization: string | undefined;
+}
+
+export interface ClosableConnection {
+  /** Sends GOAWAY, so that the client opens a new connection for further calls. */
+  sendGoaway(): void;
+  destroy(): void;
+  /** Returns true if replies are backed up because the client does not read its socket. */
+  isCongested(): boolean;
+}
+
+/**
+ * How long in-flight calls may continue after a connection's certificate has been rejected or has
+ * expired.
+ */
+const expiredGraceMs = 5000;
+
+/**
+ * The interval between congestion checks of an unauthenticated connection. Two consecutive
+ * congested checks close the connection.
+ */
+export const congestionCheckIntervalMs = 1000;
+
+export class AuthInterceptor {
+  private readonly terms: RpcEnvironment;
+  private readonly caller: Caller | undefined;
+  private readonly socket: Socket;
+  private readonly connection: ClosableConnection;
+  private isAdmitted = false;
+  private isClosing = false;
+  private hasLoggedIn = false;
+  private stopCongestionCheck: Cancel | undefined;
+
+  constructor(terms: RpcEnvironment, socket: Socket, connection: ClosableConnection) {
+    const { accessControl } = terms;
+    this.terms = terms;
+    this.socket = socket;
+    this.connection = connection;
+    this.caller = accessControl && new Caller(accessControl, () => accessControl.identify(socket));
+    // A valid certificate already authenticates the client, so protect the connection from eviction
+    // even before its first call.
+    if (accessControl?.isEnabled === true && this.caller?.isAuthenticated(undefined) === true)
+      this.admit();
+  }
+
+  /**
+   * Authorizes a call and returns the caller's permissions, or undefined if the caller is
+   * unrestricted. Throws KvError if the call is denied.
+   */
+  authorize({ path, cluster, authorization }: IncomingCall): UserPermissions | undefined {
+    if (!this.hasLoggedIn && this.terms.accessControl?.isEnabled === true)
+      this.stopCongestionCheck ??= this.watchCongestion();
+    const clusterError =
+      cluster === undefined ? undefined : findClusterMismatch(cluster, this.terms.cluster?.());
+    if (clusterError !== undefined) throw clusterError;
+    if (this.caller === undefined || isPublicRpc(path)) return undefined;
+    const access = this.authenticate(this.caller, authorization);
+    if (access !== undefined) authorizeRpc(access, path);
+    return access;
+  }
+
+  private authenticate(
+    caller: Caller,
+    authorization: string | undefined,
+  ): UserPermissions | undefined {
+    try {
+      const access = caller.access(authorization);
+      if (!this.isAdmitted) this.admit();
+      return access;
+    } catch (error) {
+      const isRejected = authorization === undefined && caller.getIdentity()?.kind === 'rejected';
+      if (isRejected || error instanceof CertificateExpired) this.forceReconnect();
+      throw error;
+    }
+  }
+
+  /**
+   * Marks the connection as authenticated in the connection budget. If the clients' share of the
+   * budget is used up, the connection is still served but can be evicted.
+   */
+  private admit(): void {
+    this.hasLoggedIn = true;
+    this.stopCongestionCheck?.();
+    const holder = this.caller?.getIdentity()?.kind === 'node' ? 'node' : 'client';
+    const budget = this.terms.accessControl?.options.budget;
+    this.isAdmitted = budget?.admit(this.socket, holder) ?? true;
+  }
+
+  /**
+   * Closes the connection if its client stops reading. Unsent error replies use memory that no
+   * budget accounts for.
+   */
+  private watchCongestion(): Cancel {
+    let wasCongested = false;
+    const stop = this.terms.clock.every(congestionCheckIntervalMs, () => {
+      const isCongested = this.connection.isCongested();
+      if (wasCongested && isCongested) this.connection.destroy();
+      wasCongested = isCongested;
+    });
+    this.socket.once('close', stop);
+    return stop;
+  }
+
+  /**
+   * Sends GOAWAY and closes the connection after a grace period, even if streams remain open. A
+   * client can present a renewed certificate only on a new connection.
+   */
+  private forceReconnect(): void {
+    if (this.isClosing) return;
+    this.isClosing = true;
+    this.connection.sendGoaway();
+    const cancel = this.terms.clock.after(expiredGraceMs, () => {
+      this.connection.destroy();
+    });
+    this.socket.once('close', cancel);
+  }
+
+  /**
+   * Returns true if an admitted call has no valid credentials although the cluster requires them.
+   * Only health and reflection calls are admitted that way.
+   */
+  isAnonymous({ path, authorization }: IncomingCall): boolean {
+    const { caller, terms } = this;
+    if (caller === undefined || terms.accessControl?.isEnabled !== true || !isPublicRpc(path))
+      return false;
+    return !caller.isAuthenticated(authorization);
+  }
+
+  /** The caller's TLS identity, encoded for `identityHeader`. */
+  get identity(): string {
+    return encodeIdentity(this.caller?.getIdentity());
+  }
+}
+
+function encodeIdentity(identity: Identity | undefined): string {
+  if (identity === undefined || identity.kind === 'rejected') return '';
+  const name = identity.kind === 'user' ? identity.name : '';
+  return `${identity.kind}:${identity.expiresAtMs ?? Infinity}:${name}`;
+}
+
+export function decodeIdentity(text: string | undefined): Identity | undefined {
+  const [kind, expires, name = ''] = text?.split(':') ?? [];
+  const expiresAtMs = Number(expires);
+  if (kind === 'node') return { kind, expiresAtMs };
+  return kind === 'user' ? { kind, name, expiresAtMs } : undefined;
+}

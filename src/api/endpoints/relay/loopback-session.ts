@@ -1,0 +1,113 @@
+/**
+ * A loopback HTTP/2 session between this process and its embedded grpc-js server. The relayed calls
+ * of all clients share the session.
+ *
+ * nghttp2 closes a session whose client resets more than 1,000 streams in a burst, and Node.js 20
+ * cannot raise that limit. A server may reset any number of streams, so a cancelled call is reset
+ * from the server's end (D74).
+ */
+import { EventEmitter } from 'node:events';
+import { connect, constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
+import type { OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
+import { ServerCredentials, type Server } from '@grpc/grpc-js';
+import { createSocketPair } from './socket-pair.js';
+
+export interface LoopbackSessionOptions {
+  /** The grpc-js server, with its services added and no port bound. */
+  readonly server: Server;
+  /**
+   * The flow-control window per stream, which bounds the reply bytes buffered for a slow client.
+   */
+  readonly windowBytes: number;
+  /** The directories in which the Unix socket may be created, in order of preference. */
+  readonly directories: readonly string[];
+  readonly onClosed: () => void;
+}
+
+export class LoopbackSession {
+  readonly client: ClientHttp2Session;
+  /** The total number of streams opened on this session. */
+  streams = 0;
+  /** The number of open streams, including cancelled ones that have not closed yet. */
+  openStreams = 0;
+  /** The server-side ends of the open streams, by stream id. */
+  private readonly serverEnds = new Map<number | undefined, ServerHttp2Stream>();
+  /** The ids of streams that were cancelled before they reached the server. */
+  private readonly cancelled = new Set<number | undefined>();
+
+  /** Connects the session. Throws if no Unix socket can be created. */
+  constructor({ server, windowBytes, directories, onClosed }: LoopbackSessionOptions) {
+    const socket = createSocketPair(directories, (serverSocket) => {
+      const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
+      findNewestHttp2Server(server).on('stream', (stream: ServerHttp2Stream) => {
+        this.onServerStream(stream);
+      });
+      serverSocket.once('close', () => {
+        injector.destroy();
+      });
+      injector.injectConnection(serverSocket);
+    });
+    this.client = connect('http://localhost', {
+      createConnection: () => socket,
+      settings: { initialWindowSize: windowBytes },
+      // This limit, in MiB, is effectively off, because reaching it would fail the calls of all
+      // clients. `RequestBudget` bounds the memory instead.
+      maxSessionMemory: 65_536,
+    });
+    this.client.on('error', () => {
+      // The session's streams fail on their own, and the next call opens a new session.
+      this.client.destroy();
+    });
+    this.client.on('close', onClosed);
+  }
+
+  get acceptsCalls(): boolean {
+    return !this.client.destroyed && !this.client.closed;
+  }
+
+  /** Opens a stream. Throws for headers that Node.js refuses to send. */
+  request(headers: OutgoingHttpHeaders): ClientHttp2Stream {
+    this.streams += 1;
+    const stream = this.client.request(headers, { endStream: false });
+    this.openStreams += 1;
+    return stream.once('close', () => (this.openStreams -= 1));
+  }
+
+  cancel(stream: ClientHttp2Stream): void {
+    // Discard unread data, because Node.js destroys a stream only after its last bytes have been
+    // read.
+    stream.resume();
+    if (stream.closed) return;
+    const { id } = stream;
+    if (id === undefined) {
+      stream.once('ready', () => {
+        this.cancel(stream);
+      });
+      return;
+    }
+    const serverEnd = this.serverEnds.get(id);
+    if (serverEnd !== undefined) serverEnd.close(constants.NGHTTP2_CANCEL);
+    else {
+      this.cancelled.add(id);
+      stream.once('close', () => this.cancelled.delete(id));
+    }
+  }
+
+  private onServerStream(stream: ServerHttp2Stream): void {
+    const { id } = stream;
+    this.serverEnds.set(id, stream);
+    stream.once('close', () => this.serverEnds.delete(id));
+    if (this.cancelled.has(id)) stream.close(constants.NGHTTP2_CANCEL);
+  }
+}
+
+/**
+ * Returns the HTTP/2 server that grpc-js created for the latest connection injector. This reads a
+ * private field, so package.json pins the grpc-js version.
+ */
+function findNewestHttp2Server(server: Server): EventEmitter {
+  const servers: unknown = Reflect.get(server, 'http2Servers');
+  const newest: unknown = servers instanceof Map ? [...servers.keys()].at(-1) : undefined;
+  if (newest instanceof EventEmitter) return newest;
+  throw new Error('this version of @grpc/grpc-js has no field http2Servers');
+}

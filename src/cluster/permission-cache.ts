@@ -1,0 +1,150 @@
+/**
+ * Caches the cluster's permissions (users, roles and tokens) on this node. The topology carries
+ * only the version at which they last changed. A node with a metadata replica reads the permissions
+ * from that replica, and other nodes fetch them. A partitioned node keeps using its last copy,
+ * which is also saved in its data directory.
+ */
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { emptyPermissions, type Permissions } from '../auth/permissions.js';
+import { writeFileDurably } from '../config/durable-file.js';
+import { KvError, messageOf } from '../errors.js';
+import type { Clock } from '../observe/clock.js';
+import type { Log } from '../observe/log.js';
+
+const fetchRetryMs = 300;
+/** The number of failed fetches, about 3 seconds' worth, after which a warning is logged. */
+const attemptsBeforeWarning = 10;
+const fileName = 'rights.json';
+
+export interface PermissionCacheOptions {
+  readonly clock: Clock;
+  readonly log: Log;
+  /** The permissions that an earlier run saved in the data directory. */
+  readonly stored: Permissions | undefined;
+  readonly write: (rights: Permissions) => void;
+  /** Returns the version of the permissions according to this node's topology. */
+  readonly requiredVersion: () => number;
+  /** Returns the client addresses of the nodes that host the metadata group. */
+  readonly addresses: () => readonly string[];
+  /** Fetches the permissions from another node. Rejects with KvError. */
+  readonly fetchPermissions: (address: string) => Promise<Permissions>;
+}
+
+export class PermissionCache {
+  /** The cached permissions. Their version is 0 if they have never been changed or fetched. */
+  known: Permissions;
+  /** Called when the cached permissions change or become stale. */
+  onChange: () => void = () => undefined;
+  private readonly options: PermissionCacheOptions;
+  /**
+   * False until this node has loaded or fetched the permissions, or has seen that the cluster has
+   * none.
+   */
+  private hasCopy: boolean;
+  private isFetching = false;
+  private closed = false;
+
+  constructor(options: PermissionCacheOptions) {
+    this.options = options;
+    this.known = options.stored ?? emptyPermissions;
+    this.hasCopy = options.stored !== undefined;
+  }
+
+  /**
+   * True if the cluster has permissions, but this node has never had a copy. The node denies all
+   * users until it has one. A node that saw the cluster without permissions treats that state as
+   * its last copy.
+   */
+  get areMissing(): boolean {
+    return !this.hasCopy && this.options.requiredVersion() > 0;
+  }
+
+  get isCurrent(): boolean {
+    return this.known.version === this.options.requiredVersion();
+  }
+
+  /**
+   * The up-to-date permissions, to be served to other nodes. Throws KvError while the cached copy
+   * is stale.
+   */
+  get current(): Permissions {
+    if (this.isCurrent) return this.known;
+    throw new KvError('this node does not have the latest permissions yet: ask another node', {
+      code: 'KV_UNAVAILABLE',
+      outcome: 'notApplied',
+      retryAfterMs: 200,
+    });
+  }
+
+  /**
+   * Updates the cache if it is stale. Called after each topology change, with the permissions of
+   * the local metadata replica if there is one.
+   */
+  refresh(local?: Permissions): void {
+    if (this.isCurrent) {
+      this.hasCopy = true;
+      return;
+    }
+    if (local !== undefined) this.adopt(local);
+    if (!this.isCurrent && !this.isFetching) void this.fetchUntilCurrent();
+    this.onChange();
+  }
+
+  close(): void {
+    this.closed = true;
+  }
+
+  /**
+   * Adopts and saves the permissions if they have exactly the required version. Any other version
+   * is stale, or predates a forced recovery of the metadata group.
+   */
+  private adopt(rights: Permissions): void {
+    if (rights.version !== this.options.requiredVersion()) return;
+    this.known = rights;
+    this.hasCopy = true;
+    this.options.write(rights);
+    this.onChange();
+  }
+
+  private async fetchUntilCurrent(): Promise<void> {
+    const { clock, log, addresses, fetchPermissions } = this.options;
+    this.isFetching = true;
+    for (let attempt = 0; !this.isCurrent && !this.closed; attempt++) {
+      const all = addresses();
+      const address = all[attempt % Math.max(1, all.length)];
+      let reason = 'no node with the metadata group is known';
+      try {
+        if (address !== undefined) this.adopt(await fetchPermissions(address));
+        reason = `${address ?? ''} does not have them yet`;
+      } catch (error) {
+        reason = messageOf(error);
+      }
+      if (this.isCurrent) break;
+      if (attempt === attemptsBeforeWarning)
+        log('warn', { reason }, 'cannot fetch the changed permissions: using the last copy');
+      await new Promise<void>((resolve) => {
+        clock.after(fetchRetryMs, resolve);
+      });
+    }
+    this.isFetching = false;
+  }
+}
+
+/**
+ * Reads the saved permissions. Returns undefined if the file is missing or unreadable, in which
+ * case they are fetched from other nodes.
+ */
+export function readPermissionsFile(directory: string): Permissions | undefined {
+  try {
+    // The file needs no validation, because this node wrote it atomically.
+    return JSON.parse(readFileSync(join(directory, fileName), 'utf8')) as Permissions;
+  } catch {
+    return undefined;
+  }
+}
+
+/** Durably saves the permissions in the data directory. Throws if the directory is not writable. */
+export function writePermissionsFile(directory: string, rights: Permissions): void {
+  writeFileDurably(join(directory, fileName), JSON.stringify(rights), 0o600);
+}

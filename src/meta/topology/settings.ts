@@ -1,0 +1,164 @@
+/**
+ * Defines the cluster-wide settings that operators can change at run time, with their ranges and
+ * defaults.
+ */
+
+interface Setting {
+  readonly min: number;
+  readonly max: number;
+  readonly first: number;
+  /** The command version that introduced the setting (D16). It defaults to 1. */
+  readonly since?: number;
+  /** The description that `quorate cluster settings` prints. */
+  readonly meaning: string;
+}
+
+const dayMs = 86_400_000;
+
+const settings: ReadonlyMap<string, Setting> = new Map([
+  [
+    'suspectAfterMs',
+    { min: 100, max: dayMs, first: 3_000, meaning: 'silence after which a node is suspect' },
+  ],
+  [
+    'downAfterMs',
+    { min: 100, max: dayMs, first: 10_000, meaning: 'silence after which a node is down' },
+  ],
+  [
+    'replaceAfterMs',
+    {
+      min: 100,
+      max: 30 * dayMs,
+      first: 300_000,
+      meaning: 'time without a node before its replicas are rebuilt elsewhere',
+    },
+  ],
+  [
+    'repairsMax',
+    {
+      min: 0,
+      max: 64,
+      first: 2,
+      meaning: 'most replicas rebuilt at the same time; 0 pauses rebuilding',
+    },
+  ],
+  [
+    'migrationsMax',
+    {
+      min: 0,
+      max: 64,
+      first: 4,
+      since: 2,
+      meaning: 'most migrations that run at the same time; 0 starts no more',
+    },
+  ],
+  [
+    'migrationBytesPerSecond',
+    {
+      min: 65_536,
+      max: 10_000_000_000,
+      first: 33_554_432,
+      since: 2,
+      meaning: 'copy speed of a migration without a limit of its own',
+    },
+  ],
+  [
+    'freezeMsMax',
+    {
+      min: 100,
+      max: 60_000,
+      first: 2_000,
+      since: 2,
+      meaning: 'longest freeze of a slot; then the source serves it again',
+    },
+  ],
+  [
+    'migrationGiveUpMs',
+    {
+      min: 1_000,
+      max: dayMs,
+      first: 60_000,
+      since: 2,
+      meaning: 'time without progress after which a migration fails',
+    },
+  ],
+  [
+    'spreadMax',
+    {
+      min: 0,
+      max: 64,
+      first: 1,
+      since: 4,
+      meaning:
+        'most replicas moved at the same time to balance nodes; 0 stops balancing, also of leaders',
+    },
+  ],
+  [
+    'spreadAfterMs',
+    {
+      min: 1_000,
+      max: 30 * dayMs,
+      first: 600_000,
+      since: 4,
+      meaning: 'time that all nodes must be up before replicas and leaders are balanced',
+    },
+  ],
+]);
+
+/** Lists all settings with their current values. */
+export function describeSettings(
+  current: Readonly<Record<string, number>>,
+): readonly (Setting & { readonly name: string; readonly value: number })[] {
+  return [...settings].map(([name, setting]) => ({
+    ...setting,
+    name,
+    value: current[name] ?? setting.first,
+  }));
+}
+
+/**
+ * Returns the settings that `init` stores. Settings added after version 1 are not stored and use
+ * their defaults, so that `init` produces identical bytes in every release.
+ */
+export function initialSettings(): Readonly<Record<string, number>> {
+  const known = [...settings].filter(([, { since = 1 }]) => since === 1);
+  return Object.fromEntries(known.map(([name, { first }]) => [name, first]));
+}
+
+/**
+ * Returns the current value of a setting, or its default. Throws RangeError for an unknown name.
+ */
+export function getSetting(current: Readonly<Record<string, number>>, name: string): number {
+  const value = current[name] ?? settings.get(name)?.first;
+  if (value === undefined) throw new RangeError(`there is no setting '${name}'`);
+  return value;
+}
+
+/** Returns the command version that introduced a setting. */
+export function getSettingVersion(name: string): number {
+  return settings.get(name)?.since ?? 1;
+}
+
+/**
+ * Returns an error message if a setting's new value is invalid, or undefined if it is valid.
+ * Settings newer than the command's format `version` count as unknown.
+ */
+export function validateSetting(
+  current: Readonly<Record<string, number>>,
+  { name, value }: { readonly name: string; readonly value: number },
+  version: number,
+): string | undefined {
+  const setting = settings.get(name);
+  if (setting === undefined || version < getSettingVersion(name))
+    return `unknown setting '${name}': use one of ${[...settings.keys()].join(', ')}`;
+  const { min, max } = setting;
+  if (!Number.isInteger(value) || value < min || value > max)
+    return `${name} must be an integer from ${min} to ${max}, got ${value}`;
+  const after: Readonly<Record<string, number>> = { ...current, [name]: value };
+  const { suspectAfterMs = 0, downAfterMs = 0 } = after;
+  if (suspectAfterMs <= downAfterMs) return undefined;
+  return (
+    `suspectAfterMs (${suspectAfterMs}) must not be above downAfterMs (${downAfterMs}): ` +
+    'change the other one first'
+  );
+}
