@@ -1,4 +1,7 @@
-/** The shapes of the decoded messages of backup.proto, as messages.ts has those of the others. */
+/**
+ * TypeScript types for the messages of backup.proto, which documents every field. messages.ts has
+ * the types for the other files.
+ */
 
 export interface OpenViewRequest {
   shardId: number;

@@ -1,20 +1,20 @@
 /**
- * The .proto files at run time: codecs for messages, and service definitions for grpc-js. The only
- * place that loads them; it finds the folder by walking up, so that it works from the source and
- * from the compiled tree.
+ * Loads the .proto files at run time, and provides message codecs and grpc-js service definitions.
+ * The module searches its parent directories for the files, so it works from both the source tree
+ * and the compiled tree.
  */
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import protobuf from 'protobufjs';
 import type { MethodDefinition, ServiceDefinition } from '@grpc/grpc-js';
 
-// 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects and 8 us
-// without. Terms, indexes and times are safe integers (2^53 at a million a second lasts 285 years).
-// This is our own copy of protobufjs; grpc-js carries another, which is not affected.
+// Decode 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects
+// and 8 us without. Terms, indexes and times are safe integers (at a million increments a second,
+// 2^53 lasts 285 years). This setting affects only our copy of protobufjs; grpc-js has its own.
 Reflect.set(protobuf.util, 'Long', undefined);
 protobuf.configure();
 
-/** Messages of one type to bytes and back. */
+/** Encodes and decodes the protobuf messages of one type. */
 export interface Codec<T> {
   encode(message: T): Uint8Array;
   /** Throws on malformed bytes. Byte fields of the result alias `bytes`. */
@@ -30,10 +30,10 @@ function findProtoFolder(folder: string): string {
   return findProtoFolder(parent);
 }
 
-/** The folder that holds the .proto files. */
+/** The directory that contains the .proto files. */
 export const protoFolder = findProtoFolder(import.meta.dirname);
 
-/** The files themselves, relative to `protoFolder`. */
+/** The paths of the .proto files, relative to `protoDirectory`. */
 export const protoFiles = [
   'quorate/v1/kv.proto',
   'quorate/v1/admin.proto',
@@ -58,9 +58,10 @@ function load(): protobuf.Root {
 }
 
 /**
- * What a field that was not sent reads as. protobufjs gives an empty *array* for bytes, and for a
- * member of a oneof the default of its type, which cannot be told from one that was sent: here bytes
- * are bytes, and what has presence is null.
+ * Sets the values that absent fields decode to: an empty Buffer for bytes, and null for oneof
+ * members and optional fields. By default protobufjs uses an empty array for bytes, and gives an
+ * absent oneof member the default of its type, which is indistinguishable from a value that was
+ * sent.
  */
 function giveDefaults(namespace: protobuf.NamespaceBase): void {
   for (const nested of namespace.nestedArray) {
@@ -77,26 +78,29 @@ function giveDefaults(namespace: protobuf.NamespaceBase): void {
 
 const root = load();
 
-/** The reflected type, e.g. for a test that compares field lists. `name` is the full name. */
+/** Returns the protobufjs reflection object of a message type, given its fully qualified name. */
 export function typeOf(name: string): protobuf.Type {
   return root.lookupType(name);
 }
 
-/** The codec of a message type. `T` is the caller's claim (messages.ts); a test checks it. */
+/**
+ * Creates the codec of a message type. The compiler cannot verify that `T` matches the .proto file,
+ * so a test does.
+ */
 export function codecOf<T extends object>(name: string): Codec<T> {
   return codecFor(root.lookupType(name));
 }
 
 /**
- * Messages are written into one buffer and copied out of it. A writer of their own would begin with 128 bytes, and copy
- * all that it has each time it doubles.
+ * All messages are encoded in this one writer and then copied out. A new writer per message would
+ * start with 128 bytes, and copy its content every time it doubles.
  */
 let sharedWriter: protobuf.Writer | undefined;
 const sharedBytesMax = 256 * 1024;
 
 function encoded(type: protobuf.Type, message: object): Uint8Array {
   const writer = sharedWriter ?? protobuf.Writer.create();
-  // After a throw the writer has half a message, and is not used again.
+  // If encoding throws, the writer holds a partial message and must not be reused.
   sharedWriter = undefined;
   const bytes = type.encode(message, writer).finish();
   if (bytes.length <= sharedBytesMax) sharedWriter = writer.reset();
@@ -106,20 +110,23 @@ function encoded(type: protobuf.Type, message: object): Uint8Array {
 function codecFor<T extends object>(type: protobuf.Type): Codec<T> {
   return {
     encode: (message) => encoded(type, message),
-    // A decoder: protobufjs fills exactly the fields that the .proto file declares.
+    // The cast is safe because protobufjs fills exactly the fields that the .proto file declares.
     decode: (bytes) => type.decode(bytes) as unknown as T,
   };
 }
 
-/** A call of the contract with the codecs of its messages. */
+/** Describes a gRPC method: its path and the codecs of its request and reply. */
 export interface Call<Request extends object, Reply extends object> {
-  /** "/quorate.v1.KV/Put". */
+  /** The HTTP/2 path, such as "/quorate.v1.KV/Put". */
   readonly path: string;
   readonly request: Codec<Request>;
   readonly reply: Codec<Reply>;
 }
 
-/** `name` is for example "KV/Put". The message types are the caller's claim, as with `codecOf`. */
+/**
+ * Looks up a gRPC method by a name such as "KV/Put". As with `createCodec`, the compiler cannot
+ * verify the message types.
+ */
 export function callOf<Request extends object, Reply extends object>(
   name: `${'KV' | 'Admin' | 'Backup'}/${string}`,
 ): Call<Request, Reply> {
@@ -159,12 +166,12 @@ function definitionOf(service: protobuf.Service): ServiceDefinition {
   return Object.fromEntries(methods) as ServiceDefinition;
 }
 
-/** A service of package quorate.v1 in the form that grpc-js wants. */
+/** Returns the grpc-js definition of a service in the package quorate.v1. */
 export function serviceDefinition(name: 'KV' | 'Admin' | 'Topology' | 'Backup'): ServiceDefinition {
   return definitionOf(root.lookupService(`quorate.v1.${name}`));
 }
 
-/** The same for a service of another file. */
+/** Loads another .proto file and returns the grpc-js definition of one of its services. */
 export function serviceIn(file: string, name: string): ServiceDefinition {
   return definitionOf(protobuf.loadSync(file).lookupService(name));
 }

@@ -1,4 +1,4 @@
-/** How a connection to a node is made: here without TLS, in `src/auth/dial.ts` with it. */
+/** Opens plain TCP connections to nodes. `src/auth/dial.ts` has the TLS variant. */
 import { connect, type Socket } from 'node:net';
 
 export interface DialAddress {
@@ -6,12 +6,15 @@ export interface DialAddress {
   readonly port: number;
 }
 
-/** Returns a socket that is still connecting; it is destroyed when that fails. */
+/** Returns a socket that is still connecting. The socket is destroyed if the connection fails. */
 export type Dial = (address: DialAddress) => Socket;
 
 export const dialPlain: Dial = ({ host, port }) => connect({ host, port, noDelay: true });
 
-/** For an HTTP/2 session, which gives the address as a URL. */
+/**
+ * Adapts a `Dial` to the `createConnection` option of an HTTP/2 session, which passes the address
+ * as a URL.
+ */
 export function dialUrl(dial: Dial, { hostname, port }: URL): Socket {
   return dial({ host: hostname.replace(/^\[|\]$/g, ''), port: Number(port || 80) });
 }

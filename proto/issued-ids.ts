@@ -1,4 +1,7 @@
-/** The JSON in `issued`: ids that the command gave out, or an earlier one like it. */
+/**
+ * The JSON in `ChangeClusterReply.issued`: the ids that the command allocated, or that an earlier
+ * identical command did.
+ */
 export interface IssuedIds {
   readonly node?: number;
   readonly shard?: number;

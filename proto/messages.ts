@@ -1,18 +1,18 @@
 /**
- * The shapes of the decoded messages of kv, admin, topology and errors.proto, which document
- * every field. A test compares these lists with them, so they cannot drift.
+ * TypeScript types for the messages of kv.proto, admin.proto, topology.proto and errors.proto,
+ * which document every field. A test checks that these types match the .proto files.
  *
- * A message that was decoded has every scalar (the default if it was not sent) and `null` for a
- * message, oneof member or optional field that was not sent; one that is to be encoded may leave
- * anything out. Decoded bytes alias the received buffer: copy what outlives the request.
+ * In a decoded message, an absent scalar has its default value, and an absent message, oneof member
+ * or optional field is `null`. A message to be encoded may omit any field. Decoded bytes alias the
+ * receive buffer, so copy anything that outlives the request.
  */
 
 type Optional<T> = T | null | undefined;
 
-/** Kinds of read, as numbered in kv.proto. */
+/** The consistency levels of a read, numbered as in kv.proto. */
 export const ReadLevel = { LINEARIZABLE: 0, LEASE: 1, STALE: 2, AT_LEAST: 3 } as const;
 
-/** What a failed write may have done, as numbered in errors.proto. */
+/** The possible outcomes of a failed write, numbered as in errors.proto. */
 export const OutcomeCode = { NOT_APPLIED: 0, UNKNOWN: 1 } as const;
 
 export interface SessionMessage {
@@ -123,7 +123,7 @@ export interface CompareMessage {
   exists?: Optional<boolean>;
   revision?: Optional<number>;
   value?: Optional<Uint8Array>;
-  /** Which one was sent; set on decoded messages only. */
+  /** The name of the oneof member that is present. Only decoded messages have this field. */
   readonly condition?: 'exists' | 'revision' | 'value' | undefined;
 }
 
@@ -132,7 +132,7 @@ export interface OperationMessage {
   put?: Optional<PutRequest>;
   delete?: Optional<DeleteRequest>;
   increment?: Optional<IncrementRequest>;
-  /** Which one was sent; set on decoded messages only. */
+  /** The name of the oneof member that is present. Only decoded messages have this field. */
   readonly operation?: 'get' | 'put' | 'delete' | 'increment' | undefined;
 }
 

@@ -1,8 +1,10 @@
 /**
- * One Topology.Watch at one node, over a connection of its own: for clients, and for nodes without
- * the metadata group. It notices when a node that is still connected says nothing any more.
+ * Runs one Topology.Watch stream to one node over a dedicated connection. Clients use it, and so do
+ * nodes without a metadata replica. Missed heartbeats reveal a node that is still connected but no
+ * longer responds.
  *
- * Not over grpc-js: its connections keep a process alive as long as a stream is open.
+ * This module does not use grpc-js, whose connections keep the process alive while a stream is
+ * open.
  */
 import { connect, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import type { Socket } from 'node:net';
@@ -10,11 +12,14 @@ import { codecOf } from './definitions.js';
 import { dialPlain, dialUrl, type Dial } from './dial.js';
 import type { WatchEvent, WatchRequest } from './messages.js';
 
-/** Until the first event: to connect, and for a busy node. */
+/** The timeout for the first event, which allows for connecting and for a busy node. */
 const firstEventMs = 5000;
-/** So many heartbeats may be missed. */
+/** The watch ends when no event has arrived for this many heartbeat intervals. */
 const missedMax = 3;
-/** An event is one topology: 16384 slot ranges of 20 bytes, 1024 shards, and once more as JSON. */
+/**
+ * The largest event is a full topology: 16384 slot ranges of 20 bytes and 1024 shards, plus the
+ * same data as JSON.
+ */
 const eventBytesMax = 16 * 1024 * 1024;
 const prefixBytes = 5;
 
@@ -22,24 +27,27 @@ const requestCodec = codecOf<WatchRequest>('quorate.v1.WatchRequest');
 const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface TopologyWatchOptions {
-  /** host:port of a client address. */
+  /** The node's client address, as host:port. */
   readonly endpoint: string;
   readonly request: WatchRequest;
-  /** Beside those that every call has. */
+  /** Request headers in addition to the standard gRPC ones. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Calls `fire` after so many milliseconds; returns what stops it. */
+  /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
   readonly after: (ms: number, fire: () => void) => () => void;
-  /** Without TLS if left out. */
+  /** Opens the connection. Defaults to plain TCP. */
   readonly dial?: Dial;
-  /** The connection keeps the process alive. */
+  /** Whether the connection keeps the process alive. */
   readonly holdsProcess: boolean;
-  /** A throw ends the watch. */
+  /** Called for each event. An exception from this callback ends the watch. */
   readonly onEvent: (event: WatchEvent) => void;
-  /** The watch is over, and why. Called once; not after it was stopped. */
+  /** Called once with the reason when the watch ends, unless the caller stopped it. */
   readonly onEnd: (reason: string) => void;
 }
 
-/** Returns what stops it. An address that is none ends it a turn later, like one that does not answer. */
+/**
+ * Starts a watch and returns a function that stops it. A malformed address ends the watch
+ * asynchronously, as an unreachable one does.
+ */
 export function watchTopology(options: TopologyWatchOptions): () => void {
   let watch: OpenWatch;
   try {
@@ -69,12 +77,13 @@ class OpenWatch {
     const { dial = dialPlain } = options;
     this.session = connect(`http://${options.endpoint}`, {
       createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
-      // The errors of a pushed stream would have no listener.
+      // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: 1024 * 1024, enablePush: false },
     });
     if (!options.holdsProcess) {
       this.session.unref();
-      // A name with several addresses: each attempt has a socket of its own, which holds the process.
+      // If the host name has several addresses, each attempt creates a new socket, which must be
+      // unreferenced again.
       this.session.on('connect', () => {
         this.session.unref();
       });
@@ -94,13 +103,14 @@ class OpenWatch {
     this.expectWithin(firstEventMs);
   }
 
-  /** `reason` undefined: no caller is told. */
+  /** Ends the watch. `onEnd` is called only if there is a reason. */
   end(reason: string | undefined): void {
     if (this.ended) return;
     this.ended = true;
     this.stopSilence();
     this.session.destroy();
-    // While it connects the session leaves it alone, and it would hold the process.
+    // A session does not destroy a socket that is still connecting, and that socket would keep the
+    // process alive.
     this.socket?.destroy();
     if (reason !== undefined) this.options.onEnd(reason);
   }
@@ -143,7 +153,10 @@ class OpenWatch {
     }
   }
 
-  /** An event that cannot be read, or not be taken, says as little as silence: another node is next. */
+  /**
+   * Decodes and delivers one event. A malformed or rejected event ends the watch, so the caller can
+   * try another node.
+   */
   private tell(message: Buffer): void {
     try {
       const event = eventCodec.decode(message);

@@ -1,25 +1,40 @@
-/** Big-endian numbers and byte strings, written to a growing buffer and read with bounds checked. */
+/**
+ * Binary encoding of big-endian numbers and byte strings: a writer with a growing buffer, and a
+ * reader that checks bounds.
+ */
 
 export const KiB = 1024;
 export const MiB = 1024 * KiB;
 
-/** Small enough to come out of Node's pool: most of what is written is a few dozen bytes long. */
+/**
+ * The initial buffer is small enough to come from Node's buffer pool, and most encodings are only a
+ * few dozen bytes long.
+ */
 const initialBytes = 128;
 const nothing = Buffer.alloc(0);
 
-/** Returns the same bytes as a Buffer, without a copy. Most are one already, and a new view costs 0.2 us. */
+/**
+ * Returns the same bytes as a Buffer, without copying. Most inputs are already Buffers, and
+ * creating a view costs 0.2 us.
+ */
 export function asBuffer(bytes: Uint8Array): Buffer {
   return bytes instanceof Buffer
     ? bytes
     : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 }
 
-/** Returns bytes that may be kept for long: a small view would keep all of its buffer alive, such as a pool of Node. */
+/**
+ * Returns bytes that are safe to retain. A small view of a large buffer, such as Node's pool, is
+ * copied, because it would keep the whole buffer alive.
+ */
 export function keepable(bytes: Uint8Array): Uint8Array {
   return bytes.buffer.byteLength <= 2 * bytes.length + initialBytes ? bytes : copyOf(bytes);
 }
 
-/** Copies bytes into memory of their own, so that they keep nothing else alive. */
+/**
+ * Copies bytes into a separate allocation outside Node's buffer pool, so that the copy keeps no
+ * other memory alive.
+ */
 export function copyOf(bytes: Uint8Array): Buffer {
   const copy = Buffer.allocUnsafeSlow(bytes.length);
   copy.set(bytes);
@@ -34,11 +49,12 @@ function putU32(bytes: Uint8Array, at: number, value: number): void {
   bytes[at + 3] = value;
 }
 
-/** Reads a safe integer. Throws RangeError for a larger number. */
+/** Reads a big-endian 64-bit integer. Throws RangeError if the value is not a safe integer. */
 export function u64At(bytes: Buffer, at: number): number {
   const high = bytes.readInt32BE(at);
   const low = bytes.readInt32BE(at + 4);
-  // V8 would keep the sum below as a float, and compile all code again that meets it in a field.
+  // V8 would represent the sum below as a float, and deoptimize all code that finds it in an
+  // integer field.
   if (high === 0 && low >= 0) return low;
   const value = (high >>> 0) * 2 ** 32 + (low >>> 0);
   if (!Number.isSafeInteger(value)) throw new RangeError(`${value} is no safe integer`);
@@ -50,7 +66,7 @@ export class ByteWriter {
   private length = 0;
   private readonly expectedBytes: number;
 
-  /** `expectedBytes`: the size of its first buffer. */
+  /** Creates a writer whose first buffer has `expectedBytes` bytes. */
   constructor(expectedBytes = initialBytes) {
     this.expectedBytes = expectedBytes;
   }
@@ -78,7 +94,7 @@ export class ByteWriter {
     this.length = this.buffer.writeUInt32BE(value, this.length);
   }
 
-  /** A safe integer, as two halves (3.5 times faster than a bigint). */
+  /** Writes a safe integer as two 32-bit halves, which is 3.5 times as fast as using a bigint. */
   u64(value: number): void {
     this.reserve(8);
     if (value < 0 || value >= 2 ** 64) throw new RangeError(`${value} does not fit into 64 bits`);
@@ -98,41 +114,44 @@ export class ByteWriter {
     this.length = this.buffer.writeDoubleBE(value, this.length);
   }
 
-  /** Length u32, then the bytes. */
+  /** Writes the length as a u32, followed by the bytes. */
   sized(bytes: Uint8Array): void {
     this.u32(bytes.length);
     this.raw(bytes);
   }
 
-  /** Up to 65,535 bytes of UTF-8. */
+  /** Writes a string of up to 65,535 UTF-8 bytes, prefixed with its length as a u16. */
   text(value: string): void {
     const bytes = Buffer.from(value, 'utf8');
     this.u16(bytes.length);
     this.raw(bytes);
   }
 
-  /** Writes over four bytes that were written before. */
+  /** Overwrites four bytes that were written earlier. */
   patchU32(at: number, value: number): void {
     this.buffer.writeUInt32BE(value >>> 0, at);
   }
 
-  /** Writes over eight bytes that were written before. */
+  /** Overwrites eight bytes that were written earlier. */
   patchU64(at: number, value: number): void {
     this.patchU32(at, Math.floor(value / 2 ** 32));
     this.patchU32(at + 4, value);
   }
 
-  /** Forgets what was written behind the first `length` bytes. */
+  /** Discards everything after the first `length` bytes. */
   rewind(length: number): void {
     this.length = length;
   }
 
-  /** What was written so far; aliases the buffer until `take`. */
+  /**
+   * Returns the bytes written so far, starting at offset `from`. The result aliases the writer's
+   * buffer.
+   */
   view(from = 0): Buffer {
     return this.buffer.subarray(from, this.length);
   }
 
-  /** Hands the bytes out and begins anew. */
+  /** Returns the written bytes and resets the writer. */
   take(): Buffer {
     const bytes = this.buffer.subarray(0, this.length);
     this.buffer = nothing;
@@ -140,7 +159,7 @@ export class ByteWriter {
     return bytes;
   }
 
-  /** Makes room for so many more bytes in one step. */
+  /** Grows the buffer, if necessary, so that this many more bytes fit. */
   reserve(bytes: number): void {
     const needed = this.length + bytes;
     if (needed <= this.buffer.length) return;
@@ -150,11 +169,17 @@ export class ByteWriter {
   }
 }
 
-/** Throws RangeError when it would read past the end, or meets a number that is no safe integer. */
+/**
+ * Reads the encoding of `ByteWriter`. Throws RangeError on a read past the end, or on a number that
+ * is not a safe integer.
+ */
 export class ByteReader {
   private at = 0;
   private readonly bytes: Buffer;
-  /** The place of `bytes`: `subarray` would ask for it with each view, which then takes twice as long. */
+  /**
+   * The backing memory of `bytes`. Caching it halves the cost of a view, because `subarray` would
+   * look it up every time.
+   */
   private readonly memory: ArrayBufferLike;
   private readonly offset: number;
 
@@ -194,7 +219,10 @@ export class ByteReader {
     return this.bytes.readDoubleBE(this.step(8));
   }
 
-  /** A list with its length before it (u32); the shortest element has a byte. */
+  /**
+   * Reads a list that is prefixed with its length as a u32. Each element must take at least one
+   * byte.
+   */
   list<T>(read: () => T): readonly T[] {
     const count = this.u32();
     if (count > this.left) throw new RangeError(`a list of ${count} in ${this.left} bytes`);
@@ -203,7 +231,7 @@ export class ByteReader {
     return elements;
   }
 
-  /** Length u32, then the bytes, which alias what is read. */
+  /** Reads a u32 length and that many bytes. The result aliases the input. */
   sized(): Buffer {
     return this.raw(this.u32());
   }
@@ -212,17 +240,20 @@ export class ByteReader {
     return this.at;
   }
 
-  /** Throws when something is left: a newer program's field must not be skipped. */
+  /**
+   * Throws if unread bytes remain, because a field written by a newer version must not be skipped
+   * silently.
+   */
   end(what: string): void {
     if (this.left > 0) throw new RangeError(`${what}: ${this.left} bytes too many`);
   }
 
-  /** What was read since a position; an alias. */
+  /** Returns the bytes read since `position`. The result aliases the input. */
   since(position: number): Buffer {
     return Buffer.from(this.memory, this.offset + position, this.at - position);
   }
 
-  /** Aliases the bytes that are read. */
+  /** Reads `length` bytes. The result aliases the input. */
   raw(length: number): Buffer {
     return this.since(this.step(length));
   }

@@ -1,44 +1,49 @@
 /**
- * The one error that leaves the node: a stable code, what a failed write may have done, and what
- * the client can do about it.
+ * `KvError`, the only error type that nodes send to clients. It has a stable code, the outcome of a
+ * failed write, and hints for retrying.
  */
 
-/** `notApplied`: surely no effect. `unknown`: it may have happened, or may still happen. */
+/**
+ * The outcome of a failed write. `notApplied` means that it had no effect and never will; `unknown`
+ * means that it may have been applied, or still may be.
+ */
 export type Outcome = 'notApplied' | 'unknown';
 
 /**
- * Stable codes; clients compare these, never messages. `docs/guarantees.md` has the table with
- * gRPC statuses and remedies, `src/wire/status.ts` the mapping.
+ * Stable error codes. Clients should compare these and never messages. `docs/guarantees.md` lists
+ * the remedies, and `src/wire/status.ts` maps the codes to gRPC statuses.
  */
 export type ErrorCode =
-  | 'KV_INVALID' // malformed request: names the field and the remedy
-  | 'KV_TOO_LARGE' // over a documented limit: names limit and size
-  | 'KV_NOT_LEADER' // ask the leader: the detail carries its address, if known
-  | 'KV_WRONG_SHARD' // the slot is not owned here
-  | 'KV_MOVING' // the slot is about to change its owner: try again in a moment
-  | 'KV_OVERLOADED' // a queue is full: nothing applied, retry after
-  | 'KV_DISK_FULL' // writes refused until space is free; reads and deletes go on
-  | 'KV_DEADLINE' // the deadline passed
-  | 'KV_UNAVAILABLE' // no leader or no quorum now: nothing applied
-  | 'KV_UNKNOWN_OUTCOME' // leadership was lost while the write was under way
+  | 'KV_INVALID' // The request is malformed; the message names the field.
+  | 'KV_TOO_LARGE' // The request exceeds a limit; see `limit` and `size`.
+  | 'KV_NOT_LEADER' // This node is not the leader; see `leaderAddress`.
+  | 'KV_WRONG_SHARD' // Another shard owns the slot.
+  | 'KV_MOVING' // The slot is being handed over; retry shortly.
+  | 'KV_OVERLOADED' // A queue is full and nothing was applied; retry later.
+  | 'KV_DISK_FULL' // Writes need free disk space; reads and deletes work.
+  | 'KV_DEADLINE' // The deadline has passed.
+  | 'KV_UNAVAILABLE' // The shard has no leader or quorum; nothing was applied.
+  | 'KV_UNKNOWN_OUTCOME' // The leader or connection was lost during the write.
   | 'KV_NOT_INTEGER'
   | 'KV_OUT_OF_RANGE'
-  | 'KV_WRONG_TYPE' // the key holds a collection, and the call works on strings
+  | 'KV_WRONG_TYPE' // A string operation was used on a collection.
   | 'KV_SESSION_EXPIRED'
   | 'KV_SESSION_FORGOTTEN'
   | 'KV_SESSION_MISMATCH'
-  | 'KV_TOKEN_MISMATCH' // the session token does not fit this cluster's state
-  | 'KV_WRONG_CLUSTER' // the node belongs to another cluster than the caller
-  | 'KV_UNAUTHENTICATED' // the caller is not known: names what it should send
-  | 'KV_FORBIDDEN' // the user has no right to this: names the right
-  | 'KV_SLOW_CLIENT' // the client did not read the replies of a stream
+  | 'KV_TOKEN_MISMATCH' // The session token does not match the cluster's state.
+  | 'KV_WRONG_CLUSTER' // The node belongs to a different cluster than the caller.
+  | 'KV_UNAUTHENTICATED' // The caller sent no valid token or certificate.
+  | 'KV_FORBIDDEN' // The user lacks a permission, which the message names.
+  | 'KV_SLOW_CLIENT' // The client did not read the replies on a stream.
   | 'KV_CANCELLED'
   | 'KV_UNIMPLEMENTED'
   | 'KV_INTERNAL';
 
-/** What one endpoint said, or what became of the connection to it. */
+/**
+ * One failed attempt of a request: the endpoint's error, or the reason why the connection failed.
+ */
 export interface FailedAttempt {
-  /** host:port */
+  /** The node's address, as host:port. */
   readonly endpoint: string;
   readonly code: ErrorCode;
   readonly message: string;
@@ -50,32 +55,46 @@ export interface KvErrorFields {
   readonly leaderNode?: number;
   readonly leaderAddress?: string;
   readonly mapVersion?: number;
-  /** Who has the slot as far as the one who answered knows, and the epoch of that ownership. */
+  /**
+   * The shard that owns the slot according to the answering node. `slotEpoch` is the epoch of that
+   * ownership.
+   */
   readonly shardId?: number;
   readonly slotEpoch?: number;
-  /** The slot that this speaks of, if it is a pin; otherwise the hash slot of the key. */
+  /** The pin that the error refers to. If absent, the error refers to the key's hash slot. */
   readonly pinSlot?: number;
   readonly retryAfterMs?: number;
   readonly limit?: number;
   readonly size?: number;
-  /** KV_SESSION_FORGOTTEN for a result that was too large to store: whether the conditions of the write held. */
+  /**
+   * Whether the write's conditions held. Set on KV_SESSION_FORGOTTEN if the write's result was too
+   * large to store.
+   */
   readonly succeeded?: boolean;
-  /** Comes with `succeeded`, and is the revision that the reply had. */
+  /** The revision in the write's original reply. Set together with `succeeded`. */
   readonly revision?: number;
-  /** No node said this: the client could not connect, or the connection broke, or stayed silent. */
+  /**
+   * True if the client raised the error itself, because the connection failed, broke or timed out.
+   */
   readonly unreachable?: boolean;
-  /** The client and the node do not agree on TLS: someone must change an option or a certificate. */
+  /**
+   * True if the client's and the node's TLS settings are incompatible, so that an option or
+   * certificate must change.
+   */
   readonly tlsFailed?: boolean;
-  /** Last attempts of the client, oldest first, at most 8. */
+  /** The client's most recent attempts, oldest first, and at most 8. */
   readonly attempts?: readonly FailedAttempt[];
-  /** True for a read of the client: it has no outcome to report. */
+  /** True if the failed operation was a read, so that `toString` does not mention an outcome. */
   readonly isRead?: boolean;
-  /** Number of all attempts of the client. */
+  /** The total number of attempts that the client made. */
   readonly attemptCount?: number;
   readonly cause?: unknown;
 }
 
-/** Message: what went wrong with which thing, the limit, and the remedy, for a person. */
+/**
+ * An error with a machine-readable code and outcome. The message is for people, and names the
+ * problem, the limit and the remedy.
+ */
 export class KvError extends Error {
   override readonly name = 'KvError';
   readonly code: ErrorCode;
@@ -89,7 +108,7 @@ export class KvError extends Error {
     this.fields = fields;
   }
 
-  /** Code, outcome, message, and a line for every endpoint that was tried. */
+  /** Formats the code, outcome and message, followed by one line for each recent attempt. */
   override toString(): string {
     const outcome =
       this.outcome === 'unknown'
@@ -112,7 +131,7 @@ export function messageOf(error: unknown): string {
   return error instanceof Error ? error.message : String(error);
 }
 
-/** Refuses a request that can never succeed as it is. */
+/** Creates the KV_INVALID error for a request that cannot succeed without being changed. */
 export function invalid(message: string): KvError {
   return new KvError(message, { code: 'KV_INVALID', outcome: 'notApplied' });
 }

@@ -1,6 +1,6 @@
 /**
- * One listener per signal, however many operations it stands for: Node warns of a leak from the
- * eleventh listener on, and takes them off one by one in linear time.
+ * Shares one listener among all operations that use the same AbortSignal. Node warns of a leak when
+ * a signal has more than ten listeners, and takes linear time to remove each one.
  */
 interface Watch {
   readonly reactions: Set<() => void>;
@@ -9,7 +9,10 @@ interface Watch {
 
 const watches = new WeakMap<AbortSignal, Watch>();
 
-/** `react` is called once at most: when the signal is aborted, unless `stopWatching` came before. */
+/**
+ * Calls `callback` at most once, when the signal is aborted. `unwatchAbort` cancels the
+ * registration.
+ */
 export function watchAbort(signal: AbortSignal | undefined, react: () => void): void {
   if (signal === undefined) return;
   let watch = watches.get(signal);
@@ -31,7 +34,8 @@ export function stopWatching(signal: AbortSignal | undefined, react: () => void)
   if (signal === undefined || watch === undefined) return;
   watch.reactions.delete(react);
   if (watch.reactions.size > 0) return;
-  // A signal may live as long as the program: nothing of a finished call stays with it.
+  // A signal may live as long as the process, so it must not retain anything from a finished
+  // request.
   watches.delete(signal);
   signal.removeEventListener('abort', watch.listener);
 }

@@ -1,11 +1,18 @@
-/** The attempts at one call: which failure is worth another, and what to say when none is. */
+/**
+ * The retry policy of one request: decides which errors are retried and after what delay, and
+ * builds the final error. If any attempt of a write has an unknown outcome, so does the write,
+ * unless a later reply settles it (D04).
+ */
 import { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';
 
-/** A single attempt at a node that does not answer: then another node is asked. */
+/** The timeout of a single attempt. After it, the client tries another node. */
 export const attemptMsMax = 2000;
 
 const retryDelayMs = 25;
-/** Redirects followed without a pause: two nodes may each take the other for the leader. */
+/**
+ * The number of redirects that are followed without a delay. The limit stops a loop between two
+ * nodes that each name the other as leader.
+ */
 const redirectsMax = 3;
 const keptMax = 8;
 
@@ -20,9 +27,10 @@ const passing: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_WRONG_CLUSTER',
 ]);
 
-/** Another attempt may fare better. */
+/** Returns whether another attempt might succeed after this error. */
 export function isPassing({ code, fields }: KvError): boolean {
-  // The certificate of the connection has expired: the next connection shows the renewed one.
+  // With `retryAfterMs`, the error means that this connection's certificate has expired. A new
+  // connection presents the renewed one.
   if (code === 'KV_UNAUTHENTICATED') return (fields.retryAfterMs ?? 0) > 0;
   return passing.has(code);
 }
@@ -32,18 +40,23 @@ export class Attempts {
   private count = 0;
   private redirects = 0;
   private unknown = false;
-  /** Each attempt has failed for its certificates. One node with an expired one says nothing about the others. */
+  /**
+   * True while every attempt has failed in TLS. One node with an expired certificate says nothing
+   * about the other nodes.
+   */
   private tlsFailed = true;
   private readonly isRead: boolean;
   private readonly nowMs: () => number;
 
-  /** `isRead`: whatever becomes of it, nothing is applied. `nowMs`: of the clock of deadlines. */
+  /**
+   * A read always has the outcome `notApplied`. `nowMs` must be the clock that deadlines refer to.
+   */
   constructor(isRead: boolean, nowMs = Date.now) {
     this.isRead = isRead;
     this.nowMs = nowMs;
   }
 
-  /** Outcome of all attempts that have ended. */
+  /** The combined outcome of all finished attempts. */
   get outcome(): Outcome {
     return this.unknown ? 'unknown' : 'notApplied';
   }
@@ -52,20 +65,24 @@ export class Attempts {
     return this.kept.at(-1);
   }
 
-  /** Whether nodes should answer with the leader's address. Not always: the leader may be unreachable. */
+  /**
+   * Whether a non-leader should redirect the request instead of forwarding it. Redirects stop after
+   * a few, because the client may be unable to reach the leader.
+   */
   get redirect(): boolean {
     return this.redirects < redirectsMax;
   }
 
   /**
-   * Takes note of a failed attempt. Milliseconds until the next one; undefined: there is no point in
-   * it, or no time. Every attempt is sent under the same session, so the outcome of an earlier one
-   * stays unknown only until the session's record answers a later one (rule D04).
+   * Records a failed attempt. Returns the delay before the next one, or undefined if a retry is
+   * pointless or would miss the deadline. All attempts carry the same session, so an unknown
+   * outcome lasts only until the server's session record answers a later attempt (D04).
    */
   next(endpoint: string, error: KvError, deadline: number): number | undefined {
     this.count += 1;
     this.tlsFailed &&= error.fields.tlsFailed === true;
-    // A node that gives this answer twice was asked again because there is no other node.
+    // The client returns to a node only after trying the others, so the same error from the same
+    // node twice is final.
     const isLost =
       (error.code === 'KV_WRONG_CLUSTER' || this.tlsFailed) &&
       this.kept.some((each) => each.endpoint === endpoint && each.message === error.message);
@@ -76,12 +93,15 @@ export class Attempts {
     return isPassing(error) && !isLost && this.nowMs() + waitMs < deadline ? waitMs : undefined;
   }
 
-  /** What the caller gets for good. */
+  /**
+   * Builds the error that the caller receives, with the combined outcome and the history of
+   * attempts.
+   */
   conclude(error: KvError): KvError {
-    // An error that comes from the session's record speaks for all attempts.
+    // An error that comes from the session record states the outcome of all attempts.
     if (error.fields.succeeded !== undefined) this.unknown = false;
     const outcome = this.isRead ? 'notApplied' : this.unknown ? 'unknown' : error.outcome;
-    // A later refusal does not undo what an earlier attempt may have done.
+    // A later rejection does not undo what an earlier attempt may have done.
     const hint =
       outcome === 'unknown' && error.outcome === 'notApplied'
         ? ' (an earlier attempt may have been applied)'
@@ -106,7 +126,10 @@ export class Attempts {
   }
 }
 
-/** The error says where to go instead: to the leader, or to the shard that has the slot. */
+/**
+ * Returns whether the error names another node to ask: the shard's leader, or the leader of the
+ * shard that owns the slot.
+ */
 export function namesAnother({ code, fields }: KvError): boolean {
   const misdirected = code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD';
   return misdirected && (fields.leaderAddress ?? '') !== '';

@@ -1,4 +1,7 @@
-/** The connections of one client, until it is closed. */
+/**
+ * Manages one client's connections to the nodes, and the headers that identify its user and
+ * cluster.
+ */
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import type { Dial } from '../../proto/dial.js';
 import { dialWith, type TlsAccess } from './tls.js';
@@ -6,24 +9,31 @@ import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
 
 export interface Access extends TlsAccess {
-  /** Says which user calls (`quorate auth token add`). */
+  /**
+   * The authentication token from `quorate auth token add`. `ClientOptions.authToken` is the
+   * preferred name.
+   */
   readonly token?: string;
 }
 
 export class Connections {
-  /** Makes the connection to a node. */
+  /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
   private readonly connections: NodeConnections;
   private readonly closing = new AbortController();
   private readonly cluster: () => string;
   private readonly ownHeaders: Readonly<Record<string, string>>;
 
-  /** `cluster`: the one that calls are for; empty: none is known yet. */
+  /**
+   * `getClusterIdentity` returns the cluster that requests are meant for, or an empty string while
+   * that is unknown.
+   */
   constructor(cluster = (): string => '', access: Access = {}) {
     const { token } = access;
     const dial = dialWith(access);
     this.dial = (address) => {
-      // Leaders' addresses come from nodes.
+      // Check every address, not only the configured ones, because nodes can redirect the client to
+      // other hosts.
       checkToken(access, [`${address.host}:${address.port}`]);
       return dial(address);
     };
@@ -37,20 +47,24 @@ export class Connections {
     this.ownHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
   }
 
-  /** Headers of every call. A node of another cluster refuses it. */
+  /**
+   * The headers for every RPC. They name the cluster, so that a node of another cluster rejects the
+   * request.
+   */
   get headers(): Readonly<Record<string, string>> {
     const cluster = this.cluster();
     return cluster === '' ? this.ownHeaders : { ...this.ownHeaders, 'x-quorate-cluster': cluster };
   }
 
-  /** Aborted when the client is closed: whatever waits ends then. */
+  /** A signal that is aborted when the client closes, which cancels everything that is waiting. */
   get closed(): AbortSignal {
     return this.closing.signal;
   }
 
   /**
-   * Connects when it is first used. Throws KvError: KV_CANCELLED after `close`, KV_UNAVAILABLE for an
-   * address that is none; it may have come from a node.
+   * Returns the connection to an endpoint, and opens it on first use. Throws KV_CANCELLED after
+   * `close`. A malformed address throws KV_UNAVAILABLE and not KV_INVALID, because it may have come
+   * from a node.
    */
   to(endpoint: string): NodeConnection {
     if (this.closed.aborted) throw closedError('notApplied');
@@ -68,20 +82,27 @@ export class Connections {
   }
 
   close(): void {
-    // First: a call whose connection is gone would end with an error that says less.
+    // Abort first, so that RPCs in flight fail with KV_CANCELLED and not with a less specific
+    // connection error.
     this.closing.abort();
     this.connections.close();
   }
 }
 
-/** `outcome`: whether the operation may have left before. */
+/**
+ * Creates the error for a closed client. The outcome is `unknown` if the operation may already have
+ * been sent.
+ */
 export function closedError(outcome: Outcome): KvError {
   return new KvError('the client was closed', { code: 'KV_CANCELLED', outcome });
 }
 
 const thisMachine = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
 
-/** Throws RangeError for a token that no header can hold, or that others could read on its way. */
+/**
+ * Throws RangeError if the token is not a valid header value, or would be sent to another machine
+ * without TLS.
+ */
 export function checkToken({ token, tls }: Access, endpoints: readonly string[]): void {
   if (token === undefined) return;
   if (typeof token !== 'string')

@@ -1,4 +1,6 @@
-/** Asks for the server's log time once for all writes that wait for it. */
+/**
+ * Fetches the server's log time before a client's first write. Concurrent writes share one request.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
 import { stopWatching, watchAbort } from './abort-watch.js';
@@ -8,13 +10,16 @@ import type { SessionToken } from './session-token.js';
 import { asKvError, cancelledError } from './unary-call.js';
 
 export interface CallBounds {
-  /** Milliseconds since 1970. */
+  /** The deadline in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal: AbortSignal | undefined;
   readonly token?: SessionToken | undefined;
 }
 
-/** Any read of the key, by the leader of its shard; the reply teaches the book. Rejects with KvError. */
+/**
+ * Reads a key at its shard's leader, and passes the log time in the reply to the session tracker.
+ * Rejects with KvError.
+ */
 type Ask = (key: Uint8Array, deadline: number) => Promise<unknown>;
 
 const againMs = 25;
@@ -27,7 +32,7 @@ interface Failure {
 export class LogTime {
   private readonly book: SessionBook;
   private readonly ask: Ask;
-  /** Keys of the waiting writes, by their bounds. */
+  /** The key of each waiting write, indexed by that write's context. */
   private readonly keys = new Map<CallBounds, Uint8Array>();
   private turn = 0;
   private asking: Promise<Failure | undefined> | undefined;
@@ -38,7 +43,10 @@ export class LogTime {
     this.ask = ask;
   }
 
-  /** A write of the key carries a last moment in the server's log time, so that must be known before. */
+  /**
+   * Resolves once the log time is known. A write needs it to compute `notAfterMs`, the time after
+   * which it must not be applied.
+   */
   async known(key: Uint8Array, bounds: CallBounds): Promise<void> {
     this.keys.set(bounds, key);
     try {
@@ -54,8 +62,8 @@ export class LogTime {
   }
 
   /**
-   * The keys take turns, each for the time of one attempt: a shard without a leader holds up its own
-   * writes and no others.
+   * Makes one attempt to fetch the log time. The waiting keys are tried in round-robin order, so a
+   * shard without a leader delays only its own writes.
    */
   private async askNext(deadline: number): Promise<Failure | undefined> {
     const keys = [...this.keys.values()];
@@ -66,7 +74,8 @@ export class LogTime {
     } catch (reason) {
       const error = asKvError(reason);
       this.lastError = error;
-      // A question that fails at once must not be asked again before any timer could run.
+      // Pause after a failure, or a request that fails immediately would loop without letting any
+      // timer run.
       await sleep(againMs);
       return { key, error };
     } finally {
@@ -74,7 +83,7 @@ export class LogTime {
     }
   }
 
-  /** Rejects when the bounds are passed before. */
+  /** Waits for the promise, but rejects if the deadline passes or the signal is aborted first. */
   private within<T>(promise: Promise<T>, { deadline, signal }: CallBounds): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = (): void => {
@@ -95,7 +104,10 @@ export class LogTime {
   }
 }
 
-/** For the write of this key: it cannot be had in time. What is wrong with a key ends its own write. */
+/**
+ * Returns whether a failed fetch must fail the write of `ownKey`. An error caused by a key fails
+ * only the write of that key.
+ */
 function isFinal({ key, error }: Failure, own: Uint8Array): boolean {
   const ofKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
   return ofKey ? key === own : !isPassing(error) || error.fields.tlsFailed === true;

@@ -1,6 +1,7 @@
 /**
- * A client of a cluster: promises, automatic batches, retries under the same session within the
- * deadline, errors that say what a failed write may have done and what each endpoint said.
+ * `QuorateClient`, the low-level client whose requests and replies mirror kv.proto. It batches
+ * operations, routes them to shard leaders, and retries them until their deadline. Errors report
+ * whether a write may have been applied, and what each endpoint answered.
  */
 import type {
   ChangeClusterReply,
@@ -71,30 +72,39 @@ import { rpc } from '../wire/rpc.js';
 import { resultOf } from '../wire/operations.js';
 import { errorDetail } from '../wire/status.js';
 
-/** Below the lifetime of a session's writes (50 s), so that no retry comes too late to be known. */
+/**
+ * The longest timeout is below the 50 s lifetime of a write's session record, so the server
+ * recognizes every retry.
+ */
 export const timeoutMsMax = 45_000;
 
 export interface ClientOptions extends Access {
   /** The authentication token from `quorate auth token add`. */
   readonly authToken?: string;
-  /** host:port of client addresses; any node will do, more are better. */
+  /**
+   * The `host:port` client addresses of one or more nodes. The client discovers the other nodes
+   * through them.
+   */
   readonly endpoints: readonly string[];
-  /** For a whole operation with its retries, up to 45 s; 10 s if absent. */
+  /** The timeout of an operation including its retries. Defaults to 10 s, and is capped at 45 s. */
   readonly timeoutMs?: number;
   /**
-   * Operations begun in one turn of the event loop go out together, over one stream to each node.
-   * True if absent; false: each is a call of its own.
+   * Whether operations that start in the same event-loop tick are batched over one stream per node.
+   * Defaults to true. If false, each operation is a separate RPC.
    */
   readonly batching?: boolean;
 }
 
 export interface OperationOptions {
   readonly timeoutMs?: number;
-  /** Ends the waiting. A write that was sent already may still be applied: see `outcome`. */
+  /**
+   * Cancels the operation. A write that was already sent may still be applied, so check the error's
+   * `outcome`.
+   */
   readonly signal?: AbortSignal;
   /**
-   * What the session has seen: goes with the request and takes in what the reply has seen. A read
-   * with a token is one at level AT_LEAST, answered by any replica, if it names no other level.
+   * Provides read-your-writes consistency: the token is sent with the request and updated from the
+   * reply. A read with a token defaults to the level AT_LEAST, which any replica can answer.
    */
   readonly sessionToken?: SessionToken;
   /** An alias of `sessionToken`. */
@@ -110,7 +120,7 @@ type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;
 type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delta?: number };
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
-/** A prefix that is a string stands for its UTF-8 bytes. */
+/** A scan request whose prefix may also be a string, which is encoded as UTF-8. */
 type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
 interface WithHeader {
   header?: ReplyHeader | null | undefined;
@@ -118,7 +128,10 @@ interface WithHeader {
 
 const writeCalls: { readonly [K in WriteKind]: Call<RequestOf<K>, ReplyOf<K>> } = rpc;
 
-/** All methods reject with KvError. Writes carry a session: a retry never writes twice. */
+/**
+ * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
+ * Writes carry a session, so a retry is never applied twice.
+ */
 export class QuorateClient {
   private readonly timeoutMs: number;
   private readonly batching: boolean;
@@ -129,7 +142,7 @@ export class QuorateClient {
   private readonly batcher: Batcher;
   private readonly logTime: LogTime;
   private readonly topologyCache: TopologyCache;
-  /** Version of the topology after the last change that this client made. */
+  /** The topology version that resulted from this client's most recent cluster change. */
   private changedVersion = 0;
 
   constructor(options: ClientOptions) {
@@ -180,7 +193,7 @@ export class QuorateClient {
     return this.writeOne('increment', { ...request, delta: request.delta ?? 1 }, options);
   }
 
-  /** All keys in one slot (use a `{tag}`). */
+  /** Executes a transaction. All keys must be in one slot, which a common `{tag}` ensures. */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
     const key = checkTxn(request);
@@ -190,8 +203,9 @@ export class QuorateClient {
   }
 
   /**
-   * Carries out one command of Redis on a key, for example ['HGET', key, 'field'], and returns the reply in the form of
-   * the Redis protocol. After an unknown outcome it is not sent again: a repetition may count twice.
+   * Executes one Redis command, such as ['HGET', key, 'field'], and returns the raw RESP reply,
+   * including error replies. The command is not retried after an unknown outcome, because it could
+   * be applied twice.
    */
   async command(
     key: Uint8Array,
@@ -203,7 +217,10 @@ export class QuorateClient {
     return reply;
   }
 
-  /** As `command`, for several on keys of one slot. They are carried out together, or none is. */
+  /**
+   * Works like `command` for several commands on the keys of one slot, which are executed
+   * atomically.
+   */
   async commands(
     key: Uint8Array,
     commands: readonly (readonly (Uint8Array | string)[])[],
@@ -219,9 +236,9 @@ export class QuorateClient {
   }
 
   /**
-   * Each operation on its own, retried on its own; results in order, failures among them as `error`.
-   * Any number of operations: they are sent in as many batches as the limits of a request want.
-   * Rejects when no node could be asked for its time (which writes need), or the signal says so.
+   * Executes any number of independent operations, each with its own retries. Results are in
+   * request order, and a failed operation has an `error` result. The promise rejects if the call is
+   * cancelled, or if no node reports the log time that writes need.
    */
   async batch(
     operations: readonly OperationMessage[],
@@ -246,9 +263,9 @@ export class QuorateClient {
   }
 
   /**
-   * Pages of a scan, slot by slot, each from a node that has the slot; the timeout is for one page. Goes
-   * on where it was, and no key comes twice, when nodes fail and slots move. Begin again with the last
-   * `cursor` after a failure.
+   * Yields the pages of a scan, slot by slot. The scan survives node failures and slot migrations
+   * without repeating a key. The timeout applies to each page. After an error, resume with the last
+   * `cursor`.
    */
   async *scan(request: Scan, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
     checkRequest('scan', request);
@@ -259,18 +276,24 @@ export class QuorateClient {
     yield* scanPages(this.calls, encoded, () => this.boundsOf(options));
   }
 
-  /** Reads the log time of the key's shard, by which its keys expire. The permission to write the key is enough. */
+  /**
+   * Reads the log time of the key's shard, which is the clock for key expiry. Write permission on
+   * the key is sufficient.
+   */
   async readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
     checkBytes('key', key);
     return this.askTime(key, this.boundsOf(options));
   }
 
-  /** Gets the status of the node at `endpoint`; asks once, and no other node. */
+  /** Returns the status of the node at `endpoint`. The request is not retried. */
   status(endpoint: string, options: OperationOptions = {}): Promise<StatusReply> {
     return this.at(endpoint, rpc.status, {}, options);
   }
 
-  /** Makes one cluster of the first nodes; `endpoints` must name them. The same again changes nothing. */
+  /**
+   * Bootstraps a cluster from its initial nodes, which `endpoints` must list. The call is
+   * idempotent.
+   */
   async initCluster(
     request: InitClusterRequest,
     options: OperationOptions = {},
@@ -279,15 +302,16 @@ export class QuorateClient {
   }
 
   /**
-   * One command of the metadata group, e.g. { kind: 'drain', node: 3 }. KV_INVALID: it was refused.
-   * `ifVersion`: only if the map is of this version still.
+   * Submits a command such as { kind: 'drain', node: 3 } to the metadata group, and rejects with
+   * KV_INVALID if the group rejects it. With `ifVersion`, the command applies only if the topology
+   * still has that version.
    */
   async changeCluster(
     command: object,
     { ifVersion = 0, ...options }: OperationOptions & { readonly ifVersion?: number } = {},
   ): Promise<ChangeClusterReply> {
     const request = { command: JSON.stringify(command), ifVersion };
-    // Said again, these make more shards; the same of others changes nothing.
+    // Repeating these two commands would create more shards. All other commands are idempotent.
     const once =
       'kind' in command && (command.kind === 'createShard' || command.kind === 'splitShard');
     const reply = await this.calls.call(rpc.changeCluster, request, {
@@ -298,14 +322,20 @@ export class QuorateClient {
     return reply;
   }
 
-  /** Reads roles, users and tokens, as the asked node knows them. Needs the right to change the cluster. */
+  /**
+   * Returns the roles, users and tokens that the answering node knows. Requires the permission to
+   * change the cluster.
+   */
   async rights(options: OperationOptions = {}): Promise<Permissions> {
     const bounds = { ...this.boundsOf(options), isRead: true };
     const { document } = await this.calls.call(rpc.getRights, {}, bounds);
     return JSON.parse(document) as Permissions;
   }
 
-  /** The cluster as the node that answers knows it, with all changes that this client has made. */
+  /**
+   * Returns the answering node's topology, which is guaranteed to include all changes made through
+   * this client.
+   */
   async topology(options: OperationOptions = {}): Promise<TopologyReply> {
     const wanted = this.changedVersion;
     return this.calls.call(
@@ -320,7 +350,7 @@ export class QuorateClient {
     );
   }
 
-  /** Which slots would have to move so that every shard has its share. Changes nothing. */
+  /** Computes which slots must move to give every shard its share, without moving them. */
   async planRebalance(
     request: PlanRebalanceRequest,
     options: OperationOptions = {},
@@ -331,7 +361,7 @@ export class QuorateClient {
     });
   }
 
-  /** Resolves when another replica leads the group. */
+  /** Transfers the leadership of a group, and resolves once another replica leads it. */
   async transferLeader(
     request: TransferLeaderRequest,
     options: OperationOptions = {},
@@ -339,12 +369,15 @@ export class QuorateClient {
     return this.calls.call(rpc.transferLeader, request, this.boundsOf(options));
   }
 
-  /** The index at which every replica of a group takes the hash of its state, for `replicaHash`. */
+  /**
+   * Makes every replica of a group hash its state at the same log index, and returns that index for
+   * `replicaHash`.
+   */
   async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
     return this.calls.call(rpc.takeHash, request, this.boundsOf(options));
   }
 
-  /** What the leader of a shard knows of its slots, and of migrations that it is the source of. */
+  /** Returns a shard leader's statistics about its slots and its outgoing migrations. */
   async shardFigures(
     request: ShardFiguresRequest,
     options: OperationOptions = {},
@@ -352,7 +385,7 @@ export class QuorateClient {
     return this.calls.call(rpc.shardFigures, request, this.boundsOf(options));
   }
 
-  /** Carries out steps of a migration at the shard that gets the slots: for the restore of a backup. */
+  /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */
   async stepMigration(
     request: StepMigrationRequest,
     options: OperationOptions = {},
@@ -360,7 +393,7 @@ export class QuorateClient {
     return this.calls.call(rpc.stepMigration, request, this.boundsOf(options));
   }
 
-  /** Gets the state hash of the replica on the node at `endpoint`. */
+  /** Returns the state hash of the replica on the node at `endpoint`. */
   replicaHash(
     endpoint: string,
     request: ReplicaHashRequest,
@@ -370,8 +403,8 @@ export class QuorateClient {
   }
 
   /**
-   * Whatever is under way rejects with KV_CANCELLED, and so does every later call. Nothing of the client
-   * keeps the process alive afterwards.
+   * Closes the client. Operations in flight and all later ones reject with KV_CANCELLED, and the
+   * client no longer keeps the process alive.
    */
   close(): void {
     this.topologyCache.close();
@@ -379,7 +412,7 @@ export class QuorateClient {
     this.connections.close();
   }
 
-  /** One call to one node, which does not pass it on. */
+  /** Sends one RPC to one specific node, without routing or retries. */
   async at<Q extends object, R extends object>(
     endpoint: string,
     called: Call<Q, R>,
@@ -415,7 +448,7 @@ export class QuorateClient {
     return reply;
   }
 
-  /** Log time: of the leader of the key's shard. */
+  /** Fetches the log time from the leader of the key's shard. */
   private async askTime(key: Uint8Array, bounds: CallBounds): Promise<number> {
     const options = { ...bounds, key, isRead: true, header: { wantLogTime: true } };
     const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
@@ -443,7 +476,7 @@ export class QuorateClient {
     });
   }
 
-  /** A write that is a call of its own. */
+  /** Sends a write as a unary RPC instead of in a batch. */
   private callAlone<Q extends object, R extends object>(
     called: Call<Q, R>,
     request: Q,
@@ -454,7 +487,10 @@ export class QuorateClient {
     return this.calls.call(called, request, { ...bounds, header, key });
   }
 
-  /** `key`: the write's, or one of several in one slot. */
+  /**
+   * Executes a write with a session. `key` determines the routing; for a transaction, any of its
+   * keys will do.
+   */
   private async write<R extends WithHeader>(
     key: Uint8Array,
     options: OperationOptions,
@@ -471,8 +507,9 @@ export class QuorateClient {
   }
 
   /**
-   * Where the clocks of shards are far apart, the write's last moment may be too far ahead for its own: then
-   * it is sent once more, as another write, by the time of its shard.
+   * Calls `send` with a new session record. A shard whose log time lags far behind the others
+   * rejects the write's `notAfterMs` as too far ahead. The write is then sent once more, with a new
+   * sequence number and that shard's time.
    */
   private async inSession<R>(
     key: Uint8Array,
@@ -494,7 +531,7 @@ export class QuorateClient {
     return this.inSession(key, send, false);
   }
 
-  /** One operation of a batch: failures are results too. */
+  /** Executes one operation of `batch`, and converts a failure into an `error` result. */
   private async resultOf(
     operation: OperationMessage,
     bounds: CallBounds,
@@ -543,7 +580,10 @@ export class QuorateClient {
   }
 }
 
-/** No attempt at the write was applied, and none will be: its last moment lies too far ahead. */
+/**
+ * Returns whether the shard rejected a write because `notAfterMs` is too far ahead of its log time.
+ * Such a write was never applied.
+ */
 function isTooFarAhead({ code, outcome, fields }: KvError): boolean {
   return code === 'KV_INVALID' && outcome === 'notApplied' && (fields.limit ?? 0) > 0;
 }

@@ -1,4 +1,7 @@
-/** What the client does with its callers' requests: keys, checks, sessions. */
+/**
+ * Validates the requests that callers pass to `QuorateClient`, and adds sessions and session tokens
+ * to them.
+ */
 import protobuf from 'protobufjs';
 import { typeOf } from '../../proto/definitions.js';
 import {
@@ -12,7 +15,7 @@ import { slotOf } from '../slots/slot.js';
 import { bodyOf, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
 
-/** What `batch` has under way at once. */
+/** `batch` keeps at most this many operations, and this many value bytes, in flight. */
 const sliceLengthMax = 10_000;
 const sliceBytesMax = 16 * 1024 * 1024;
 
@@ -23,7 +26,7 @@ export function withSession(message: OperationMessage, session: SessionMessage):
     : message;
 }
 
-/** Adds the token. A read without a level defaults to AT_LEAST. */
+/** Adds the session token to an operation. A read without a level defaults to AT_LEAST. */
 export function withToken(message: OperationMessage, token: SessionToken): OperationMessage {
   const body = bodyOf(message);
   if (body === undefined) return message;
@@ -33,14 +36,14 @@ export function withToken(message: OperationMessage, token: SessionToken): Opera
   return { get: { ...request, level: request.level ?? ReadLevel.AT_LEAST, header } };
 }
 
-/** Followers may answer a read at this level. */
+/** Returns whether followers may answer a read at this level. */
 export function isForAnyReplica(level: number | undefined): boolean {
   return level === ReadLevel.STALE || level === ReadLevel.AT_LEAST;
 }
 
 /**
- * Checks the fields of a transaction. Its first key decides where it goes: the server refuses one over
- * several slots. Throws KvError.
+ * Validates a transaction and returns its first key, by which it is routed. The server rejects a
+ * transaction that spans slots. Throws KvError.
  */
 export function checkTxn({
   compare = [],
@@ -64,7 +67,7 @@ export function checkTxn({
   });
 }
 
-/** Undefined: it writes nothing, or its key is none. */
+/** Returns the key that an operation writes, or undefined for a read or a malformed key. */
 export function keyWritten(message: OperationMessage): Uint8Array | undefined {
   const body = bodyOf(message);
   const key: unknown = body !== undefined && isWrite(body) ? body.request.key : undefined;
@@ -81,7 +84,10 @@ const examples = {
   batch: "batch([{ get: { key: Buffer.from('name') } }])",
 } as const;
 
-/** Refuses a key in the place of a request, which plain JavaScript allows. A scan would take it for "all keys". */
+/**
+ * Rejects a key passed in place of a request object, which plain JavaScript allows. A scan would
+ * otherwise return all keys.
+ */
 export function checkRequest(method: keyof typeof examples, request: unknown): void {
   const isObject = typeof request === 'object' && request !== null;
   if (isObject && !Array.isArray(request) && !(request instanceof Uint8Array)) return;
@@ -139,7 +145,7 @@ export function checkCommands(key: unknown, commands: unknown): void {
   );
 }
 
-/** A string here would be taken for base64 by the encoder: refused before it does harm. */
+/** Rejects anything but bytes. The encoder would silently decode a string as base64. */
 export function checkBytes(field: string, value: unknown): void {
   if (value instanceof Uint8Array) return;
   throw new KvError(`${field} must be a Uint8Array, got ${typeof value}: encode text as UTF-8`, {
@@ -148,7 +154,10 @@ export function checkBytes(field: string, value: unknown): void {
   });
 }
 
-/** The encoder would cut another number to one that means something else: 0.5 ms to "never expires". */
+/**
+ * Rejects anything but a safe integer. The encoder would truncate a TTL of 0.5 ms to 0, which means
+ * "never expires".
+ */
 export function checkCount(field: string, value: unknown, min = 0): void {
   if (value === undefined || value === null) return;
   if (typeof value === 'number' && Number.isSafeInteger(value) && value >= min) return;
@@ -158,7 +167,7 @@ export function checkCount(field: string, value: unknown, min = 0): void {
   );
 }
 
-/** `deadline`: now and a timeout that a caller gave. */
+/** Rejects a deadline that is NaN, which happens if the caller's `timeoutMs` is not a number. */
 export function checkDeadline(deadline: number): void {
   if (!Number.isNaN(deadline)) return;
   throw new KvError('timeoutMs must be a number of milliseconds, got NaN', {
@@ -182,7 +191,10 @@ const checkOfType: Readonly<Partial<Record<string, Check>>> = {
   },
 };
 
-/** The fields of each kind of operation that the encoder would change without a word, with their checks. */
+/**
+ * For each kind of operation, the fields whose values the encoder could silently change, each with
+ * its validator.
+ */
 const checks = new Map(
   typeOf('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
     const fields = resolvedType instanceof protobuf.Type ? resolvedType.fieldsArray : [];
@@ -204,7 +216,10 @@ export function checkMessage(message: OperationMessage): void {
     check(name, Reflect.get(body.request, name));
 }
 
-/** Up to the bounds of a slice, at least one. */
+/**
+ * Returns the next operations starting at `from`: as many as the slice limits allow, and at least
+ * one.
+ */
 export function sliceFrom(
   operations: readonly OperationMessage[],
   from: number,

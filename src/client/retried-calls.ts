@@ -1,4 +1,4 @@
-/** Unary calls with their retries: whatever does not go in a batch. */
+/** Routes and retries unary RPCs. Every request that is not batched goes through this module. */
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
 import { slotNamed, type Slot } from '../slots/slot.js';
@@ -10,24 +10,30 @@ import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { Call } from '../../proto/definitions.js';
 
 export interface RetriedCallOptions {
-  /** Deadline of the whole call, in milliseconds since 1970. */
+  /** The deadline for all attempts together, in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
-  /** The leader of this key's shard is asked first, unless any replica will do; undefined: any node. */
+  /**
+   * Routes the request to the leader of this key's shard, unless `anyReplica` is set. Without a key
+   * or slot, any node is used.
+   */
   readonly key?: Uint8Array | undefined;
-  /** Instead of the key's, where there is none. */
+  /** Routes a request that has no key by this slot. */
   readonly slot?: Slot | undefined;
   readonly isRead?: boolean;
-  /** Carried out twice it does more than once: it is not sent again after an unknown outcome. */
+  /** Marks a request that is not idempotent, so that it is not retried after an unknown outcome. */
   readonly once?: boolean;
-  /** Asks each node in its turn; with a slot each one that has a replica of its shard. */
+  /**
+   * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
+   * is no slot.
+   */
   readonly anyReplica?: boolean;
-  /** What the request's header says beside the routing. */
+  /** Header fields to send in addition to the routing fields. */
   readonly header?: RequestHeader | undefined;
 }
 
 interface ReplyCheck<Reply> {
-  /** Finds why a reply will not do, and another node is to be asked. */
+  /** Returns an error if the reply is unacceptable, in which case another node is asked. */
   readonly problemOf?: (reply: Reply, endpoint: string) => KvError | undefined;
 }
 
@@ -40,7 +46,7 @@ export class RetriedCalls {
     this.routes = routes;
   }
 
-  /** Rejects with KvError. */
+  /** Sends the request, and retries transient errors until the deadline. Rejects with KvError. */
   async call<Request extends object, Reply extends object>(
     called: Call<Request, Reply>,
     request: Request,
@@ -62,7 +68,7 @@ export class RetriedCalls {
       const slot = hint ?? (key && routes.slotOf(key));
       const endpoint = anyReplica ? routes.nextEndpoint(slot) : routes.endpointOf(slot);
       const redirect = attempts.redirect && slot !== undefined && !anyReplica;
-      // Where a request has no header it is left out when it is encoded.
+      // The encoder drops the header from request types that have no such field.
       const header = { mapVersion: this.routes.mapVersion, redirect, ...own };
       try {
         const reply = await callUnary(
@@ -90,12 +96,15 @@ export class RetriedCalls {
   }
 }
 
-/** Finds the pin that has the first keys of a scan's page, if they are pinned. */
+/**
+ * Returns the pin that an error names. A scan gets such an error if the first keys of its page are
+ * pinned.
+ */
 function pinOf({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
   return shardId > 0 ? slotNamed(pinSlot, undefined) : undefined;
 }
 
-/** Ends early when one of the signals says so. */
+/** Sleeps for `ms` milliseconds, or until one of the signals is aborted. */
 function pause(ms: number, signals: readonly (AbortSignal | undefined)[]): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {

@@ -1,6 +1,7 @@
 /**
- * A scan, page by page: each is asked of a node that has the slot where it begins, and ends where that
- * node's shard ends. The cursor says where to continue, at the slot's owner at that time.
+ * Runs a scan page by page. Each page is requested from a node that has its first slot, and ends at
+ * the latest where that shard's slots end. The cursor lets the scan continue at whichever shard
+ * then owns the next slot.
  */
 import { ReadLevel, type ScanReply, type ScanRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
@@ -11,7 +12,10 @@ import { checkBytes, checkCount, checkReadLevel, isForAnyReplica } from './reque
 import type { RetriedCalls } from './retried-calls.js';
 import { rpc } from '../wire/rpc.js';
 
-/** `boundsOf`: of one page. Throws KvError; what was given out before is good, up to its cursor. */
+/**
+ * Yields the pages of a scan. `createContext` supplies a new deadline for each page. If the scan
+ * throws a KvError, the pages so far remain valid up to their cursor.
+ */
 export async function* scanPages(
   calls: RetriedCalls,
   request: ScanRequest,
@@ -31,7 +35,9 @@ export async function* scanPages(
   }
 }
 
-/** `place`: where it begins; undefined: only the cursor tells. */
+/**
+ * Fetches one page. `startSlot` is undefined if only the opaque cursor knows where the page starts.
+ */
 async function pageOf(
   calls: RetriedCalls,
   request: ScanRequest,
@@ -40,7 +46,7 @@ async function pageOf(
 ): Promise<ScanReply> {
   const { token } = bounds;
   const level = request.level ?? (token && ReadLevel.AT_LEAST);
-  // Behind a pin come slots of any number.
+  // Any hash slot can follow a pin in scan order, so the token must then cover all slots.
   const isKnown = place !== undefined && !isPin(place);
   const slots = slotIn(request.slot) ?? { from: isKnown ? place : slotNumber(0) };
   const page = await calls.call(
@@ -76,7 +82,10 @@ function slotIn(value: number | null | undefined): Slot | undefined {
   return typeof value === 'number' ? anySlot(value) : undefined;
 }
 
-/** Without one the scan would begin anew. */
+/**
+ * Returns the cursor of an unfinished page. A missing cursor is an error, because the scan would
+ * restart from the beginning.
+ */
 function cursorOf({ cursor }: ScanReply): Uint8Array {
   if (cursor !== undefined && cursor.byteLength > 0) return cursor;
   throw new KvError('a page of a scan has neither a cursor nor an end', {

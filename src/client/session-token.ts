@@ -1,6 +1,7 @@
 /**
- * What a session has seen (rule D24): per slot its epoch, its revision and, where expiry was seen,
- * the log time. kv.proto has the bytes; `docs/guarantees.md` says what a token promises.
+ * Session tokens provide read-your-writes and monotonic reads (D24). For each slot that a session
+ * has used, the token holds the epoch, the revision and, after an expiry, the log time. kv.proto
+ * defines the encoding, and `docs/guarantees.md` the guarantees.
  */
 import { codecOf } from '../../proto/definitions.js';
 import type {
@@ -15,16 +16,19 @@ import { slotCount, type Slot } from '../slots/slot.js';
 const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
 
 /**
- * Given to operations as `token`, it takes in what their replies have seen; reads at level AT_LEAST
- * are answered with no less. As text it goes to other processes.
+ * Accumulates the state that a session has observed. Pass it to operations as `sessionToken`, and
+ * reads at level AT_LEAST never return older state. Its text form can be passed to other processes.
  */
 export class SessionToken {
-  /** Empty until something was seen. */
+  /** The cluster that the token belongs to. Empty until the first reply. */
   private clusterId = '';
   private readonly positions = new Map<number, SlotPositionMessage>();
   private readonly pins = new Set<number>();
 
-  /** What `toString` gave; an empty text is a token that has seen nothing. Throws KvError KV_INVALID. */
+  /**
+   * Parses the result of `toString`. An empty string gives a new, empty token. Throws KV_INVALID
+   * for malformed text.
+   */
   static parse(text: string): SessionToken {
     const token = new SessionToken();
     let message: SessionTokenMessage;
@@ -42,22 +46,23 @@ export class SessionToken {
     return token;
   }
 
-  /** Base64url of a SessionToken message. */
+  /** Returns the token as a base64url-encoded SessionToken message. */
   toString(): string {
     return this.encode([...this.positions.values()]).toString('base64url');
   }
 
   /**
-   * Takes in all that another session has seen. Throws KvError KV_TOKEN_MISMATCH if that was in
-   * another cluster.
+   * Adds everything that another session has observed. Throws KV_TOKEN_MISMATCH if the other token
+   * is from a different cluster.
    */
   merge(other: SessionToken): void {
     this.take({ clusterId: other.clusterId, positions: [...other.positions.values()] });
   }
 
   /**
-   * Takes in what a reply has seen. Throws KvError of that outcome; `unknown` for a write: it was
-   * carried out, and must not look as if nothing had been applied.
+   * Merges the token in a reply header into this one. A failure throws a KvError with the given
+   * outcome. Writes pass `unknown`, because the write was applied and the error must not suggest
+   * otherwise.
    */
   learn(header: ReplyHeader | null | undefined, outcome: Outcome = 'notApplied'): void {
     const bytes = header?.token;
@@ -73,8 +78,9 @@ export class SessionToken {
   }
 
   /**
-   * Builds the header of a read. It has the positions of the hash slot, or of all slots from one on, and of
-   * all pins, because the client does not know which pins the read meets. A write needs no positions.
+   * Builds a request header with the positions that the request needs: one hash slot, all slots
+   * from a given one, or none for a write. Reads also get all pins, because the client does not
+   * know which pins they will touch.
    */
   headerOf(slots: Slot | { readonly from: Slot } | 'none'): RequestHeader {
     return { token: this.encode(this.positionsOf(slots)), returnToken: true };

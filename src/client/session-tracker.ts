@@ -1,30 +1,37 @@
 /**
- * Exactly-once bookkeeping of one client process: a sequence for every write, and the lowest one
- * that is not finished, which lets the server drop records.
+ * The client side of exactly-once writes. Each write gets a sequence number, by which the server
+ * deduplicates retries. It also carries the lowest unfinished sequence number, so that the server
+ * can drop older records.
  */
 import { randomBytes } from 'node:crypto';
 import type { SessionMessage } from '../../proto/messages.js';
 
-/** How long after its first attempt a write may still be carried out, by the server's log time. */
+/**
+ * A write may be applied up to this long after its first attempt, measured in the server's log
+ * time.
+ */
 const lifetimeMs = 50_000;
 
-/** What a server told of its time, and when that was, by this process's clock. */
+/** A log time that a server reported, and the local monotonic time at which it arrived. */
 interface Told {
   readonly logTimeMs: number;
   readonly atMs: number;
 }
 
 export class SessionBook {
-  /** 16 random bytes, one value for the life of this process: never stored, never used again. */
+  /** Sixteen random bytes that identify this client. The id is never stored or reused. */
   private readonly clientId: Uint8Array;
   private readonly nowMs: () => number;
   private next = 1;
   private readonly open = new Set<number>();
-  /** No sequence below it is open. Asking a set for its first would walk over all that left it. */
+  /**
+   * All lower sequence numbers are finished. This is tracked separately, because finding a Set's
+   * first element scans past its deleted entries.
+   */
   private lowest = 1;
-  /** The newest log time that any shard told. */
+  /** The highest log time that any shard has reported. */
   private told: Told = { logTimeMs: 0, atMs: 0 };
-  /** Shards whose log time is far behind it: their own. */
+  /** The log times of the shards that lag far behind `latest`, by shard id. */
   private readonly behind = new Map<number, Told>();
 
   constructor(clientId: Uint8Array = randomBytes(16), nowMs = () => performance.now()) {
@@ -32,28 +39,36 @@ export class SessionBook {
     this.nowMs = nowMs;
   }
 
-  /** False until a reply has told the server's log time: `begin` needs it. */
+  /** Whether a reply has reported the server's log time, which `begin` needs. */
   get knowsLogTime(): boolean {
     return this.told.logTimeMs > 0;
   }
 
-  /** Takes the log time out of a reply's header. */
+  /** Records the log time from a reply header. */
   learn(logTimeMs: number | undefined): void {
     if (logTimeMs === undefined || logTimeMs <= this.told.logTimeMs) return;
     this.told = { logTimeMs, atMs: this.nowMs() };
   }
 
-  /** The shard has refused a last moment as too far ahead of its log time: from now on that counts there. */
+  /**
+   * Records that a shard rejected a write's `notAfterMs` as too far ahead. Later writes to that
+   * shard use its own log time.
+   */
   learnBehind(shard: number, logTimeMs: number): void {
     this.behind.set(shard, { logTimeMs, atMs: this.nowMs() });
   }
 
-  /** The shard has refused a write as too late: it is not behind any more. */
+  /**
+   * Records that a shard rejected a write as expired, which means that the shard no longer lags.
+   */
   forgetBehind(shard: number): void {
     this.behind.delete(shard);
   }
 
-  /** The session of a new write: the same object goes with every attempt at it. `shard`: 0 if not known. */
+  /**
+   * Creates the session record for a new write. Every attempt must send the same record. `shard` is
+   * 0 if it is unknown.
+   */
   begin(shard = 0): SessionMessage {
     const sequence = this.next++;
     this.open.add(sequence);
@@ -68,7 +83,7 @@ export class SessionBook {
     };
   }
 
-  /** Ends a write, whatever its outcome: the client will not retry it. */
+  /** Marks a write as finished, whatever its outcome. The client must not retry it afterwards. */
   end(session: SessionMessage): void {
     this.open.delete(session.sequence);
   }

@@ -1,4 +1,6 @@
-/** TLS of a client: whom it trusts, and how it shows who it is. */
+/**
+ * The client's TLS configuration: the CA that it trusts, and its own certificate for mutual TLS.
+ */
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { createSecureContext } from 'node:tls';
@@ -9,11 +11,11 @@ import { defaultNodeName } from '../auth/identity.js';
 
 export interface TlsAccess {
   /**
-   * A folder made by `quorate cert user`, or the text of its files. `ca.crt` alone is enough for a user with a token.
-   * Absent: connections without TLS.
+   * A directory written by `quorate cert user`, or the PEM text of its files. A user with a token
+   * needs only `ca.crt`. Without this option, connections are not encrypted.
    */
   readonly tls?: string | TlsFiles;
-  /** The nodes' option --tls-name, if they have one. */
+  /** The name in the nodes' certificates, if they run with `--tls-name`. */
   readonly tlsName?: string;
 }
 
@@ -23,7 +25,10 @@ export interface TlsFiles {
   readonly key?: string;
 }
 
-/** Throws an error that names the file and the remedy. */
+/**
+ * Returns the function that opens connections with these TLS options. Throws if a certificate file
+ * is missing or invalid.
+ */
 export function dialWith({ tls, tlsName = defaultNodeName }: TlsAccess): Dial {
   if (tls === undefined) return dialPlain;
   if (typeof tls !== 'string' || hasOnlyCa(tls)) {
@@ -41,7 +46,7 @@ export function dialWith({ tls, tlsName = defaultNodeName }: TlsAccess): Dial {
   };
 }
 
-/** Throws an error that names the file and the remedy. */
+/** Reads the PEM files of a certificate directory. Throws if a file is missing or invalid. */
 export function filesIn(directory: string): TlsFiles {
   return hasOnlyCa(directory)
     ? { ca: readFileSync(join(directory, 'ca.crt'), 'utf8') }
@@ -55,11 +60,15 @@ function hasOnlyCa(directory: string): boolean {
   return ca === true && !own.includes(true);
 }
 
-/** A program that runs for long takes a new certificate with its next connection. */
+/**
+ * Reloads the certificate files, so that a long-running process uses a renewed certificate for its
+ * next connection.
+ */
 function renew(credentials: Credentials): void {
   try {
     credentials.refresh();
   } catch {
-    // Half of the files may be new: the old ones serve until they expire, and then the node says so.
+    // The files may be only partly replaced. The old certificate stays in use until it expires,
+    // which the node then reports.
   }
 }

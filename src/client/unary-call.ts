@@ -1,4 +1,4 @@
-/** Unary calls as promises, and what their ends mean to a caller. */
+/** Sends one unary RPC as a promise, and converts the ways in which it can fail into KvErrors. */
 import type { Call } from '../../proto/definitions.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
 import { KvError, type Outcome, messageOf } from '../errors.js';
@@ -9,13 +9,19 @@ import { stopWatching, watchAbort } from './abort-watch.js';
 import { closedError, type Connections } from './connections.js';
 import { checkDeadline } from './requests.js';
 
-/** How long after its time at the node a call may be answered, with nothing coming: then the node counts as gone. */
+/**
+ * A node counts as unreachable if nothing arrives from it for this long beyond an attempt's
+ * timeout.
+ */
 export const graceMs = 1000;
 
-/** The slowest link that a call allows for. A node that hangs is found sooner, by the connection. */
+/**
+ * The slowest upload rate that an attempt's timeout allows for. The connection's liveness check
+ * detects a hung node sooner.
+ */
 const uploadBytesPerSecondMin = 32 * 1024;
 
-/** The end of a call that brought no reply. */
+/** Returns the error for an RPC that ended without a reply message. */
 export function errorOfEnd(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'broken') {
     return new KvError(`${endpoint}: ${end.tlsProblem ?? end.cause.message}`, {
@@ -33,7 +39,10 @@ export function errorOfEnd(end: CallEnd, endpoint: string): KvError {
   });
 }
 
-/** `outcome`: whether it may have left before. */
+/**
+ * Creates the error for an aborted signal. The outcome is `unknown` if the request may already have
+ * been sent.
+ */
 export function cancelledError(outcome: Outcome): KvError {
   return new KvError("cancelled by the caller's signal", { code: 'KV_CANCELLED', outcome });
 }
@@ -46,7 +55,10 @@ export function silentError(endpoint: string, fields: Partial<KvError['fields']>
   });
 }
 
-/** Whatever else than a KvError there is would be a bug of this client. */
+/**
+ * Returns a KvError unchanged, and wraps anything else as KV_INTERNAL, because it indicates a bug
+ * in the client.
+ */
 export function asKvError(error: unknown): KvError {
   if (error instanceof KvError) return error;
   const text = messageOf(error);
@@ -62,7 +74,7 @@ function unreadable(endpoint: string, cause: unknown): KvError {
   });
 }
 
-/** Throws KvError KV_INVALID for a field of the wrong type. */
+/** Encodes a request. Throws KV_INVALID if a field has the wrong type. */
 export function encodeRequest<Request extends object>(
   { request }: Pick<Call<Request, object>, 'request'>,
   message: Request,
@@ -80,17 +92,20 @@ export function encodeRequest<Request extends object>(
 }
 
 export interface CallOptions {
-  /** Milliseconds since 1970: how long the caller waits. */
+  /** The time at which the caller stops waiting, in milliseconds since 1970. */
   readonly deadline: number;
   /**
-   * The time that the node has for its answer, which may take longer on the way. Absent: all until the
-   * deadline.
+   * The timeout that the node gets for this attempt, excluding transfer time. Defaults to the time
+   * left until the deadline.
    */
   readonly attemptMs?: number;
   readonly signal?: AbortSignal | undefined;
 }
 
-/** One attempt at one endpoint. Rejects with KvError, also when the client is closed meanwhile. */
+/**
+ * Makes one attempt at one endpoint. Rejects with KvError, also if the client is closed in the
+ * meantime.
+ */
 export function callUnary<Request extends object, Reply extends object>(
   connections: Connections,
   called: Call<Request, Reply>,
@@ -104,7 +119,8 @@ export function callUnary<Request extends object, Reply extends object>(
     const connection = connections.to(endpoint);
     const bytes = encodeRequest(called, request);
     const leftMs = Math.max(0, deadline - Date.now());
-    // The node's time runs from the headers on, so it must include the upload.
+    // The node starts its timeout when the headers arrive, so the timeout must include the upload
+    // time.
     const uploadMs = 1000 * Math.floor(bytes.byteLength / uploadBytesPerSecondMin);
     const timeoutMs = Math.min(attemptMs + uploadMs, leftMs);
     let reply: Buffer | undefined;
@@ -122,7 +138,8 @@ export function callUnary<Request extends object, Reply extends object>(
         const isSuccess = end.kind === 'status' && end.status['grpc-status'] === '0';
         try {
           if (!isSuccess || reply === undefined) throw errorOfEnd(end, endpoint);
-          // A copy: what the reply decodes to would keep all alive that came with it.
+          // Decode from a copy, because the decoded bytes would otherwise keep the whole receive
+          // buffer alive.
           resolve(fillDefaults(called.reply.decode(Buffer.from(reply))));
         } catch (error) {
           reject(error instanceof KvError ? error : unreadable(endpoint, error));

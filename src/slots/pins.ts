@@ -1,22 +1,32 @@
 /**
- * Pins: a key, or all keys with a prefix, that are a slot of their own, from 16384 up. A prefix has a
- * whole `{tag}`, so that all of its keys are of one hash slot; pins do not overlap. In the order of the
- * keys of its hash slot a pin is one piece, a segment. Pure.
+ * A pin gives one key, or all keys with a prefix, a slot of their own, numbered from 16384. A
+ * pinned prefix must contain a complete `{tag}`, so that all its keys come from one hash slot. Pins
+ * never overlap.
+ *
+ * In key order, pins divide a hash slot into contiguous segments. For example, pinning `{a}m` gives
+ * three: the keys before it, the pin, and the keys after it.
  */
 import { slotCount, slotOf, type Slot } from './slot.js';
 
 export interface PinRule {
-  /** The pin's own; never used again for another one. */
+  /** The pin's slot number, which is never reused for another pin. */
   readonly slot: Slot;
   readonly key: Uint8Array;
-  /** All keys that begin with `key`; otherwise this one alone. */
+  /**
+   * True if the pin covers all keys that start with `key`, and false if it covers only that key.
+   */
   readonly isPrefix: boolean;
 }
 
-/** A piece of a hash slot's keys, in their order: where they are, and the first key behind them. */
+/**
+ * A contiguous key range of a hash slot, and the slot (the hash slot itself or a pin) that stores
+ * it.
+ */
 export interface Segment {
   readonly slot: Slot;
-  /** Undefined: to the end of the hash slot. */
+  /**
+   * The exclusive end of the range, or undefined if the range extends to the end of the hash slot.
+   */
   readonly end: Uint8Array | undefined;
 }
 
@@ -32,22 +42,25 @@ export function covers({ key, isPrefix }: PinRule, userKey: Uint8Array): boolean
   return Buffer.compare(userKey.subarray(0, length), key) === 0;
 }
 
-/** Some key would belong to both. */
+/** Returns whether some key would belong to both pins. */
 export function overlap(a: PinRule, b: PinRule): boolean {
   return covers(a, b.key) || covers(b, a.key);
 }
 
-/** The first key behind those of a pin. */
+/** Returns the exclusive end of a pin's key range. */
 export function endOfPin({ key, isPrefix }: PinRule): Uint8Array {
   return isPrefix ? behindPrefix(key) : behindKey(key);
 }
 
-/** The smallest key greater than `key`. */
+/** Returns the smallest key that is greater than `key`. */
 export function behindKey(key: Uint8Array): Uint8Array {
   return Buffer.concat([key, Buffer.of(0)]);
 }
 
-/** The first key behind all that begin with `prefix`; empty: there is none. */
+/**
+ * Returns the smallest key that is greater than all keys with this prefix, or an empty key if there
+ * is none.
+ */
 export function behindPrefix(prefix: Uint8Array): Uint8Array {
   let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length--;
@@ -56,7 +69,10 @@ export function behindPrefix(prefix: Uint8Array): Uint8Array {
   return end;
 }
 
-/** The segment of a hash slot that holds the key `from`, or would; empty: the first one. */
+/**
+ * Returns the segment of a hash slot whose range contains the key `from`. An empty key selects the
+ * first segment.
+ */
 export function segmentAt(home: Slot, rules: readonly PinRule[], from: Uint8Array): Segment {
   let end: Uint8Array | undefined;
   for (const rule of rules) {
@@ -69,7 +85,7 @@ export function segmentAt(home: Slot, rules: readonly PinRule[], from: Uint8Arra
   return { slot: home, end };
 }
 
-/** All pins that somebody knows of, by hash slot. */
+/** A set of pins, indexed by hash slot. */
 export class Pins {
   private readonly byHome = new Map<Slot, readonly PinRule[]>();
 

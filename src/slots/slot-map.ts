@@ -1,23 +1,23 @@
-/** Which shard owns which slot: a pure value with a version, as ranges. */
+/** The slot map: an immutable, versioned list of slot ranges with the shard that owns each. */
 import { slotCount, type Slot } from './slot.js';
 import { joinSpans, type SlotSpan } from './slot-spans.js';
 
 export interface SlotRange {
   readonly first: number;
-  /** Inclusive. */
+  /** The last slot of the range, inclusive. */
   readonly last: number;
   readonly shard: number;
   readonly epoch: number;
 }
 
-/** Ranges ascend, touch one another and cover all slots: every slot is owned exactly once. */
+/** The ranges are sorted, adjacent and cover all slots, so every slot has exactly one owner. */
 export interface SlotMap {
-  /** Rises with every change. */
+  /** The version increases with every change to the map. */
   readonly version: number;
   readonly ranges: readonly SlotRange[];
 }
 
-/** The range that holds a slot. */
+/** Returns the range that contains a slot, by binary search. */
 export function rangeOf(map: SlotMap, slot: Slot): SlotRange {
   let low = 0;
   let high = map.ranges.length - 1;
@@ -33,12 +33,15 @@ export function rangeOf(map: SlotMap, slot: Slot): SlotRange {
   return found;
 }
 
-/** The slots of a shard, as a list. */
+/** Returns the slots that a shard owns, as merged spans. */
 export function slotsOfShard(slots: readonly SlotRange[], shard: number): readonly SlotSpan[] {
   return joinSpans(slots.filter((range) => range.shard === shard));
 }
 
-/** The map with these parts of it changed; each part lies in one range of the map. */
+/**
+ * Returns the ranges with `parts` replacing the slots that they cover. Each part must lie within
+ * one existing range.
+ */
 export function overlaid(
   slots: readonly SlotRange[],
   parts: readonly SlotRange[],
@@ -58,7 +61,7 @@ export function overlaid(
       append(part);
       first = part.last + 1;
     }
-    // An untouched range stays the same object, so that two maps are compared quickly.
+    // An unchanged range keeps its object identity, which makes comparing two maps fast.
     if (first === range.first) append(range);
     else if (first <= range.last) append({ ...range, first });
   }

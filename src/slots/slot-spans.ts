@@ -1,13 +1,19 @@
-/** Ranges of slots without their owners. A list of them ascends, and its ranges do not touch. Pure. */
+/**
+ * Pure functions on spans, which are slot ranges without an owner. A normalized list of spans is
+ * sorted, and its spans neither overlap nor touch.
+ */
 import { pinSlotMax, slotCount, type Slot } from './slot.js';
 
 export interface SlotSpan {
   readonly first: number;
-  /** Inclusive. */
+  /** The last slot of the span, inclusive. */
   readonly last: number;
 }
 
-/** What is wrong with ranges that somebody wrote down, in any order; undefined: nothing. */
+/**
+ * Validates user-supplied spans, which may be in any order. Returns an error message, or undefined
+ * if they are valid.
+ */
 export function problemOfSpans(spans: readonly SlotSpan[]): string | undefined {
   if (spans.length === 0) return 'no slots given: name at least one, 0 to 16383';
   for (const { first, last } of spans) {
@@ -23,7 +29,7 @@ export function problemOfSpans(spans: readonly SlotSpan[]): string | undefined {
   return twice === undefined ? undefined : `slot ${twice.first} is named twice: name each once`;
 }
 
-/** Any ranges as a list. */
+/** Normalizes spans: sorts them, and merges those that overlap or touch. */
 export function joinSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
   const joined: SlotSpan[] = [];
   for (const { first, last } of sortedSpans(spans)) {
@@ -42,12 +48,15 @@ export function countSlots(spans: readonly SlotSpan[]): number {
   return spans.reduce((total, { first, last }) => total + last - first + 1, 0);
 }
 
-/** As people write them: '0-4095, 8192'. */
+/** Formats spans for display, such as '0-4095, 8192'. */
 export function textOfSpans(spans: readonly SlotSpan[]): string {
   return spans.map(({ first, last }) => (first === last ? first : `${first}-${last}`)).join(', ');
 }
 
-/** The parts of a list that lie in ranges, which ascend and may touch, each as a part of one range. */
+/**
+ * Intersects sorted `ranges` with normalized `spans`. Each result is part of one range and keeps
+ * that range's other fields.
+ */
 export function partsOf<R extends SlotSpan>(
   ranges: readonly R[],
   spans: readonly SlotSpan[],
@@ -69,7 +78,7 @@ export function partsOf<R extends SlotSpan>(
   return parts;
 }
 
-/** The first `count` slots of a list, and the others. */
+/** Splits a list of spans into its first `count` slots and the rest. */
 export function takeSlots(
   spans: readonly SlotSpan[],
   count: number,
@@ -86,7 +95,7 @@ export function takeSlots(
   return { taken, left };
 }
 
-/** Shares that differ by one slot at most, in the order of the slots. */
+/** Divides the slots, in order, into shares whose sizes differ by at most one. */
 export function equalShares(
   spans: readonly SlotSpan[],
   shares: number,
@@ -101,13 +110,13 @@ export function equalShares(
   });
 }
 
-/** One by one. */
+/** Yields every slot of the spans. */
 export function* slotsOf(spans: readonly SlotSpan[]): Generator<Slot> {
   for (const { first, last } of spans)
     for (let slot = first; slot <= last; slot++) yield slot as Slot;
 }
 
-/** Joins ascending slots into spans. */
+/** Merges a sorted list of slots into spans. */
 export function spansOf(slots: readonly Slot[]): readonly SlotSpan[] {
   const spans: { first: number; last: number }[] = [];
   for (const slot of slots) {

@@ -1,6 +1,7 @@
 /**
- * A value for some of the slots. With thousands of slots a Map misses the CPU's cache two or three times for each look, and a
- * write looks several times. Pages keep the table small for a shard with few slots.
+ * A sparse array indexed by slot, implemented as a two-level page table. With thousands of slots,
+ * each lookup in a Map causes two or three CPU cache misses, and a write does several lookups.
+ * Pages keep the table small for a shard with few slots.
  */
 import type { Slot } from './slot.js';
 
@@ -15,7 +16,7 @@ export class SlotTable<T> {
     return this.pages[slot >> pageBits]?.[slot % pageLength];
   }
 
-  /** Undefined removes the slot. */
+  /** Sets the value of a slot. The value undefined removes the entry. */
   set(slot: Slot, value: T | undefined): void {
     const page = (this.pages[slot >> pageBits] ??= new Array<T | undefined>(pageLength).fill(
       undefined,
@@ -30,7 +31,7 @@ export class SlotTable<T> {
     this.size = 0;
   }
 
-  /** In the order of the slots. */
+  /** Yields the entries in slot order. */
   *[Symbol.iterator](): Generator<readonly [Slot, T]> {
     for (const [number, page] of this.pages.entries())
       for (let at = 0; page !== undefined && at < pageLength; at++) {

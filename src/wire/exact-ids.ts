@@ -1,20 +1,22 @@
 /**
- * Ids of the batches of a Pipeline. A client may choose any uint64, and numbers are exact up to 2^53 only: a
- * larger id is kept as the bytes it came in, and goes back as these.
+ * Preserves 64-bit batch ids on a Pipeline stream. A client may choose any uint64, but JavaScript
+ * numbers are exact only up to 2^53. A larger id is kept as its encoded bytes and echoed unchanged.
  */
 import protobuf from 'protobufjs';
 import type { BatchReply, BatchRequest } from '../../proto/messages.js';
 import { rpc } from './rpc.js';
 
-/** Field 2 of BatchRequest and BatchReply, a varint. */
+/** The protobuf tag of the `id` field in BatchRequest and BatchReply: field 2, wire type varint. */
 const idTag = 0x10;
 
-/** A batch, or the reply to one, with an id that no number holds. */
+/** Carries the encoded id of a batch or reply whose id is not a safe integer. */
 export interface ExactId {
   readonly exactId?: Uint8Array;
 }
 
-/** Throws on malformed bytes. */
+/**
+ * Decodes a batch, and keeps the encoded id if it is not a safe integer. Throws on malformed bytes.
+ */
 export function decodeBatch(bytes: Uint8Array): BatchRequest & ExactId {
   const request = rpc.pipeline.request.decode(bytes);
   return Number.isSafeInteger(request.id ?? 0)
@@ -28,7 +30,10 @@ export function encodeBatchReply(reply: BatchReply & ExactId): Uint8Array {
   return Buffer.concat([rpc.pipeline.reply.encode({ ...reply, id: 0 }), Buffer.of(idTag), exactId]);
 }
 
-/** The last one counts. */
+/**
+ * Returns the encoded id of a batch. If the field occurs more than once the last one wins, as
+ * protobuf requires.
+ */
 function idIn(bytes: Uint8Array): Uint8Array {
   const reader = protobuf.Reader.create(bytes);
   let id = Uint8Array.of(0);

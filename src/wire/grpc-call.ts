@@ -1,37 +1,49 @@
-/** One gRPC call over a connection to a node: messages out, messages in, one ending. */
+/**
+ * The client side of one gRPC call over HTTP/2: sends messages, receives messages, and reports
+ * exactly once how the call ended.
+ */
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import { framePrefixBytes, frameMessage } from './grpc-frame.js';
 import type { NodeConnection } from './node-connection.js';
 import { tlsProblem } from './tls-problem.js';
 
-/** Limit of one message. */
+/** The size limit of a received message. */
 const messageBytesMax = 64 * 1024 * 1024;
 
-/** A longer message is written in pieces of this size, whose arrival counts as progress. */
+/**
+ * A longer message is written in chunks of this size, and the arrival of each chunk counts as
+ * progress.
+ */
 const pieceBytes = 128 * 1024;
 
-/** Above the last stream that a closing node announced, or no number was left for the stream. */
+/**
+ * These errors prove that the request was never sent: the node had sent GOAWAY, or the connection
+ * ran out of stream ids.
+ */
 const neverSent: ReadonlySet<unknown> = new Set([
   'ERR_HTTP2_GOAWAY_SESSION',
   'ERR_HTTP2_OUT_OF_STREAMS',
 ]);
 
-/** How a call ended. */
+/** Describes how a call ended: with a gRPC status from the node, or with a transport failure. */
 export type CallEnd =
-  /** The node said so: headers with `grpc-status`, 0 for a success. */
+  /** The node sent headers or trailers with `grpc-status`, which is 0 on success. */
   | { readonly kind: 'status'; readonly status: IncomingHttpHeaders }
   | {
       readonly kind: 'broken';
       readonly cause: Error;
-      /** The node surely never looked at the call. */
+      /** True if the node certainly did not process the request. */
       readonly untouched: boolean;
-      /** Set if certificates or options must change before a connection can be made. */
+      /**
+       * Explains the TLS failure, if certificates or options must change before a connection can
+       * succeed.
+       */
       readonly tlsProblem: string | undefined;
     };
 
 export interface CallEvents {
   readonly onMessage: (message: Buffer) => void;
-  /** Called once, last, and never before the call was returned. */
+  /** Called exactly once, after the last message, and never synchronously from the constructor. */
   readonly onEnd: (end: CallEnd) => void;
 }
 
@@ -42,14 +54,23 @@ export class GrpcCall {
   private status: IncomingHttpHeaders | undefined;
   private chunks: Buffer[] = [];
   private bytes = 0;
-  /** Bytes of the incoming message, as far as known. */
+  /**
+   * The bytes needed to make progress: the frame prefix at first, and the whole frame once its
+   * length is known.
+   */
   private needed = framePrefixBytes;
   private ended = false;
-  /** What waits while a long message is written; `undefined` stands for the end of the stream. */
+  /**
+   * Frames that wait while a long message is uploaded. An `undefined` element marks the end of the
+   * stream.
+   */
   private readonly unsent: (Uint8Array | undefined)[] = [];
   private isUploading = false;
 
-  /** Throws when the connection takes no more calls. `headers`: ":path" and what else the call has. */
+  /**
+   * Starts the call; `headers` must include ":path". Throws if the connection accepts no more
+   * calls.
+   */
   constructor(
     connection: NodeConnection,
     headers: Readonly<Record<string, string>>,
@@ -72,7 +93,8 @@ export class GrpcCall {
       this.take(chunk);
     });
     this.stream.on('end', () => {
-      // A node may answer before it has heard all: nothing more is for it, and 'close' follows.
+      // A node may reply before it has read the whole request. Ending our side lets the stream emit
+      // 'close'.
       this.stream.end();
     });
     this.stream.on('error', (cause) => {
@@ -89,7 +111,7 @@ export class GrpcCall {
     this.write(frameMessage(message));
   }
 
-  /** No more messages; the node may still answer. */
+  /** Sends an optional last message and half-closes the stream. The node can still reply. */
   finish(message?: Uint8Array): void {
     const frame = message && frameMessage(message);
     if (!this.isUploading && (frame?.byteLength ?? 0) <= pieceBytes) {
@@ -100,7 +122,7 @@ export class GrpcCall {
     this.write(undefined);
   }
 
-  /** What comes now is dropped: no event follows. */
+  /** Cancels the call. No further events are delivered. */
   cancel(): void {
     this.ended = true;
     this.stream.close(constants.NGHTTP2_CANCEL);
@@ -113,11 +135,14 @@ export class GrpcCall {
     else this.upload(bytes);
   }
 
-  /** Writes one piece at a time, because a ping overtakes all data that still waits in the session. */
+  /**
+   * Writes a long message one chunk at a time, because a ping would overtake any data still queued
+   * in the HTTP/2 session.
+   */
   private upload(bytes: Uint8Array): void {
     this.isUploading = true;
     this.stream.write(bytes.subarray(0, pieceBytes), () => {
-      // The call has ended meanwhile, and the stream's events report how.
+      // The call ended during the write, and the stream's events report how.
       if (!this.stream.writable) return;
       this.connection.confirmUpload();
       this.isUploading = false;
@@ -132,7 +157,8 @@ export class GrpcCall {
   }
 
   private broken(cause: Error): CallEnd {
-    // If the connection failed, each stream reports only that it was cancelled.
+    // When a connection fails, its streams report only a cancellation, and the real error is in
+    // `cause`.
     const reason = cause.cause instanceof Error ? cause.cause : cause;
     const problem = tlsProblem(reason, this.stream.rstCode);
     const untouched =

@@ -1,12 +1,12 @@
 /**
- * gRPC's own framing: each message is preceded by one byte (0 = not compressed) and its length as
- * u32, big-endian. And the few headers that a unary call needs.
+ * gRPC message framing, and the `grpc-timeout` and `grpc-message` headers. Each message is prefixed
+ * with a compression flag (one byte, 0 for uncompressed) and its length as a big-endian u32.
  */
 import { invalid } from '../errors.js';
 
 export const framePrefixBytes = 5;
 
-/** The message with its prefix, in one buffer. */
+/** Returns the message with its 5-byte prefix, in one buffer. */
 export function frameMessage(message: Uint8Array): Buffer {
   const framed = Buffer.allocUnsafe(framePrefixBytes + message.length);
   framed[0] = 0;
@@ -15,13 +15,16 @@ export function frameMessage(message: Uint8Array): Buffer {
   return framed;
 }
 
-/** A message as it came: `isCompressed` by what the header grpc-encoding names. */
+/** A received message. If it is compressed, the `grpc-encoding` header names the algorithm. */
 export interface FramedMessage {
   readonly bytes: Uint8Array;
   readonly isCompressed: boolean;
 }
 
-/** The one message of a unary body. Throws KvError KV_INVALID. */
+/**
+ * Extracts the single message from the body of a unary request. Throws KV_INVALID if the framing is
+ * wrong.
+ */
 export function messageIn(body: Buffer): FramedMessage {
   if (body.length < framePrefixBytes) {
     throw invalid(
@@ -49,7 +52,10 @@ const unitMs: Readonly<Record<string, number>> = {
   n: 0.000001,
 };
 
-/** `grpc-timeout` ("250m") in milliseconds; undefined when absent. Throws KV_INVALID when malformed. */
+/**
+ * Converts a `grpc-timeout` header such as "250m" to milliseconds. Returns undefined if it is
+ * absent, and throws KV_INVALID if it is malformed.
+ */
 export function parseTimeoutMs(header: string | undefined): number | undefined {
   if (header === undefined) return undefined;
   const match = /^(\d{1,8})([HMSmun])$/.exec(header);
@@ -60,13 +66,13 @@ export function parseTimeoutMs(header: string | undefined): number | undefined {
   return Number(match[1]) * unit;
 }
 
-/** A remaining time as a `grpc-timeout` header. */
+/** Formats the remaining time as a `grpc-timeout` header. */
 export function formatTimeout(remainingMs: number): string {
   const whole = Math.max(0, Math.floor(remainingMs));
   return whole <= 99_999_999 ? `${whole}m` : `${Math.min(99_999_999, Math.floor(whole / 1000))}S`;
 }
 
-/** `grpc-message` is percent-encoded UTF-8. */
+/** Encodes text for the `grpc-message` header, as percent-encoded UTF-8. */
 export function encodeGrpcMessage(text: string): string {
   return Array.from(Buffer.from(text, 'utf8'), (byte) =>
     byte >= 0x20 && byte <= 0x7e && byte !== 0x25
@@ -75,7 +81,9 @@ export function encodeGrpcMessage(text: string): string {
   ).join('');
 }
 
-/** The text of a `grpc-message` of any sender: as it came where a `%` begins no code. Never throws. */
+/**
+ * Decodes a `grpc-message` header. Returns the header unchanged if its percent-encoding is invalid.
+ */
 export function decodeGrpcMessage(header: string): string {
   try {
     return decodeURIComponent(header);

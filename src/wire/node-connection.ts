@@ -1,44 +1,56 @@
 /**
- * One HTTP/2 connection to a node's client port, for the gRPC calls of a client or of another node.
+ * One HTTP/2 connection to a node's client port, used for gRPC calls by clients and by other nodes.
  *
- * It notices by itself when the other side is gone without a word: a NAT forgot the connection, a laptop
- * slept, a host lost its power. TCP would go on trying for a quarter of an hour.
+ * A liveness check with pings detects a peer that disappeared silently, for example after a NAT
+ * timeout or a power loss. TCP alone would keep retransmitting for about 15 minutes.
  */
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import type { Socket } from 'node:net';
 import { dialUrl, type Dial } from '../../proto/dial.js';
 
-/** Calls `fire` after so many milliseconds; returns what stops it. */
+/** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
 export type After = (ms: number, fire: () => void) => () => void;
 
-/** Bytes of replies on their way at once: at 64 KiB, HTTP/2's default, a megabyte takes 16 round trips. */
+/**
+ * The HTTP/2 flow-control window for replies. With the default of 64 KiB, one megabyte would take
+ * 16 round trips.
+ */
 const windowBytes = 8 * 1024 * 1024;
-/** Between two looks at whether anything has come, while calls wait. */
+/** The interval of the liveness check, which runs while calls are in flight. */
 const lookEveryMs = 1000;
-/** After one look in vain the node is asked for a sign of life, after so many the connection is given up. */
+/**
+ * The connection is destroyed after this many consecutive checks without incoming bytes. The first
+ * such check sends a ping.
+ */
 const looksMax = 4;
-/** A long request has a ping behind each piece. More than these are not sent until some are answered. */
+/** The limit on unanswered pings. A long request sends one ping after each chunk. */
 const pingsMax = 512;
 
 export class NodeConnection {
-  /** Rises with each byte of a reply, and with each piece of a long request that has reached the node. */
+  /**
+   * A counter that increases with each received byte, and with each chunk of a long request that
+   * reaches the node.
+   */
   progress = 0;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
   private readonly after: After;
   private calls = 0;
   private connected = false;
-  /** At the last look. */
+  /** The socket's `bytesRead` at the previous liveness check. */
   private bytesRead = 0;
-  /** One after the other, also of calls that have given up. */
+  /**
+   * The number of consecutive liveness checks without incoming bytes. The count persists across
+   * calls that time out.
+   */
   private looksInVain = 0;
   private stopLooking: () => void = () => undefined;
 
-  /** Throws for an address that is none. `address`: host:port. */
+  /** Starts connecting to `address`, which is host:port. Throws if the address is malformed. */
   constructor(address: string, after: After, dial: Dial) {
     this.after = after;
     this.session = connect(`http://${address}`, {
-      // The errors of a pushed stream would have no listener.
+      // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: windowBytes, enablePush: false },
       maxSessionMemory: 1024,
       maxOutstandingPings: pingsMax,
@@ -47,16 +59,17 @@ export class NodeConnection {
     this.session.unref();
     this.session.on('connect', () => {
       this.connected = true;
-      // The setting above is for each stream; all of them together have another window.
+      // `initialWindowSize` applies to each stream. The connection as a whole has a separate
+      // window.
       this.session.setLocalWindowSize(windowBytes);
     });
     this.session.on('error', () => {
-      // Its streams fail by themselves and say so to their callers.
+      // The session's streams fail on their own, and report the error to their callers.
       this.session.destroy();
     });
   }
 
-  /** Before that nothing can have left. */
+  /** Whether the connection was ever established. If not, no request can have been sent. */
   get wasConnected(): boolean {
     return this.connected;
   }
@@ -65,7 +78,10 @@ export class NodeConnection {
     return !this.session.destroyed && !this.session.closed;
   }
 
-  /** Throws when the connection takes no more calls. The process is held until the stream is closed. */
+  /**
+   * Opens a stream, which keeps the process alive until it closes. Throws if the connection accepts
+   * no more calls.
+   */
   open(headers: Readonly<Record<string, string>>): ClientHttp2Stream {
     const stream = this.session.request({
       ':method': 'POST',
@@ -79,7 +95,8 @@ export class NodeConnection {
       this.look();
     }
     stream.on('error', (cause) => {
-      // After 2^30 calls; the session itself would stay, and refuse every call from now on.
+      // Stream ids run out after 2^30 calls. Unless it is closed, the session would stay open and
+      // reject every new call.
       if ('code' in cause && cause.code === 'ERR_HTTP2_OUT_OF_STREAMS') this.retire();
     });
     stream.on('close', () => {
@@ -90,8 +107,9 @@ export class NodeConnection {
   }
 
   /**
-   * Called after a piece of a request was written. The node answers the ping when that piece has arrived, which tells a
-   * slow link from a dead one. The socket cannot tell: buffers on the way take megabytes at once.
+   * Called after each chunk of a long request. The node answers the ping once the chunk has
+   * arrived, which distinguishes a slow link from a dead one. The socket alone cannot, because
+   * network buffers absorb megabytes at once.
    */
   confirmUpload(): void {
     if (this.session.destroyed) return;
@@ -100,20 +118,24 @@ export class NodeConnection {
     });
   }
 
-  /** No more calls; those under way end in their own time. */
+  /** Stops accepting calls, and lets the calls in flight finish. */
   retire(): void {
     this.session.close();
   }
 
-  /** Whatever is under way breaks. */
+  /** Closes the connection immediately, which fails the calls in flight. */
   destroy(reason?: string): void {
     this.stopLooking();
     this.session.destroy(reason === undefined ? undefined : new Error(reason));
-    // While it connects the session leaves it alone, and the process would be held for two minutes.
+    // A session does not destroy a socket that is still connecting, and that socket would keep the
+    // process alive for two minutes.
     this.socket?.destroy();
   }
 
-  /** Calls `fire` once there was no `progress` for so long; returns what stops it. */
+  /**
+   * Calls `fire` when a period of `ms` milliseconds passes without `progress`. Returns a function
+   * that cancels the timer.
+   */
   onSilence(ms: number, fire: () => void): () => void {
     const before = this.progress;
     let stop = this.after(ms, () => {
@@ -125,7 +147,10 @@ export class NodeConnection {
     };
   }
 
-  /** Counts looks, not time: after a pause of this process what came meanwhile is still to be read. */
+  /**
+   * Schedules the next liveness check. It counts checks and not elapsed time, because after a pause
+   * of this process, received data may still be unread.
+   */
   private look(): void {
     this.stopLooking = this.after(lookEveryMs, () => {
       if (this.session.destroyed) return;
@@ -140,7 +165,8 @@ export class NodeConnection {
 
   private rest(): void {
     this.stopLooking();
-    // While it connects its sockets come and go, and each of them would hold the process.
+    // A session that is still connecting creates new sockets, each of which would keep the process
+    // alive, so destroy it.
     if (this.connected) this.session.unref();
     else this.destroy();
   }

@@ -1,8 +1,14 @@
-/** Connections to nodes by address: each is made when it is first used, and anew when it is gone. */
+/**
+ * A pool with one connection per node address. A connection is opened on first use, and reopened
+ * after it fails.
+ */
 import { dialPlain, type Dial } from '../../proto/dial.js';
 import { NodeConnection, type After } from './node-connection.js';
 
-/** Addresses of leaders come from nodes; the oldest connection makes room. */
+/**
+ * Nodes can redirect to arbitrary addresses, so the pool is bounded. At the limit, the oldest
+ * connection is closed.
+ */
 const connectionsMax = 256;
 
 export class NodeConnections {
@@ -15,7 +21,7 @@ export class NodeConnections {
     this.dial = dial;
   }
 
-  /** Throws for an address that is none. */
+  /** Returns a usable connection to the address. Throws if the address is malformed. */
   to(address: string): NodeConnection {
     const known = this.byAddress.get(address);
     if (known?.takesCalls === true) return known;
@@ -30,7 +36,7 @@ export class NodeConnections {
     return connection;
   }
 
-  /** Whatever is under way breaks. */
+  /** Destroys all connections, which fails the calls in flight. */
   close(): void {
     for (const connection of this.byAddress.values()) connection.destroy();
     this.byAddress.clear();

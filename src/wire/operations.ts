@@ -1,6 +1,7 @@
 /**
- * The operations of the KV service in one typed form for both ends. A message has one optional field for each
- * kind; the code below and all that uses it names the kinds once, so a kind that is forgotten does not compile, or fails a test.
+ * Converts the operations of the KV service to discriminated unions, for both clients and nodes. A
+ * protobuf message has one optional field per kind of operation. With a union, code that forgets a
+ * kind fails to compile or fails a test.
  */
 import type { OperationMessage, OperationResultMessage } from '../../proto/messages.js';
 
@@ -9,12 +10,12 @@ export type OperationKind = Exclude<keyof OperationMessage, 'operation'>;
 export type RequestOf<K extends OperationKind> = NonNullable<OperationMessage[K]>;
 export type ReplyOf<K extends OperationKind> = NonNullable<OperationResultMessage[K]>;
 
-/** An operation with its kind. */
+/** An operation's request, tagged with its kind. */
 export type OperationBody = {
   readonly [K in OperationKind]: { readonly kind: K; readonly request: RequestOf<K> };
 }[OperationKind];
 
-/** The result of an operation with its kind. */
+/** An operation's reply, tagged with its kind. */
 export type ResultBody = {
   readonly [K in OperationKind]: { readonly kind: K; readonly reply: ReplyOf<K> };
 }[OperationKind];
@@ -35,9 +36,13 @@ export type WriteBody = Extract<OperationBody, { readonly kind: WriteKind }>;
 
 export const writeKinds = operationKinds.filter((kind): kind is WriteKind => isWriteOf[kind]);
 
-/** Undefined for a message without an operation, or with one that this version does not know. */
+/**
+ * Returns the operation in a message, or undefined if the message is empty or has a kind unknown to
+ * this version.
+ */
 export function bodyOf(message: OperationMessage): OperationBody | undefined {
-  // By name: a loop over the kinds takes five times as long. A test asks for each kind.
+  // The fields are tested by name because a loop over the kinds takes five times as long. A test
+  // covers every kind.
   if (message.get) return { kind: 'get', request: message.get };
   if (message.put) return { kind: 'put', request: message.put };
   if (message.delete) return { kind: 'delete', request: message.delete };
@@ -49,7 +54,9 @@ export function isWrite(body: OperationBody): body is WriteBody {
   return isWriteOf[body.kind];
 }
 
-/** Undefined for an error, and for a result that this version does not know. */
+/**
+ * Returns the reply in a result, or undefined for an error or for a kind unknown to this version.
+ */
 export function resultOf(message: OperationResultMessage): ResultBody | undefined {
   if (message.get) return { kind: 'get', reply: message.get };
   if (message.put) return { kind: 'put', reply: message.put };
@@ -58,7 +65,10 @@ export function resultOf(message: OperationResultMessage): ResultBody | undefine
   return undefined;
 }
 
-/** The record that a result brings: what was read, or what was there before a write. */
+/**
+ * Returns the key-value record in a result: the value that was read, or the previous value of a
+ * write.
+ */
 export function recordOf({ kind, reply }: ResultBody): ReplyOf<'get'>['kv'] {
   switch (kind) {
     case 'get':

@@ -1,7 +1,8 @@
 /**
- * protobufjs leaves a field that has its default value (empty, 0, false) on the prototype of a decoded message, where a
- * spread, `Object.entries` and `structuredClone` miss it. The client library therefore makes such fields own properties
- * before it returns a reply. An absent message or optional field stays absent.
+ * protobufjs leaves fields with default values (empty, 0, false) on the prototype of a decoded
+ * message, where a spread, `Object.entries` and `structuredClone` miss them. The client library
+ * therefore turns such fields into own properties before it returns a reply. Absent messages and
+ * optional fields stay absent.
  */
 import protobuf from 'protobufjs';
 
@@ -9,7 +10,10 @@ type Filler = (message: object) => void;
 
 const fillers = new Map<protobuf.Type, Filler>();
 
-/** Fills in the defaults of a decoded message and of all messages in it, and returns the same object. */
+/**
+ * Turns the default values of a decoded message and its nested messages into own properties, and
+ * returns the same object.
+ */
 export function fillDefaults<T extends object>(message: T): T {
   const { $type: type }: { readonly $type?: unknown } = message;
   if (type instanceof protobuf.Type) findFiller(type)(message);
@@ -23,8 +27,8 @@ function findFiller(type: protobuf.Type): Filler {
 }
 
 /**
- * Generates code, as protobufjs does for its decoders: a loop over field names is too slow for every get and put.
- * No message of the protocol contains its own type, so the recursion ends.
+ * Generates the filler as code, as protobufjs does for its decoders, because a loop over field
+ * names is too slow for every get and put. No message type contains itself, so the recursion ends.
  */
 function compileFiller(type: protobuf.Type): Filler {
   const code = protobuf.util.codegen(['m'], `fill${type.name}`);

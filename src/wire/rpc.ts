@@ -1,4 +1,7 @@
-/** Every call that clients and nodes make, by name: its path, its request and its reply. */
+/**
+ * The table of RPCs that clients and nodes send, each with its path and its request and reply
+ * codecs.
+ */
 import { callOf } from '../../proto/definitions.js';
 import type * as backup from '../../proto/backup-messages.js';
 import type * as message from '../../proto/messages.js';

@@ -1,9 +1,10 @@
 /**
- * Lets accepted sockets read into one buffer. Otherwise Node.js allocates 64 KiB for each read, moves the bytes into memory
- * of their size, and passes them through a stream.
+ * Makes all accepted sockets read into one shared buffer. By default, Node.js allocates 64 KiB for
+ * each read, copies the bytes into a buffer of the right size, and passes them through a stream.
  *
- * The option for this is `onread`. A server does not take it, so the connection's handle moves into a socket that has it.
- * Node.js does not document the handle: a socket without the expected one stays as it is.
+ * The `onread` socket option avoids this, but a server does not accept it, so the connection's
+ * handle is moved to a new socket with that option. The handle is undocumented, so a socket without
+ * the expected handle is left unchanged.
  */
 import { Socket } from 'node:net';
 import { Duplex } from 'node:stream';
@@ -14,8 +15,9 @@ const memory = new ArrayBuffer(64 * KiB);
 const buffer = new Uint8Array(memory);
 
 /**
- * Reads until its buffer is full, like a socket without `onread`. With that option a pause would stop all reading, which hides
- * the end of the connection, and each resume would read more, however much waits.
+ * A socket that keeps reading while paused, until its buffer is full, as sockets without `onread`
+ * do. With `onread`, a pause would stop all reading and hide a disconnect, and each resume would
+ * read more however full the buffer is.
  */
 class BufferingSocket extends Socket {
   override pause(): this {
@@ -33,7 +35,10 @@ class BufferingSocket extends Socket {
   }
 }
 
-/** Returns the socket to use instead of `accepted`. Its small pieces come from the pool of Node.js: copy what is kept. */
+/**
+ * Returns the socket to use instead of `accepted`. Its small chunks come from Node's buffer pool,
+ * so copy any that you retain.
+ */
 export function withSharedReads(accepted: Socket): Socket {
   const handle: unknown = Reflect.get(accepted, '_handle');
   const isUntouched = !(accepted instanceof TLSSocket) && accepted.bytesRead === 0;
@@ -49,9 +54,10 @@ export function withSharedReads(accepted: Socket): Socket {
   const { allowHalfOpen, writableHighWaterMark: highWaterMark } = accepted;
   const options = { handle, allowHalfOpen, highWaterMark, onread: { buffer, callback } };
   const socket = new BufferingSocket(options);
-  // The server counts the accepted socket, and waits for it when it closes.
+  // The server still counts the accepted socket, and would wait for it on shutdown.
   socket.once('close', () => accepted.destroy());
-  // The connection budget knows only the accepted socket.
+  // The connection budget tracks only the accepted socket, so closing that one must close the
+  // replacement.
   accepted.once('close', () => socket.destroy());
   return socket;
 }

@@ -1,7 +1,7 @@
 /**
- * Errors between their two forms: a KvError, and what gRPC sends. That is a status code, a message, and a
- * google.rpc.Status with an ErrorDetail in the trailer `grpc-status-details-bin`. Reading never throws: the bytes
- * may come from a stranger at a node's address.
+ * Converts between a KvError and its gRPC form: a status code, a message, and a google.rpc.Status
+ * with an ErrorDetail in the trailer `grpc-status-details-bin`. Decoding never throws, because the
+ * reply may come from a server that is not a Quorate node.
  */
 import type { IncomingHttpHeaders } from 'node:http2';
 import { codecOf } from '../../proto/definitions.js';
@@ -9,7 +9,7 @@ import { OutcomeCode, type ErrorDetail } from '../../proto/messages.js';
 import { KvError, type ErrorCode, messageOf } from '../errors.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
 
-/** gRPC status codes (numbers of the gRPC specification). */
+/** The status codes of the gRPC specification. */
 export const GrpcStatus = {
   OK: 0,
   CANCELLED: 1,
@@ -38,7 +38,8 @@ const statusOf: Readonly<Record<ErrorCode, number>> = {
   KV_DISK_FULL: GrpcStatus.RESOURCE_EXHAUSTED,
   KV_DEADLINE: GrpcStatus.DEADLINE_EXCEEDED,
   KV_UNAVAILABLE: GrpcStatus.UNAVAILABLE,
-  // Not UNAVAILABLE: libraries retry that by themselves, and a blind retry may write twice.
+  // This must not be UNAVAILABLE: gRPC libraries retry that status automatically, and a blind retry
+  // may write twice.
   KV_UNKNOWN_OUTCOME: GrpcStatus.ABORTED,
   KV_NOT_INTEGER: GrpcStatus.FAILED_PRECONDITION,
   KV_WRONG_TYPE: GrpcStatus.FAILED_PRECONDITION,
@@ -66,15 +67,18 @@ const detailCodec = codecOf<ErrorDetail>('quorate.v1.ErrorDetail');
 const statusCodec = codecOf<StatusMessage>('google.rpc.Status');
 const detailUrl = 'type.googleapis.com/quorate.v1.ErrorDetail';
 
-/** A failed call as the trailers of its reply. */
+/** The gRPC trailers that report a failed call. */
 export interface StatusTrailers {
   readonly code: number;
   readonly message: string;
-  /** Encoded google.rpc.Status. */
+  /** An encoded google.rpc.Status. */
   readonly details: Uint8Array;
 }
 
-/** Anything thrown inside a call becomes a KvError; what is none is a bug, with unknown outcome. */
+/**
+ * Converts anything that an RPC handler throws to a KvError. Any other exception is a bug, and its
+ * outcome is unknown.
+ */
 export function toKvError(error: unknown): KvError {
   if (error instanceof KvError) return error;
   const text = messageOf(error);
@@ -85,23 +89,29 @@ export function toKvError(error: unknown): KvError {
   });
 }
 
-/** An error that a newer node told may have a code that this one does not know. */
+/**
+ * Returns the gRPC status for an error code. An error forwarded from a newer node may have a code
+ * that this version does not know.
+ */
 export function grpcStatusOf(code: ErrorCode): number {
   return Object.hasOwn(statusOf, code) ? statusOf[code] : GrpcStatus.UNKNOWN;
 }
 
-/** Clients may take no more than 8 KiB of trailers, where a message stands three times. */
+/** Clients may limit trailers to 8 KiB, and the trailers contain the message three times. */
 const messageBytesMax = 1024;
 
-/** The message as it goes out: what a caller sent may be in it, of any length. */
+/**
+ * Truncates an error message for sending. A message may quote a caller's input, which can have any
+ * length.
+ */
 export function shortMessage(message: string): string {
   const bytes = Buffer.from(message, 'utf8');
   if (bytes.length <= messageBytesMax) return message;
-  // A character that is cut in two decodes as U+FFFD.
+  // A multi-byte character that is cut in two decodes as U+FFFD, so remove it.
   return `${bytes.toString('utf8', 0, messageBytesMax - 4).replace(/\uFFFD$/, '')}...`;
 }
 
-/** The ErrorDetail of an error, as it stands in trailers and in the results of a batch. */
+/** Converts an error to the ErrorDetail that is sent in trailers and in batch results. */
 export function errorDetail(error: KvError): ErrorDetail {
   const { leaderNode, leaderAddress, mapVersion, retryAfterMs, limit, size } = error.fields;
   const { shardId, slotEpoch, pinSlot, succeeded, revision = 0 } = error.fields;
@@ -134,7 +144,10 @@ export function statusTrailers(error: KvError): StatusTrailers {
   return { code, message, details };
 }
 
-/** What a status without details means: gRPC itself said it, a proxy, or a stranger. */
+/**
+ * The error codes for statuses without an ErrorDetail, which come from a gRPC library, a proxy or
+ * an unrelated server.
+ */
 const plainCodes: Readonly<Partial<Record<number, ErrorCode>>> = {
   [GrpcStatus.CANCELLED]: 'KV_CANCELLED',
   [GrpcStatus.DEADLINE_EXCEEDED]: 'KV_DEADLINE',
@@ -143,14 +156,17 @@ const plainCodes: Readonly<Partial<Record<number, ErrorCode>>> = {
   [GrpcStatus.UNAVAILABLE]: 'KV_UNAVAILABLE',
 };
 
-/** `status`: the headers or trailers with `grpc-status`, which is not 0. `endpoint`: who answered. */
+/**
+ * Converts headers or trailers with a non-zero `grpc-status`, received from `endpoint`, to a
+ * KvError.
+ */
 export function errorOfStatus(status: IncomingHttpHeaders, endpoint: string): KvError {
   const header = status['grpc-status-details-bin'];
   const detail = typeof header === 'string' ? decodeDetail(header) : undefined;
   if (detail !== undefined) return errorOfDetail(detail);
   const number = Number(status['grpc-status']);
   const message = decodeGrpcMessage(String(status['grpc-message'] ?? `status ${number}`));
-  // gRPC's libraries have one status for a message over the limit and for a full queue.
+  // gRPC libraries use the same status for an oversized message and for a full queue.
   const isTooLarge =
     number === GrpcStatus.RESOURCE_EXHAUSTED && message.includes('larger than max');
   return new KvError(`${endpoint}: ${message}`, {
@@ -159,11 +175,11 @@ export function errorOfStatus(status: IncomingHttpHeaders, endpoint: string): Kv
   });
 }
 
-/** An ErrorDetail, from trailers or from the result of a batch, as the error it stands for. */
+/** Converts an ErrorDetail from trailers or from a batch result to a KvError. */
 export function errorOfDetail(detail: ErrorDetail): KvError {
   const { pinSlot = 0, succeeded, revision = 0 } = detail;
   return new KvError(detail.message, {
-    // A newer node may know more codes: they reach the caller as they are.
+    // A newer node may send codes that this version does not know. They reach the caller unchanged.
     code: detail.code as ErrorCode,
     outcome: detail.outcome === OutcomeCode.UNKNOWN ? 'unknown' : 'notApplied',
     leaderNode: detail.leaderNode ?? 0,
@@ -174,7 +190,8 @@ export function errorOfDetail(detail: ErrorDetail): KvError {
     size: detail.size ?? 0,
     shardId: detail.shardId ?? 0,
     slotEpoch: detail.slotEpoch ?? 0,
-    // Without it the error would speak of the key's hash slot, whose owner is another.
+    // Without `pinSlot`, the error would appear to refer to the key's hash slot, which has a
+    // different owner.
     ...(pinSlot > 0 ? { pinSlot } : {}),
     ...(typeof succeeded === 'boolean' ? { succeeded, revision } : {}),
   });
@@ -185,7 +202,7 @@ function decodeDetail(header: string): ErrorDetail | undefined {
     const value = statusCodec.decode(Buffer.from(header, 'base64')).details?.[0]?.value;
     return value === undefined ? undefined : detailCodec.decode(value);
   } catch {
-    // The plain status speaks instead.
+    // The details are malformed, so the caller falls back to the plain gRPC status.
     return undefined;
   }
 }

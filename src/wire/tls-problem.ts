@@ -1,10 +1,13 @@
-/** What is wrong, and what to do, when a caller and a node do not agree on TLS. */
+/**
+ * Turns TLS handshake failures between a client and a node into messages that state the cause and
+ * the remedy.
+ */
 import { constants } from 'node:http2';
 
 const foreign =
   'the certificate of the node comes from a CA that is not in ca.crt: name the folder for this cluster with --tls';
 
-/** By the codes of Node and OpenSSL. */
+/** The messages, indexed by Node.js and OpenSSL error code. */
 const problems: ReadonlyMap<unknown, string> = new Map([
   [
     'ERR_SSL_WRONG_VERSION_NUMBER',
@@ -30,11 +33,14 @@ const problems: ReadonlyMap<unknown, string> = new Map([
   ['CERT_SIGNATURE_FAILURE', foreign],
 ]);
 
-/** `streamCode`: of HTTP/2. Undefined: the connection failed for another reason. */
+/**
+ * Explains a TLS failure, given the error and the HTTP/2 stream error code. Returns undefined if
+ * the failure is unrelated to TLS.
+ */
 export function tlsProblem(cause: Error, streamCode: number | undefined): string | undefined {
   if (streamCode === constants.NGHTTP2_INADEQUATE_SECURITY)
     return 'the node takes only connections with TLS: name the folder of your certificate with --tls';
   const code = 'code' in cause ? cause.code : undefined;
-  // Its message names the address and both names.
+  // This error's own message already names the address, the expected name and the actual name.
   return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : problems.get(code);
 }

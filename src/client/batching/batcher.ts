@@ -1,8 +1,11 @@
 /**
- * Operations that begin in one turn of the event loop leave together. Those for one node and one
- * shard make a lane; a lane is cut into batches as the sender has room.
+ * Automatic batching: operations that start in the same event-loop tick are sent together.
+ * Operations for the same node and shard share a queue, called a lane. Batches are taken from a
+ * lane whenever its sender has capacity. For example, 100 concurrent puts to two shards become two
+ * batches.
  *
- * Bounds: operations in work, their bytes, operations and bytes of one batch, batches of one stream.
+ * There are limits on the number and size of pending operations, on the length and size of a batch,
+ * and on the batches in flight per stream.
  */
 import type { BatchReply, OperationResultMessage } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
@@ -16,15 +19,27 @@ import { SlotWindows } from './slot-windows.js';
 import { errorOfDetail } from '../../wire/status.js';
 import { resultOf } from '../../wire/operations.js';
 
-/** The server's default limit is 10,000; smaller ones overlap on the way. */
+/** The server's default limit is 10,000 operations, but smaller batches pipeline better. */
 const batchLengthMax = 1000;
-/** The server's default limit is 4 MiB. A larger operation goes alone. */
+/**
+ * The server's default request limit is 4 MiB. An operation that is larger than a batch is sent
+ * alone.
+ */
 const batchBytesMax = 1024 * 1024;
-/** Values that one reply may bring: half of what the connection lets in. */
+/**
+ * The budget for the values in one reply, which is half of the largest message that the connection
+ * accepts.
+ */
 const replyBytesMax = 32 * 1024 * 1024;
-/** At the default limit of 1 MiB a value such a reply is let in, whatever the values are. */
+/**
+ * A batch may always request this many values, because their reply fits even if each has the
+ * default maximum of 1 MiB.
+ */
 const valuesMin = 32;
-/** A value may be so many times larger than the largest that came of late. */
+/**
+ * Reply sizes are estimated on the assumption that values are up to this many times as large as the
+ * largest recent one.
+ */
 const valueGrowth = 8;
 const liveMax = 200_000;
 const liveBytesMax = 256 * 1024 * 1024;
@@ -33,7 +48,7 @@ interface Lane {
   readonly endpoint: string;
   readonly redirect: boolean;
   readonly sender: Sender;
-  /** Operations in one batch. */
+  /** The maximum number of operations in one batch. */
   readonly lengthMax: number;
   operations: Operation[];
 }
@@ -43,7 +58,7 @@ type Refused = readonly [Operation, KvError];
 export interface BatcherOptions {
   readonly routes: Routes;
   readonly together: Sender;
-  /** For operations that go alone. */
+  /** Sends the operations that must not share a batch. */
   readonly alone: Sender;
   readonly onReply: (reply: BatchReply) => void;
 }
@@ -52,10 +67,10 @@ export class Batcher {
   private readonly options: BatcherOptions;
   private readonly live = new Set<Operation>();
   private liveBytes = 0;
-  /** Begun, or due again, in this turn. */
+  /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
   private fresh: Operation[] = [];
   private readonly lanes = new Map<string, Lane>();
-  /** Bytes of the largest value in a reply, fading. */
+  /** The size of the largest recent value, decayed with each reply. */
   private valueBytes = replyBytesMax / valuesMin / valueGrowth;
   private readonly windows = new SlotWindows((operation) => {
     this.enqueue(operation);
@@ -99,7 +114,8 @@ export class Batcher {
   }
 
   private enqueue(operation: Operation): void {
-    // Not a microtask: operations begun by the answers of this turn are to come along.
+    // Flushing in a microtask would miss the operations that callers start in response to this
+    // tick's replies.
     if (this.fresh.length === 0) setImmediate(this.flush);
     this.fresh.push(operation);
   }
@@ -136,7 +152,10 @@ export class Batcher {
     return hint ?? (key && this.options.routes.slotOf(key));
   }
 
-  /** One batch of each lane in turn, while there is room. */
+  /**
+   * Sends batches from the lanes in round-robin order, until the lanes are empty or their senders
+   * are full.
+   */
   private pump(): void {
     for (let sent = true; sent;) {
       sent = false;
@@ -174,7 +193,10 @@ export class Batcher {
     });
   }
 
-  /** What goes next; what was settled while it waited is left out. Empty: nothing waits any more. */
+  /**
+   * Removes the next batch from a lane. Operations that settled while queued are dropped, so the
+   * batch may be empty.
+   */
   private cut(lane: Lane): Operation[] {
     const valuesMax = Math.max(valuesMin, replyBytesMax / (this.valueBytes * valueGrowth));
     const batch: Operation[] = [];
@@ -214,10 +236,13 @@ export class Batcher {
     this.takeRefused(endpoint, refused, batch.length);
   }
 
-  /** The batch as a whole: what waits for the same node looks for another one. */
+  /**
+   * Handles the failure of a whole batch. If the node is unreachable, operations queued for it are
+   * routed again.
+   */
   private takeFailure(endpoint: string, batch: readonly Operation[], error: KvError): void {
     if (error.fields.unreachable === true) {
-      // First: what is put in line again must not choose this node.
+      // Mark the node as unreachable first, so that the requeued operations do not choose it again.
       this.options.routes.onFailure(undefined, endpoint, error);
       for (const lane of this.lanes.values()) {
         if (lane.endpoint !== endpoint) continue;
@@ -230,7 +255,10 @@ export class Batcher {
     this.takeRefused(endpoint, refused, batch.length);
   }
 
-  /** Those of one batch that wait equally long go on together. `length`: of the batch. */
+  /**
+   * Retries or fails each rejected operation of a batch. Operations with the same retry delay share
+   * one timer.
+   */
   private takeRefused(endpoint: string, refused: readonly Refused[], length: number): void {
     const waiting = new Map<number, Operation[]>();
     for (const [operation, error] of refused) {
@@ -243,12 +271,16 @@ export class Batcher {
     }
     for (const [waitMs, operations] of waiting) {
       if (waitMs === 0) this.resume(operations);
-      // Each operation's own timer holds the process while it waits.
+      // This timer is unreferenced because each operation's deadline timer already keeps the
+      // process alive.
       else setTimeout(this.resume, waitMs, operations).unref();
     }
   }
 
-  /** Until the next attempt; undefined: there is none. */
+  /**
+   * Records a failed attempt, and returns the delay before the next one, or undefined if the
+   * operation must fail.
+   */
   private waitMs(
     endpoint: string,
     operation: Operation,
@@ -256,8 +288,8 @@ export class Batcher {
     length: number,
   ): number | undefined {
     const waitMs = operation.attempts.next(endpoint, error, operation.deadline);
-    // All operations of a rejected batch get the same error, and so does everything on a stream that one
-    // message broke. Sending them one by one finds the cause.
+    // One bad operation makes a whole batch, or a whole stream, fail with the same error. Resending
+    // the operations one by one isolates it.
     const wrong = error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID';
     if (wrong && !operation.alone && (length > 1 || error.outcome === 'unknown')) {
       operation.alone = true;
@@ -274,7 +306,7 @@ export class Batcher {
   };
 }
 
-/** Undefined: it is a success. */
+/** Returns the error of an operation's result, or undefined if the operation succeeded. */
 function errorOfResult(result: OperationResultMessage, endpoint: string): KvError | undefined {
   if (result.error) return errorOfDetail(result.error);
   if (resultOf(result) !== undefined) return undefined;

@@ -1,4 +1,7 @@
-/** One get, put, delete or increment, from its beginning to its answer. */
+/**
+ * Tracks one get, put, delete or increment through batching and retries, until it is resolved or
+ * rejected.
+ */
 import type {
   BatchReply,
   OperationMessage,
@@ -13,16 +16,19 @@ import { isForAnyReplica } from '../requests.js';
 import { cancelledError } from '../unary-call.js';
 import { bodyOf, isWrite, recordOf, resultOf } from '../../wire/operations.js';
 
-/** Bytes of an operation beside its key and value: session, tags, lengths. */
+/**
+ * The estimated encoded size of an operation apart from its key and value: the session, field tags
+ * and lengths.
+ */
 const overheadBytes = 96;
 
 export interface OperationSpec {
-  /** With its session: the same goes with every attempt. */
+  /** The request, including its session. Every attempt sends the same message. */
   readonly message: OperationMessage;
-  /** Milliseconds since 1970. */
+  /** The deadline in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
-  /** Called once, with one of the two. */
+  /** Called exactly once, with either an error or a result. */
   readonly done: (error: KvError | undefined, result: OperationResultMessage | undefined) => void;
 }
 
@@ -30,27 +36,33 @@ export class Operation {
   readonly message: OperationMessage;
   readonly deadline: number;
   readonly attempts: Attempts;
-  /** Undefined: any node will do. */
+  /** The key by which the operation is routed. Without a key, any node may receive it. */
   readonly key: Uint8Array | undefined;
-  /** By the hash of the key: what a client remembers of its writes is bounded by hash slot. */
+  /**
+   * The hash slot of the key, ignoring pins. The client limits its unacknowledged writes per hash
+   * slot.
+   */
   readonly home: Slot | undefined;
-  /** Where the last answer sent it, for the next attempt. */
+  /** The slot that the last error named for this key. The next attempt is routed by it. */
   hint: Slot | undefined;
-  /** A read that followers may answer. */
+  /** True for a read that followers may answer. */
   readonly anyReplica: boolean;
-  /** About as many as it takes in a request. */
+  /** The approximate encoded size of the operation. */
   readonly bytes: number;
   readonly isWrite: boolean;
-  /** Its result may carry a value. */
+  /** True if the result may contain a value. */
   readonly returnsValue: boolean;
-  /** Written to a connection, and not answered. */
+  /** True while the operation has been sent and its reply has not arrived. */
   flying = false;
-  /** Where the last attempt went. */
+  /** The endpoint of the most recent attempt. */
   endpoint = '';
-  /** Not to be sent together with others: a batch with it was refused as a whole. */
+  /**
+   * True if the operation must be sent by itself, because a batch that contained it was rejected as
+   * a whole.
+   */
   alone = false;
   settled = false;
-  /** Set by the caller that queues the operation. */
+  /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;
   private readonly spec: OperationSpec;
   private readonly timer: NodeJS.Timeout;
@@ -77,7 +89,7 @@ export class Operation {
     if (this.settle()) this.spec.done(undefined, result);
   }
 
-  /** `error`: of the last attempt. */
+  /** Rejects the operation, given the error of its last attempt. */
   fail(error: KvError): void {
     if (this.settle()) this.spec.done(this.attempts.conclude(error), undefined);
   }
@@ -110,7 +122,10 @@ export class Operation {
   }
 }
 
-/** When the condition does not hold, what is there comes back. */
+/**
+ * Returns whether a write's reply may contain the previous value: on request, or because a
+ * condition failed.
+ */
 function isConditional({ put, delete: del }: OperationMessage): boolean {
   return (
     put?.ifAbsent === true ||
@@ -121,7 +136,10 @@ function isConditional({ put, delete: del }: OperationMessage): boolean {
   );
 }
 
-/** The result in the form of a call's own reply, which holds nothing of the other results. */
+/**
+ * Gives a result its own header and buffers, so that it looks like a unary reply and retains
+ * nothing of the batch. Returns the size of its value.
+ */
 export function ownedResult(result: OperationResultMessage, batch: BatchReply): number {
   const header: ReplyHeader | undefined = batch.header ?? undefined;
   const body = resultOf(result);
@@ -132,7 +150,8 @@ export function ownedResult(result: OperationResultMessage, batch: BatchReply): 
     reply.header = token.byteLength > 0 ? { ...header, token: Buffer.from(token) } : header;
   const kv = recordOf(body);
   if (!kv) return 0;
-  // Decoded bytes are views of the whole reply: a short value would keep megabytes alive.
+  // Decoded bytes are views of the whole reply, so without a copy a short value could keep
+  // megabytes alive.
   kv.key = Buffer.from(kv.key);
   kv.value = Buffer.from(kv.value);
   return kv.value.byteLength;

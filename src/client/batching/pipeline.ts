@@ -1,9 +1,9 @@
 /**
- * One stream of batches to one node. It is opened by the first batch, opened again by the first one
- * after it broke, and ended when nothing was sent for a while.
+ * A bidirectional gRPC stream that carries batches to one node. The stream is opened on demand,
+ * reopened after a failure, and closed when idle.
  *
- * A batch that was written to a stream which broke before its reply has an unknown outcome, unless
- * there never was a connection.
+ * If the stream breaks before a batch is answered, the batch has an unknown outcome, unless the
+ * connection was never established.
  */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import { KvError, type ErrorCode } from '../../errors.js';
@@ -14,9 +14,12 @@ import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from '../u
 import { fillDefaults } from '../../wire/own-fields.js';
 import { rpc } from '../../wire/rpc.js';
 
-/** The server works on up to 256 of a stream at once. */
+/**
+ * The limit on batches in flight. The server processes up to 256 batches of one stream
+ * concurrently.
+ */
 const batchesMax = 64;
-/** Encoded requests without a reply; the batch that goes over it is still taken. */
+/** The limit on request bytes in flight. The batch that crosses the limit is still sent. */
 const bytesMax = 8 * 1024 * 1024;
 const idleMs = 5000;
 
@@ -51,7 +54,7 @@ export class Pipeline {
     return this.flying.size < batchesMax && this.bytes < bytesMax;
   }
 
-  /** Calls `done` once, never before it returns. */
+  /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(request: BatchRequest & { readonly timeoutMs: number }, done: BatchDone): void {
     const id = this.nextId++;
     let encoded: Buffer;
@@ -71,7 +74,8 @@ export class Pipeline {
     });
     this.flying.set(id, { bytes: encoded.byteLength, stopSilence, done });
     this.bytes += encoded.byteLength;
-    // Its return value is not needed: `hasDiskCapacity` bounds what is written and not answered.
+    // Stream backpressure is ignored here, because `hasCapacity` already bounds the bytes in
+    // flight.
     stream.call.send(encoded);
   }
 
@@ -118,7 +122,7 @@ export class Pipeline {
     this.flying.delete(reply.id ?? 0);
     this.bytes -= flying.bytes;
     flying.stopSilence();
-    // After GOAWAY the next batch belongs on a new connection.
+    // After GOAWAY, the next batch must use a new connection.
     if (!stream.connection.takesCalls) this.endIdle();
     else if (this.flying.size === 0) this.idleTimer = setTimeout(this.endIdle, idleMs).unref();
     flying.done(undefined, reply);
@@ -131,7 +135,7 @@ export class Pipeline {
     stream?.call.finish();
   };
 
-  /** Everything that flies fails; the next batch opens another stream. */
+  /** Fails all batches in flight and discards the stream. The next batch opens a new one. */
   private fail(stream: Stream, error: KvError): void {
     if (stream !== this.stream) return;
     this.stream = undefined;
@@ -155,7 +159,7 @@ function brokenError(endpoint: string, text: string, cause?: unknown): KvError {
   });
 }
 
-/** Errors that are as true of each batch as of their stream. */
+/** A stream error with one of these codes also applies to each batch on the stream. */
 const ofStream: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_TOO_LARGE',
   'KV_UNIMPLEMENTED',
@@ -163,7 +167,10 @@ const ofStream: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_UNAUTHENTICATED',
 ]);
 
-/** Whatever else ended the stream says nothing about a single batch: only that it got no answer. */
+/**
+ * Returns the error for the batches of a stream that ended. Most stream errors reveal only that a
+ * batch got no reply, so its outcome is unknown.
+ */
 function errorOfStream(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'status' && end.status['grpc-status'] === '0')
     return brokenError(endpoint, 'the node ended the stream');

@@ -1,4 +1,4 @@
-/** How a batch of operations reaches a node: over the node's stream, or as a call of its own. */
+/** The two ways to send a batch to a node: over a shared stream, or as a unary RPC. */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { Connections } from '../connections.js';
 import { Pipeline, type BatchDone } from './pipeline.js';
@@ -7,24 +7,27 @@ import { rpc } from '../../wire/rpc.js';
 
 export interface OutgoingBatch {
   readonly endpoint: string;
-  /** `timeoutMs` is for this attempt. */
+  /** The request. Its `timeoutMs` applies to this attempt only. */
   readonly request: BatchRequest & { readonly timeoutMs: number };
-  /** Deadline of all its operations, in milliseconds since 1970. */
+  /** The latest deadline among the batch's operations, in milliseconds since 1970. */
   readonly deadline: number;
 }
 
 export interface Sender {
-  /** Room for one more batch to this endpoint. */
+  /** Returns whether another batch may be sent to this endpoint now. */
   hasRoom(endpoint: string): boolean;
-  /** Calls `done` once, never before it returns. */
+  /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(batch: OutgoingBatch, done: BatchDone): void;
   close(): void;
 }
 
-/** Calls in flight to one node: half of the streams it allows on a connection. */
+/**
+ * The limit on RPCs in flight to one node, which is half of the streams that a node allows per
+ * connection.
+ */
 const callsMax = 512;
 
-/** One stream per endpoint. */
+/** Sends batches over one Pipeline stream per endpoint. */
 export class PipelineSender implements Sender {
   private readonly connections: Connections;
   private readonly pipelines = new Map<string, Pipeline>();
@@ -52,7 +55,7 @@ export class PipelineSender implements Sender {
   }
 }
 
-/** One unary call per batch. */
+/** Sends each batch as a unary RPC. */
 export class UnarySender implements Sender {
   private readonly connections: Connections;
   private readonly calls = new Map<string, number>();
@@ -81,7 +84,7 @@ export class UnarySender implements Sender {
   }
 
   close(): void {
-    // Its calls end with the connections.
+    // There is nothing to release: closing the connections ends the RPCs in flight.
   }
 
   private count(endpoint: string, change: number): void {

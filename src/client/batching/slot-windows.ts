@@ -1,10 +1,10 @@
 /**
- * How far the writes of one slot may run ahead of the oldest that has no answer.
+ * A sliding window per slot that limits how far writes may run ahead of the oldest unanswered one.
  *
- * A slot remembers the last 1,024 writes of a client; what is pushed out can be retried no more: its
- * outcome stays unknown (rule D21). Between the oldest write without an answer and the newest that
- * was sent lie fewer than 500, also at the moment when any of them is applied; so fewer than 1,000
- * come after it in the slot's record, and it is still known when it is sent again.
+ * A slot remembers a client's last 1,024 writes. An older write can no longer be retried safely, so
+ * its outcome would stay unknown (D21). The window keeps the newest sent write fewer than 500
+ * positions ahead of the oldest unanswered one. Fewer than 1,000 writes can therefore be applied
+ * after any unanswered write, and the slot still recognizes its retry.
  */
 import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
@@ -12,13 +12,13 @@ import type { Operation } from './operation.js';
 const spanMax = 500;
 
 interface Window {
-  /** Place of the next write, from 0. */
+  /** The position that the next write gets, counting from 0. */
   next: number;
-  /** No write below this place is open. */
+  /** All writes below this position have finished. */
   lowest: number;
   readonly open: Map<Operation, number>;
   readonly places: Set<number>;
-  /** In the order they began. */
+  /** Writes that wait for space in the window, oldest first. */
   readonly waiting: Set<Operation>;
 }
 
@@ -26,7 +26,7 @@ export class SlotWindows {
   private readonly windows = new Map<Slot, Window>();
   private readonly admit: (operation: Operation) => void;
 
-  /** `admit`: the operation may be sent. */
+  /** `admit` is called when a write enters the window and may be sent. */
   constructor(admit: (operation: Operation) => void) {
     this.admit = admit;
   }
@@ -41,7 +41,7 @@ export class SlotWindows {
     this.advance(slot, window);
   }
 
-  /** Ends an operation, answered or not: the client will not send it again. */
+  /** Removes a write that the client will not send again, whether or not it was answered. */
   leave(slot: Slot, operation: Operation): void {
     const window = this.windows.get(slot);
     if (window === undefined) return;

@@ -1,11 +1,11 @@
 /**
- * A range of the keys of one space, read page by page through scans. The server scans forwards from
- * a key; bounds and the backward direction are made here, on the client's side.
+ * Reads a key range of one `QuorateLevel` space page by page. The server only scans forward from a
+ * key, so this module implements bounds and reverse iteration on the client.
  */
 import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
 import type { QuorateClient } from '../quorate-client.js';
 
-/** Where the keys of a store lie: all begin with `prefix`, all are in `slot`. */
+/** The location of a store's keys: they all start with `prefix`, and are all in `slot`. */
 export interface Place {
   readonly client: QuorateClient;
   readonly prefix: Uint8Array;
@@ -13,7 +13,7 @@ export interface Place {
 }
 
 export interface Bound {
-  /** Without the prefix of the place. */
+  /** The bounding key, without the store's prefix. */
   readonly key: Uint8Array;
   readonly inclusive: boolean;
 }
@@ -23,17 +23,29 @@ export interface Range {
   readonly upper: Bound | undefined;
 }
 
-/** Keys without the prefix of the place. Arrays: abstract-level decodes in place. */
+/**
+ * A key without the store's prefix, and its value. The tuple is mutable because abstract-level
+ * decodes it in place.
+ */
 export type Entry = [key: Uint8Array, value: Uint8Array];
 
 export interface EntrySource {
-  /** At most `lengthMax` entries (1 or more); empty: the range has ended. */
+  /**
+   * Returns up to `lengthMax` entries, where `lengthMax` is at least 1. An empty array marks the
+   * end of the range.
+   */
   next(lengthMax: number): Promise<Entry[]>;
 }
 
-/** Behind the predecessor of a bound's last byte: few keys lie between that and the bound. */
+/**
+ * The number of 0xff bytes that `keyJustBefore` appends, so that few keys lie between its result
+ * and the bound.
+ */
 const paddingBytes = 8;
-/** A padded key must stay a legal one; the server's default limit is 4 KiB. */
+/**
+ * Longer keys are not padded, so that the result stays within the server's key limit (4 KiB by
+ * default).
+ */
 const paddedBytesMax = 1024;
 
 export function isBelow(key: Uint8Array, lower: Bound | undefined): boolean {
@@ -48,12 +60,15 @@ export function isAbove(key: Uint8Array, upper: Bound | undefined): boolean {
   return order > 0 || (order === 0 && !upper.inclusive);
 }
 
-/** Ascending. Each page is one view; pages are read when asked for, and are not one view. */
+/**
+ * Reads a range in ascending order, fetching pages on demand. Each page is a consistent snapshot,
+ * but the whole range is not.
+ */
 export class AscendingEntries implements EntrySource {
   private readonly place: Place;
   private readonly range: Range;
   private readonly keysOnly: boolean;
-  /** Undefined before the first page. */
+  /** The scan cursor, which is undefined before the first page. */
   private cursor: Uint8Array | undefined;
   private ended = false;
 
@@ -71,7 +86,10 @@ export class AscendingEntries implements EntrySource {
     return [];
   }
 
-  /** One page, also an empty one in the middle: expired keys count for its length. */
+  /**
+   * Fetches one page. A page may be empty before the end of the range, because expired keys count
+   * toward its limit.
+   */
   private async page(limit: number): Promise<readonly KeyValueMessage[]> {
     const { client, prefix, slot } = this.place;
     const request: ScanRequest = {
@@ -82,7 +100,7 @@ export class AscendingEntries implements EntrySource {
       ...this.start(),
     };
     for await (const { kvs, cursor } of client.scan(request)) {
-      // A scan that ends at its limit has a cursor; one that ends with the keys has none.
+      // A scan that stops at its limit returns a cursor; one that runs out of keys does not.
       if (cursor === undefined || cursor.byteLength === 0) this.ended = true;
       else this.cursor = Uint8Array.from(cursor);
       return kvs ?? [];
@@ -96,7 +114,7 @@ export class AscendingEntries implements EntrySource {
     const { lower } = this.range;
     if (lower === undefined) return {};
     if (!lower.inclusive) return { afterKey: join(this.place.prefix, lower.key) };
-    // Nothing lies below the empty key.
+    // No key is smaller than the empty key, so the scan starts at the beginning.
     if (lower.key.byteLength === 0) return {};
     return { afterKey: join(this.place.prefix, justBefore(lower.key)) };
   }
@@ -104,7 +122,8 @@ export class AscendingEntries implements EntrySource {
   private within(kvs: readonly KeyValueMessage[]): Entry[] {
     const entries: Entry[] = [];
     for (const kv of kvs) {
-      // Copies: decoded bytes alias the received frame, and abstract-level wants plain arrays.
+      // Copy the key and value: decoded bytes alias the received frame, and abstract-level expects
+      // plain Uint8Arrays.
       const key = new Uint8Array(kv.key.subarray(this.place.prefix.byteLength));
       if (isBelow(key, this.range.lower)) continue;
       if (isAbove(key, this.range.upper)) {
@@ -118,15 +137,18 @@ export class AscendingEntries implements EntrySource {
 }
 
 /**
- * Descending: the range is read forwards from its start, and its last `keep` entries are held.
- * `refuse` makes the error for more than `bytesMax` bytes of keys and values held.
+ * Reads a range in descending order, by scanning it forward and buffering its last `keep` entries.
+ * Throws the result of `createOverflowError` if the buffered keys and values exceed `bytesMax`.
  */
 export class DescendingEntries implements EntrySource {
   private readonly ascending: AscendingEntries;
   private readonly keep: number;
   private readonly bytesMax: number;
   private readonly refuse: () => Error;
-  /** Ascending, so that the next ones are taken from the end; undefined before the first. */
+  /**
+   * The buffered entries in ascending order, which are returned from the end. Undefined before the
+   * first read.
+   */
   private held: Entry[] | undefined;
 
   constructor(
@@ -162,14 +184,14 @@ export class DescendingEntries implements EntrySource {
   }
 }
 
-/** Keys in one page; it ends at 256 KiB in any case. */
+/** The maximum number of keys in a page. The server also ends a page at 256 KiB. */
 export const pageLengthMax = 1000;
 
 function bytesOf(entries: readonly Entry[]): number {
   return entries.reduce((sum, [key, value]) => sum + key.byteLength + value.byteLength, 0);
 }
 
-/** Every key between two bounds begins with what the bounds have in common. */
+/** Returns the common prefix of the two bounds, which every key between them shares. */
 function sharedPrefix({ lower, upper }: Range): Uint8Array {
   if (lower === undefined || upper === undefined) return new Uint8Array();
   const lengthMax = Math.min(lower.key.byteLength, upper.key.byteLength);
@@ -178,7 +200,10 @@ function sharedPrefix({ lower, upper }: Range): Uint8Array {
   return lower.key.subarray(0, length);
 }
 
-/** A key below `key` (not empty) with little between the two: scans begin behind a key, not at one. */
+/**
+ * Returns a key slightly smaller than the non-empty `key`. An inclusive bound needs this, because a
+ * scan starts after a key and not at it.
+ */
 function justBefore(key: Uint8Array): Uint8Array {
   const head = key.subarray(0, -1);
   const last = key.at(-1) ?? 0;

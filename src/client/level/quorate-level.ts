@@ -1,4 +1,7 @@
-/** A cluster as an abstract-level store: ordered keys, iterators, atomic batches, sublevels. */
+/**
+ * An abstract-level adapter for a Quorate cluster, with ordered keys, iterators, atomic batches and
+ * sublevels.
+ */
 import {
   AbstractIterator,
   AbstractLevel,
@@ -26,15 +29,21 @@ import type { QuorateClient } from '../quorate-client.js';
 import { errorOfDetail } from '../../wire/status.js';
 
 const spaceBytesMax = 256;
-/** At the default limit of 1 MiB a value this stays below the 64 MiB that a reply may have. */
+/**
+ * With values at the default limit of 1 MiB, this many reads stay below the 64 MiB limit of a
+ * reply.
+ */
 const readsPerCall = 48;
-/** Held by a backward iterator that was not told otherwise. */
+/** The default limit on the bytes that a reverse iterator buffers. */
 const reverseBytesMaxDefault = 16 * 1024 * 1024;
 
 export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V> {
-  /** 1 to 256 bytes without `{` and `}`. Stores of one space see the same keys, others never do. */
+  /**
+   * The name of the keyspace: 1 to 256 bytes, without `{` or `}`. Stores see the same keys exactly
+   * if they have the same space.
+   */
   readonly space: string;
-  /** Bytes of keys and values that a backward iterator may hold; 16 MiB if absent. */
+  /** The limit on the key and value bytes that a reverse iterator buffers. Defaults to 16 MiB. */
   readonly reverseBytesMax?: number;
 }
 
@@ -45,24 +54,26 @@ interface LevelWrite {
 }
 
 /**
- * All keys lie under the hash tag `{space}`, hence in one slot. That is what gives key order and
- * batches that are applied as a whole or not at all; its price is that a space lives in one shard:
- * it gets that shard's throughput and room, and not more by adding nodes. Use many spaces.
+ * Stores all keys under the hash tag `{space}`, and therefore in one slot. This provides key order
+ * and atomic batches, but limits a space to the throughput and capacity of one shard. To scale out,
+ * use many spaces.
  *
- * Every get, put, del, batch and each page of an iterator is linearizable; a failed call rejects
- * with KvError, whose `outcome` says what a write may have done. The client stays the caller's:
+ * Each get, put, del, batch and iterator page is linearizable. A failed operation rejects with a
+ * KvError, whose `outcome` says whether a write may have been applied. The caller owns the client:
  * closing the store does not close it.
  *
- * What is not there, and what the manifest (`db.supports`) says of it:
- * - snapshots, implicit and explicit: an iterator reads page by page and sees writes made meanwhile
- *   (in pages not read yet); `clear` removes page by page, and is not atomic;
- * - `getSync`: reads go over the network;
- * - `createIfMissing`, `errorIfExists`: a space exists by being named; opening does no call;
- * - signals on a read under way: a signal is seen between reads.
- * Backward iterators read their range from its beginning and hold it (or its last `limit` entries),
- * up to `reverseBytesMax`; beyond that they reject with LEVEL_NOT_SUPPORTED.
- * Keys are shorter than the server's limit by the length of the tag. A batch has the limits of a
- * request (10,000 operations, 4 MiB); over them it is refused with KV_TOO_LARGE, nothing applied.
+ * These features are unsupported, as `db.supports` reports:
+ * - Snapshots. An iterator sees concurrent writes in the pages that it has not read yet, and
+ *   `clear` is not atomic.
+ * - `getSync`, because reads use the network.
+ * - `createIfMissing` and `errorIfExists`, because a space needs no creation and opening sends no
+ *   request.
+ * - Aborting a read in flight. Signals are checked between reads.
+ *
+ * A reverse iterator buffers its range (or the last `limit` entries), and rejects with
+ * LEVEL_NOT_SUPPORTED beyond `reverseBytesMax`. The hash tag counts toward the server's key length
+ * limit. A batch with more than 10,000 operations or 4 MiB is rejected as a whole with
+ * KV_TOO_LARGE.
  */
 export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Array, K, V> {
   private readonly place: Place;
@@ -93,7 +104,10 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     return found && kv ? new Uint8Array(kv.value) : undefined;
   }
 
-  /** In calls of up to 48 keys, each key read on its own: no view over all of them. */
+  /**
+   * Reads the keys in batches of up to 48. Each key is read independently, so the result is not a
+   * snapshot.
+   */
   async _getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     const values: (Uint8Array | undefined)[] = [];
     for (let from = 0; from < keys.length; from += readsPerCall) {
@@ -124,7 +138,7 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     await this.place.client.delete({ key: this.keyOf(key) });
   }
 
-  /** One transaction: all or nothing, also when the client had to retry. */
+  /** Applies the writes as one transaction, which stays atomic and exactly-once across retries. */
   async _batch(writes: readonly LevelWrite[]): Promise<void> {
     const then = writes.map(({ type, key, value }): OperationMessage => {
       if (type === 'del') return { delete: { key: this.keyOf(key) } };
@@ -133,7 +147,8 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     try {
       await this.place.client.txn({ then });
     } catch (error) {
-      // An earlier attempt has carried it out. Only its results are not stored, and this client does not need them.
+      // This error means that an earlier attempt succeeded and its results were too large to store.
+      // A batch does not need them.
       const isDone =
         error instanceof KvError &&
         error.code === 'KV_SESSION_FORGOTTEN' &&
@@ -144,7 +159,7 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
 
   async _clear(options: AbstractClearOptions<K>): Promise<void> {
     let left = limitOf(options.limit);
-    // Without a limit the direction makes no difference, and forwards holds nothing.
+    // Without a limit the direction does not matter, and a forward scan needs no buffer.
     const reverse = options.reverse === true && left !== Infinity;
     const source = this.entries(rangeOf(options), { reverse, keep: left, keysOnly: true });
     while (left > 0) {
@@ -188,7 +203,10 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 }
 
-/** Reads a page when the last one is used up, so nothing before the first `next`. */
+/**
+ * An iterator that fetches pages lazily: the first on the first `next`, and each later one when the
+ * previous page is used up.
+ */
 class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   private readonly range: Range;
   private readonly reverse: boolean;
@@ -214,7 +232,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
 
   async _nextv(size: number): Promise<Entry[]> {
     if (this.used === this.page.length) {
-      // 1 or more: abstract-level does not ask beyond the limit.
+      // The remaining count is at least 1, because abstract-level never reads past the limit.
       const left = this.limit - this.count;
       this.source ??= this.open(this.range, left);
       this.page = await this.source.next(Math.min(left, pageLengthMax));
@@ -249,7 +267,10 @@ function prefixOf(space: string): Uint8Array {
   return new Uint8Array(Buffer.from(`{${space}}`, 'utf8'));
 }
 
-/** The options of the private methods carry bounds as bytes. */
+/**
+ * Extracts the range from iterator options, whose bounds abstract-level has already encoded as
+ * bytes.
+ */
 function rangeOf(options: {
   readonly gt?: unknown;
   readonly gte?: unknown;
@@ -270,7 +291,7 @@ function limitOf(limit: number | undefined): number {
   return limit === undefined || limit < 0 ? Infinity : limit;
 }
 
-/** Coded as abstract-level codes its own errors. */
+/** Creates an error with a `code` property, as abstract-level's own errors have. */
 function notSupported(message: string): Error {
   return Object.assign(new Error(message), { code: 'LEVEL_NOT_SUPPORTED' });
 }

@@ -1,6 +1,7 @@
 /**
- * Where to send what: straight to the leader of the key's shard as far as the topology, its leaders
- * and the answers of nodes tell; otherwise to any node. Only hints: a wrong one costs a redirect.
+ * The client's routing table. A request goes to the leader of its key's shard if that is known from
+ * the topology or from earlier replies, and otherwise to any node. All entries are hints: a wrong
+ * one only costs a redirect.
  */
 import type {
   NodeInfo,
@@ -17,15 +18,18 @@ import { namesAnother } from '../attempts.js';
 import { SlotRanges } from './slot-ranges.js';
 
 /**
- * An address that could not be reached is left alone for so long, unless there is no other. Longer
- * each time: a leader's address may be one that only the nodes can reach.
+ * An unreachable address is avoided for this long, unless there is no alternative. The time doubles
+ * after each failure, because a leader's address may be reachable only from other nodes.
  */
 const avoidMsMin = 500;
 const avoidMsMax = 8000;
-/** Beyond it all are tried again: a cluster has fewer nodes. */
+/** The list of avoided addresses is cleared at this size, which is the node limit of a cluster. */
 const avoidedMax = 256;
 
-/** Another node may know better, or be able to. */
+/**
+ * After these errors the client tries a different node, which may be better informed or better
+ * connected.
+ */
 const elsewhere: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
   'KV_WRONG_SHARD',
@@ -34,30 +38,35 @@ const elsewhere: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_DEADLINE',
 ]);
 
-/** Who has a slot, and the epoch of that ownership. */
+/** The shard that owns a slot, and the epoch of that ownership. */
 interface Owner {
   readonly shardId: number;
   readonly epoch: number;
 }
 
 export class Routes {
-  /** Told of the endpoint that named a newer version of the map than is known here. */
+  /** Called when an endpoint reports a newer slot map version than the client has. */
   onBehind: (endpoint: string, version: number) => void = () => undefined;
-  /** What its nodes call the cluster that was met first; empty: none yet, or its nodes do not tell. */
+  /**
+   * The identity of the first cluster that the client reached. Empty until a node has reported one.
+   */
   cluster = '';
   private readonly seeds: readonly string[];
   private readonly nowMs: () => number;
-  /** The seeds, and the nodes of the topology; without those that were removed from the cluster. */
+  /**
+   * The seed addresses plus the nodes of the topology, minus the nodes that were removed from the
+   * cluster.
+   */
   private endpoints: readonly string[];
   private current = 0;
   private turn = 0;
   private readonly avoided = new Map<string, { readonly untilMs: number; readonly ms: number }>();
   /**
-   * Addresses by shard. Before the map is known by slot, at most 16384; a shard's number and a slot
-   * never meet here, because learning the first map clears it.
+   * Leader addresses by shard id. Until the slot map is known, the keys are slots instead (at most
+   * 16384). The two kinds of key never mix, because the first slot map clears this table.
    */
   private readonly leaders = new Map<number, string>();
-  /** Term of the newest leader that a node reported, by shard. */
+  /** The highest leader term that any node has reported, by shard id. */
   private readonly terms = new Map<number, number>();
   private topology: Pick<TopologyReply, 'clusterId' | 'version'> | undefined;
   private readonly nodes = new Map<number, NodeInfo>();
@@ -65,26 +74,29 @@ export class Routes {
   private ranges = new SlotRanges([]);
   private pins = new Pins([]);
   private pinOwners: ReadonlyMap<Slot, PinInfo> = new Map();
-  /** Client addresses of the nodes that are in the cluster. */
+  /** The client addresses of the current cluster members, by node id. */
   private addresses: ReadonlyMap<number, string> = new Map();
-  /** Addresses of the nodes with a replica of a shard, the one that is to lead it first. */
+  /** The addresses of each shard's replicas, with the preferred leader first. */
   private readonly replicas = new Map<number, readonly string[]>();
-  /** Owners that nodes named with a higher epoch than the map's (rule D31). */
+  /** Slot owners that nodes reported with a higher epoch than the slot map has (D31). */
   private readonly ahead = new Map<Slot, Owner>();
 
-  /** `nowMs`: of a clock that never goes back. */
+  /** `nowMs` must be a monotonic clock. */
   constructor(seeds: readonly string[], nowMs: () => number = () => performance.now()) {
     this.nowMs = nowMs;
     this.seeds = seeds;
     this.endpoints = seeds;
   }
 
-  /** Version of the slot map that is known; 0: none. */
+  /** The version of the client's slot map, or 0 if it has none. */
   get mapVersion(): number {
     return this.topology?.version ?? 0;
   }
 
-  /** `slot` undefined: any node. */
+  /**
+   * Returns the presumed leader of the slot's shard. Falls back to any reachable node if there is
+   * no slot or no known leader.
+   */
   endpointOf(slot: Slot | undefined): string {
     const expected = slot === undefined ? undefined : this.leaderOf(slot);
     if (expected !== undefined) return expected;
@@ -96,8 +108,8 @@ export class Routes {
   }
 
   /**
-   * For reads that any replica may answer: each node with a replica of the slot's shard in its turn;
-   * each of all nodes where that is not known, or no such node can be reached.
+   * Picks a node for a read that any replica may answer, in round-robin order over the shard's
+   * replicas. Falls back to all nodes if the replicas are unknown or unreachable.
    */
   nextEndpoint(slot: Slot | undefined = undefined): string {
     const shard = slot === undefined ? undefined : this.shardOf(slot);
@@ -105,30 +117,33 @@ export class Routes {
     return this.nextOf(replicas) ?? this.nextOf(this.endpoints) ?? this.endpointOf(undefined);
   }
 
-  /** Undefined until the slot map is known. */
+  /** Returns the shard that owns a slot, or undefined while the slot map is unknown. */
   shardOf(slot: Slot): number | undefined {
     return (this.ahead.get(slot) ?? this.ownerOf(slot))?.shardId;
   }
 
-  /** The pin that a key belongs to by the map, or else its hash slot. */
+  /** Returns the pin that contains a key according to the slot map, or else the key's hash slot. */
   slotOf(key: Uint8Array): Slot {
     return this.pins.slotOf(key);
   }
 
   /**
-   * Where a request goes next, by what a node said of its key: to a pin, or past one, that the map does not
-   * name (any more). Undefined: nothing was said.
+   * Returns the slot that an error names for a key, or undefined if it names none. This corrects
+   * the route when the slot map lacks a new pin or still has a removed one.
    */
   hinted(key: Uint8Array, { code, fields }: KvError): Slot | undefined {
     if ((fields.shardId ?? 0) === 0) return undefined;
     return slotNamed(fields.pinSlot, code === 'KV_WRONG_SHARD' ? slotOf(key) : undefined);
   }
 
-  /** `asked` undefined: any node would have done. */
+  /**
+   * Updates the routes after a failed attempt. `routedSlot` is undefined if the request could have
+   * gone to any node.
+   */
   onFailure(asked: Slot | undefined, endpoint: string, error: KvError): void {
     const { code, fields } = error;
     const { pinSlot = 0, shardId = 0 } = fields;
-    // What it says of a pin is not true of the hash slot, nor the other way round.
+    // A hint about a pin does not apply to its hash slot, and vice versa.
     const isOther = asked !== undefined && shardId > 0 && pinSlot !== (isPin(asked) ? asked : 0);
     const slot = isOther ? slotNamed(pinSlot, undefined) : asked;
     const { leaderAddress = '', unreachable = false } = fields;
@@ -137,7 +152,8 @@ export class Routes {
     const place = slot === undefined ? undefined : (this.shardOf(slot) ?? slot);
     if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoid(endpoint);
     else if (namesAnother(error) && place !== undefined && !isOld) {
-      // An address that was just tried is not learnt: the other nodes forward meanwhile.
+      // Ignore a leader address that recently failed. Other nodes forward the requests in the
+      // meantime.
       if (!this.avoids(leaderAddress)) this.leaders.set(place, leaderAddress);
     } else if (elsewhere.has(code)) {
       if (place !== undefined) this.putLast(place, endpoint);
@@ -145,19 +161,20 @@ export class Routes {
     }
   }
 
-  /** A node answered, and has this version of the map. */
+  /** Records a successful reply from a node, and the slot map version that it reported. */
   reached(endpoint: string, mapVersion: number | undefined): void {
     if (this.avoided.size > 0) this.avoided.delete(endpoint);
     this.meet(endpoint, mapVersion);
   }
 
-  /** Takes a newer topology of this cluster; any other one is ignored. */
+  /** Replaces the topology with a newer one of the same cluster. Ignores any other topology. */
   useTopology(topology: TopologyReply): void {
     const { clusterId, version, nodes, shards, slots } = topology;
     if (version <= this.mapVersion) return;
     if (this.topology === undefined) this.leaders.clear();
     else if (this.topology.clusterId !== clusterId || !this.isSame(topology)) return;
-    // First: a topology that cannot be read throws here, and is not taken in part.
+    // The pins come first because a malformed pin throws, and a topology must not be applied in
+    // part.
     this.usePins(topology.pins);
     this.ranges = new SlotRanges(slots);
     this.nodes.clear();
@@ -168,7 +185,10 @@ export class Routes {
     this.useHead(topology);
   }
 
-  /** Takes a change of the known topology. Throws, and takes nothing, if it is a change of another one. */
+  /**
+   * Applies an incremental topology change. Throws, without changing anything, if the change is
+   * based on a different topology.
+   */
   useChange(change: TopologyChange): void {
     const { fromVersion, changed, removedNodes, removedShards, removedPins } = change;
     if (!changed || changed.clusterId !== this.topology?.clusterId || !this.isSame(changed))
@@ -192,7 +212,7 @@ export class Routes {
     this.useHead(changed);
   }
 
-  /** Takes the version of the new map, and drops the hints that it makes needless. */
+  /** Records the version of the new slot map, and drops the owner hints that the map supersedes. */
   private useHead({ clusterId, version, identity = '' }: TopologyReply): void {
     this.topology = { clusterId, version };
     this.cluster ||= identity;
@@ -226,7 +246,10 @@ export class Routes {
     );
   }
 
-  /** While a cluster is upgraded some of its nodes do not tell yet what they call it. */
+  /**
+   * Returns whether a topology belongs to this client's cluster. During a rolling upgrade, older
+   * nodes report no identity.
+   */
   private isSame({ identity = '' }: TopologyReply): boolean {
     return identity === '' || this.cluster === '' || identity === this.cluster;
   }
@@ -242,7 +265,10 @@ export class Routes {
     return isPin(slot) ? this.pinOwners.get(slot) : this.ranges.of(slot);
   }
 
-  /** What a node knows of leaders: a later term replaces an earlier one. */
+  /**
+   * Records the shard leaders that a node reported. A leader with a higher term replaces one with a
+   * lower term.
+   */
   useLeaders(leaders: readonly ShardLeader[]): void {
     for (const { shardId, nodeId, term } of leaders) {
       const address = this.addresses.get(nodeId);
@@ -253,7 +279,7 @@ export class Routes {
     }
   }
 
-  /** Finds the node that leads the slot's shard, or should lead it. */
+  /** Returns the known leader of the slot's shard, or else its preferred leader. */
   private leaderOf(slot: Slot): string | undefined {
     const shard = this.shardOf(slot);
     const leader = this.leaders.get(shard ?? slot);
@@ -261,7 +287,10 @@ export class Routes {
     return this.replicas.get(shard)?.find((address) => !this.avoids(address));
   }
 
-  /** It may be cut off from the others: they are asked first as long as no leader is known. */
+  /**
+   * Moves a replica that failed to the end of the shard's list. It may be partitioned, so the
+   * others are tried first until a leader is known.
+   */
   private putLast(place: number, endpoint: string): void {
     if (this.leaders.get(place) === endpoint) this.leaders.delete(place);
     const replicas = this.replicas.get(place) ?? [];
@@ -277,7 +306,10 @@ export class Routes {
     return undefined;
   }
 
-  /** False: the hint is older than what is known of the slot, and so is everything else it says. */
+  /**
+   * Records the slot owner that an error names. Returns false if the hint has an older epoch than
+   * the known owner, in which case the whole error is stale.
+   */
   private takeOwner(slot: Slot, { shardId = 0, slotEpoch = 0 }: KvError['fields']): boolean {
     const isNew = isPin(slot) && shardId > 0 ? { shardId: 0, epoch: 0 } : undefined;
     const known = this.ahead.get(slot) ?? this.ownerOf(slot) ?? isNew;
@@ -290,7 +322,7 @@ export class Routes {
     if (version !== undefined && version > this.mapVersion) this.onBehind(endpoint, version);
   }
 
-  /** New nodes can be asked, removed ones are left: also when they go on answering. */
+  /** Adds new nodes to the endpoints, and drops removed nodes even if they still respond. */
   private follow(nodes: readonly NodeInfo[]): void {
     const present = new Set(this.addresses.values());
     const gone = new Set(nodes.map((node) => node.clientAddress).filter((a) => !present.has(a)));
@@ -312,7 +344,10 @@ export class Routes {
     this.passBy(endpoint);
   }
 
-  /** The next endpoint's turn. Many calls that fail at the same one count as one. */
+  /**
+   * Moves on to the next default endpoint. Concurrent failures at the same endpoint advance it only
+   * once.
+   */
   private passBy(endpoint: string): void {
     const { length } = this.endpoints;
     if (this.endpoints[this.current % length] === endpoint)

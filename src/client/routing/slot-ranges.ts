@@ -1,4 +1,4 @@
-/** The client's slot map: ascending ranges that cover all slots. */
+/** The client's slot map: a sorted list of ranges that covers all slots. */
 import type { SlotRangeInfo } from '../../../proto/messages.js';
 import { slotCount } from '../../slots/slot.js';
 
@@ -13,7 +13,10 @@ export class SlotRanges {
     return this.ranges[Math.max(0, this.countUpTo(slot) - 1)];
   }
 
-  /** Takes the ranges of a TopologyChange: each replaces those that begin within it. */
+  /**
+   * Applies the ranges of a TopologyChange. Each new range replaces the ranges that start within
+   * it.
+   */
   replace(changed: readonly SlotRangeInfo[]): void {
     for (const range of changed) {
       const at = this.countUpTo(range.first - 1);
@@ -21,7 +24,7 @@ export class SlotRanges {
     }
   }
 
-  /** Counts the ranges that begin at this slot or before it. */
+  /** Counts the ranges that start at or before this slot, by binary search. */
   private countUpTo(slot: number): number {
     let low = 0;
     let high = this.ranges.length;

@@ -1,18 +1,27 @@
 /**
- * Keeps the client's topology up to date: one Topology.Watch from the first use on, at one node after
- * the other. It keeps no process alive: its connection and its timers hold nothing.
+ * Keeps the client's topology current through one Topology.Watch stream, which opens on first use
+ * and moves to another node when it fails. Its connection and timers do not keep the process alive.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { watchTopology } from '../../../proto/topology-watch.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 
-/** Before the next node is tried; twice as long each time, until one has told something. */
+/**
+ * The delay before the watch tries the next node. It doubles after each failure, until a node sends
+ * an event.
+ */
 const againMsMin = 100;
 const againMsMax = 10_000;
-/** A node has named a newer version: so long the watch may take to bring it. */
+/**
+ * When a reply reveals a newer topology version, the watch has this long to deliver it before it is
+ * moved to that node.
+ */
 const graceMs = 200;
-/** Between two changes of the node for that reason; twice as long each time it was in vain. */
+/**
+ * The minimum interval between such moves of the watch. It doubles after each move that brings no
+ * newer topology.
+ */
 const moveMsMin = 1000;
 const moveMsMax = 60_000;
 
@@ -20,7 +29,10 @@ export class TopologyCache {
   private readonly routes: Routes;
   private readonly connections: Connections;
   private endpoint = '';
-  /** Digest of the known topology, by which the next node can go on with changes. 0: it sends the whole. */
+  /**
+   * The digest of the known topology, which lets the next node send only changes. With 0, the node
+   * sends the whole topology.
+   */
   private digest = 0;
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<NodeJS.Timeout>();
@@ -38,7 +50,10 @@ export class TopologyCache {
     };
   }
 
-  /** The client is used: now it is worth knowing. */
+  /**
+   * Starts the watch if it is not running. Operations call this, so an unused client opens no
+   * connection.
+   */
   open(): void {
     if (this.stopWatch === undefined && !this.closed) this.watch(this.routes.endpointOf(undefined));
   }
@@ -51,8 +66,9 @@ export class TopologyCache {
   }
 
   /**
-   * `endpoint` has a newer map, by its own account. The watch is moved there unless it brings that
-   * version itself. A version that no node has is believed no more than once a minute.
+   * Moves the watch to an endpoint that reports a newer slot map, unless the current watch delivers
+   * that version soon. Backoff limits the moves to one a minute if the reported version does not
+   * exist.
    */
   private onBehind(endpoint: string, version: number): void {
     if (this.closed || this.moving || performance.now() < this.nextMoveMs) return;
@@ -93,7 +109,8 @@ export class TopologyCache {
     const { routes } = this;
     const before = routes.mapVersion;
     if (topology) routes.useTopology(topology);
-    // A change that does not fit throws and ends the watch. The next one then asks for the whole.
+    // A change that does not apply throws and ends the watch. With the digest reset, the next watch
+    // fetches the whole topology.
     if (changes.length > 0) this.digest = 0;
     for (const change of changes) routes.useChange(change);
     if (routes.mapVersion > before) {
