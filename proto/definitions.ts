@@ -21,17 +21,17 @@ export interface Codec<T> {
   decode(bytes: Uint8Array): T;
 }
 
-function findProtoFolder(folder: string): string {
-  const candidate = join(folder, 'proto');
+function findProtoDirectory(directory: string): string {
+  const candidate = join(directory, 'proto');
   if (existsSync(join(candidate, 'quorate/v1/kv.proto'))) return candidate;
-  const parent = dirname(folder);
-  if (parent === folder)
+  const parent = dirname(directory);
+  if (parent === directory)
     throw new Error(`proto/quorate/v1/kv.proto not found above ${import.meta.dirname}`);
-  return findProtoFolder(parent);
+  return findProtoDirectory(parent);
 }
 
 /** The directory that contains the .proto files. */
-export const protoFolder = findProtoFolder(import.meta.dirname);
+export const protoDirectory = findProtoDirectory(import.meta.dirname);
 
 /** The paths of the .proto files, relative to `protoDirectory`. */
 export const protoFiles = [
@@ -45,15 +45,15 @@ export const protoFiles = [
 
 const noBytes = Buffer.alloc(0);
 
-function load(): protobuf.Root {
+function loadProtoFiles(): protobuf.Root {
   const root = new protobuf.Root();
   root.resolvePath = (_origin, target) =>
-    target.startsWith('google/protobuf/') || target.startsWith(protoFolder)
+    target.startsWith('google/protobuf/') || target.startsWith(protoDirectory)
       ? target
-      : join(protoFolder, target);
+      : join(protoDirectory, target);
   root.loadSync([...protoFiles, 'google/rpc/status.proto']);
   root.resolveAll();
-  giveDefaults(root);
+  setFieldDefaults(root);
   return root;
 }
 
@@ -63,7 +63,7 @@ function load(): protobuf.Root {
  * absent oneof member the default of its type, which is indistinguishable from a value that was
  * sent.
  */
-function giveDefaults(namespace: protobuf.NamespaceBase): void {
+function setFieldDefaults(namespace: protobuf.NamespaceBase): void {
   for (const nested of namespace.nestedArray) {
     if (nested instanceof protobuf.Type) {
       for (const field of nested.fieldsArray) {
@@ -72,14 +72,14 @@ function giveDefaults(namespace: protobuf.NamespaceBase): void {
         Object.defineProperty(nested.ctor.prototype, field.name, { value, writable: true });
       }
     }
-    if (nested instanceof protobuf.Namespace) giveDefaults(nested);
+    if (nested instanceof protobuf.Namespace) setFieldDefaults(nested);
   }
 }
 
-const root = load();
+const root = loadProtoFiles();
 
 /** Returns the protobufjs reflection object of a message type, given its fully qualified name. */
-export function typeOf(name: string): protobuf.Type {
+export function lookupMessageType(name: string): protobuf.Type {
   return root.lookupType(name);
 }
 
@@ -87,8 +87,8 @@ export function typeOf(name: string): protobuf.Type {
  * Creates the codec of a message type. The compiler cannot verify that `T` matches the .proto file,
  * so a test does.
  */
-export function codecOf<T extends object>(name: string): Codec<T> {
-  return codecFor(root.lookupType(name));
+export function createCodec<T extends object>(name: string): Codec<T> {
+  return createCodecForType(root.lookupType(name));
 }
 
 /**
@@ -98,7 +98,7 @@ export function codecOf<T extends object>(name: string): Codec<T> {
 let sharedWriter: protobuf.Writer | undefined;
 const sharedBytesMax = 256 * 1024;
 
-function encoded(type: protobuf.Type, message: object): Uint8Array {
+function encodeMessage(type: protobuf.Type, message: object): Uint8Array {
   const writer = sharedWriter ?? protobuf.Writer.create();
   // If encoding throws, the writer holds a partial message and must not be reused.
   sharedWriter = undefined;
@@ -107,16 +107,16 @@ function encoded(type: protobuf.Type, message: object): Uint8Array {
   return bytes;
 }
 
-function codecFor<T extends object>(type: protobuf.Type): Codec<T> {
+function createCodecForType<T extends object>(type: protobuf.Type): Codec<T> {
   return {
-    encode: (message) => encoded(type, message),
+    encode: (message) => encodeMessage(type, message),
     // The cast is safe because protobufjs fills exactly the fields that the .proto file declares.
     decode: (bytes) => type.decode(bytes) as unknown as T,
   };
 }
 
 /** Describes a gRPC method: its path and the codecs of its request and reply. */
-export interface Call<Request extends object, Reply extends object> {
+export interface RpcMethod<Request extends object, Reply extends object> {
   /** The HTTP/2 path, such as "/quorate.v1.KV/Put". */
   readonly path: string;
   readonly request: Codec<Request>;
@@ -127,51 +127,54 @@ export interface Call<Request extends object, Reply extends object> {
  * Looks up a gRPC method by a name such as "KV/Put". As with `createCodec`, the compiler cannot
  * verify the message types.
  */
-export function callOf<Request extends object, Reply extends object>(
+export function lookupRpcMethod<Request extends object, Reply extends object>(
   name: `${'KV' | 'Admin' | 'Backup'}/${string}`,
-): Call<Request, Reply> {
+): RpcMethod<Request, Reply> {
   const [service = '', method = ''] = name.split('/');
   const found = root.lookupService(`quorate.v1.${service}`).methods[method];
   if (found === undefined) throw new Error(`proto/ has no call ${name}`);
   return {
     path: `/quorate.v1.${name}`,
-    request: codecOf(`quorate.v1.${found.requestType}`),
-    reply: codecOf(`quorate.v1.${found.responseType}`),
+    request: createCodec(`quorate.v1.${found.requestType}`),
+    reply: createCodec(`quorate.v1.${found.responseType}`),
   };
 }
 
-const viewOf = (bytes: Uint8Array): Buffer =>
+const toBuffer = (bytes: Uint8Array): Buffer =>
   Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 
-function methodOf(
+function createMethodDefinition(
   service: protobuf.Service,
   method: protobuf.Method,
 ): MethodDefinition<object, object> {
-  const request = codecFor<object>(service.lookupType(method.requestType));
-  const reply = codecFor<object>(service.lookupType(method.responseType));
+  const request = createCodecForType<object>(service.lookupType(method.requestType));
+  const reply = createCodecForType<object>(service.lookupType(method.responseType));
   return {
     path: `/${service.fullName.replace(/^\./, '')}/${method.name}`,
     requestStream: method.requestStream ?? false,
     responseStream: method.responseStream ?? false,
-    requestSerialize: (message) => viewOf(request.encode(message)),
+    requestSerialize: (message) => toBuffer(request.encode(message)),
     requestDeserialize: (bytes) => request.decode(bytes),
-    responseSerialize: (message) => viewOf(reply.encode(message)),
+    responseSerialize: (message) => toBuffer(reply.encode(message)),
     responseDeserialize: (bytes) => reply.decode(bytes),
     originalName: method.name.charAt(0).toLowerCase() + method.name.slice(1),
   };
 }
 
-function definitionOf(service: protobuf.Service): ServiceDefinition {
-  const methods = service.methodsArray.map((method) => [method.name, methodOf(service, method)]);
+function createServiceDefinition(service: protobuf.Service): ServiceDefinition {
+  const methods = service.methodsArray.map((method) => [
+    method.name,
+    createMethodDefinition(service, method),
+  ]);
   return Object.fromEntries(methods) as ServiceDefinition;
 }
 
 /** Returns the grpc-js definition of a service in the package quorate.v1. */
 export function serviceDefinition(name: 'KV' | 'Admin' | 'Topology' | 'Backup'): ServiceDefinition {
-  return definitionOf(root.lookupService(`quorate.v1.${name}`));
+  return createServiceDefinition(root.lookupService(`quorate.v1.${name}`));
 }
 
 /** Loads another .proto file and returns the grpc-js definition of one of its services. */
-export function serviceIn(file: string, name: string): ServiceDefinition {
-  return definitionOf(protobuf.loadSync(file).lookupService(name));
+export function loadServiceDefinition(file: string, name: string): ServiceDefinition {
+  return createServiceDefinition(protobuf.loadSync(file).lookupService(name));
 }

@@ -8,14 +8,14 @@
  */
 import { connect, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import type { Socket } from 'node:net';
-import { codecOf } from './definitions.js';
+import { createCodec } from './definitions.js';
 import { dialPlain, dialUrl, type Dial } from './dial.js';
 import type { WatchEvent, WatchRequest } from './messages.js';
 
 /** The timeout for the first event, which allows for connecting and for a busy node. */
-const firstEventMs = 5000;
+const firstEventTimeoutMs = 5000;
 /** The watch ends when no event has arrived for this many heartbeat intervals. */
-const missedMax = 3;
+const missedHeartbeatsMax = 3;
 /**
  * The largest event is a full topology: 16384 slot ranges of 20 bytes and 1024 shards, plus the
  * same data as JSON.
@@ -23,8 +23,8 @@ const missedMax = 3;
 const eventBytesMax = 16 * 1024 * 1024;
 const prefixBytes = 5;
 
-const requestCodec = codecOf<WatchRequest>('quorate.v1.WatchRequest');
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const requestCodec = createCodec<WatchRequest>('quorate.v1.WatchRequest');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface TopologyWatchOptions {
   /** The node's client address, as host:port. */
@@ -33,11 +33,11 @@ export interface TopologyWatchOptions {
   /** Request headers in addition to the standard gRPC ones. */
   readonly headers?: Readonly<Record<string, string>>;
   /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
-  readonly after: (ms: number, fire: () => void) => () => void;
+  readonly startTimer: (ms: number, fire: () => void) => () => void;
   /** Opens the connection. Defaults to plain TCP. */
   readonly dial?: Dial;
   /** Whether the connection keeps the process alive. */
-  readonly holdsProcess: boolean;
+  readonly keepsProcessAlive: boolean;
   /** Called for each event. An exception from this callback ends the watch. */
   readonly onEvent: (event: WatchEvent) => void;
   /** Called once with the reason when the watch ends, unless the caller stopped it. */
@@ -49,11 +49,11 @@ export interface TopologyWatchOptions {
  * asynchronously, as an unreachable one does.
  */
 export function watchTopology(options: TopologyWatchOptions): () => void {
-  let watch: OpenWatch;
+  let watch: WatchStream;
   try {
-    watch = new OpenWatch(options);
+    watch = new WatchStream(options);
   } catch (error) {
-    return options.after(0, () => {
+    return options.startTimer(0, () => {
       options.onEnd(
         `'${options.endpoint}' is no address that can be connected to: ${String(error)}`,
       );
@@ -64,12 +64,12 @@ export function watchTopology(options: TopologyWatchOptions): () => void {
   };
 }
 
-class OpenWatch {
+class WatchStream {
   private readonly options: TopologyWatchOptions;
   private readonly session: ReturnType<typeof connect>;
   private socket: Socket | undefined;
   private received: Buffer = Buffer.alloc(0);
-  private stopSilence: () => void = () => undefined;
+  private cancelTimeout: () => void = () => undefined;
   private ended = false;
 
   constructor(options: TopologyWatchOptions) {
@@ -80,7 +80,7 @@ class OpenWatch {
       // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: 1024 * 1024, enablePush: false },
     });
-    if (!options.holdsProcess) {
+    if (!options.keepsProcessAlive) {
       this.session.unref();
       // If the host name has several addresses, each attempt creates a new socket, which must be
       // unreferenced again.
@@ -91,7 +91,7 @@ class OpenWatch {
     this.session.on('error', (error: Error) => {
       this.end(error.message);
     });
-    this.follow(
+    this.startStream(
       this.session.request({
         ':method': 'POST',
         ':path': '/quorate.v1.Topology/Watch',
@@ -100,14 +100,14 @@ class OpenWatch {
         ...options.headers,
       }),
     );
-    this.expectWithin(firstEventMs);
+    this.resetTimeout(firstEventTimeoutMs);
   }
 
   /** Ends the watch. `onEnd` is called only if there is a reason. */
   end(reason: string | undefined): void {
     if (this.ended) return;
     this.ended = true;
-    this.stopSilence();
+    this.cancelTimeout();
     this.session.destroy();
     // A session does not destroy a socket that is still connecting, and that socket would keep the
     // process alive.
@@ -115,7 +115,7 @@ class OpenWatch {
     if (reason !== undefined) this.options.onEnd(reason);
   }
 
-  private follow(stream: ClientHttp2Stream): void {
+  private startStream(stream: ClientHttp2Stream): void {
     const onStatus = (headers: IncomingHttpHeaders): void => {
       const status = headers['grpc-status'];
       if (status !== undefined)
@@ -124,7 +124,7 @@ class OpenWatch {
     stream.on('response', onStatus);
     stream.on('trailers', onStatus);
     stream.on('data', (bytes: Buffer) => {
-      this.take(bytes);
+      this.onData(bytes);
     });
     stream.on('error', (error) => {
       this.end(error.message);
@@ -138,17 +138,17 @@ class OpenWatch {
     stream.end(Buffer.concat([prefix, request]));
   }
 
-  private take(bytes: Buffer): void {
+  private onData(bytes: Buffer): void {
     this.received = Buffer.concat([this.received, bytes]);
     while (!this.ended && this.received.byteLength >= prefixBytes) {
-      const behind = prefixBytes + this.received.readUInt32BE(1);
-      if (this.received[0] !== 0 || behind > eventBytesMax) {
+      const frameEnd = prefixBytes + this.received.readUInt32BE(1);
+      if (this.received[0] !== 0 || frameEnd > eventBytesMax) {
         this.end('a compressed or too large event');
-      } else if (this.received.byteLength < behind) return;
+      } else if (this.received.byteLength < frameEnd) return;
       else {
-        const message = this.received.subarray(prefixBytes, behind);
-        this.received = this.received.subarray(behind);
-        this.tell(message);
+        const message = this.received.subarray(prefixBytes, frameEnd);
+        this.received = this.received.subarray(frameEnd);
+        this.deliverEvent(message);
       }
     }
   }
@@ -157,19 +157,19 @@ class OpenWatch {
    * Decodes and delivers one event. A malformed or rejected event ends the watch, so the caller can
    * try another node.
    */
-  private tell(message: Buffer): void {
+  private deliverEvent(message: Buffer): void {
     try {
       const event = eventCodec.decode(message);
-      this.expectWithin((event.heartbeatMs ?? 0) * missedMax || firstEventMs);
+      this.resetTimeout((event.heartbeatMs ?? 0) * missedHeartbeatsMax || firstEventTimeoutMs);
       this.options.onEvent(event);
     } catch (error) {
       this.end(`a malformed event: ${String(error)}`);
     }
   }
 
-  private expectWithin(ms: number): void {
-    this.stopSilence();
-    this.stopSilence = this.options.after(ms, () => {
+  private resetTimeout(ms: number): void {
+    this.cancelTimeout();
+    this.cancelTimeout = this.options.startTimer(ms, () => {
       this.end(`nothing was heard for ${ms} ms`);
     });
   }

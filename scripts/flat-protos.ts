@@ -7,17 +7,17 @@
  */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
-import { protoFiles, protoFolder } from '../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../proto/definitions.js';
 
 /** Returns the text of each copy by its path. A copy has no `go_package`: its users name the package with protoc's `M` option. */
 export function generateFlatProtos(): ReadonlyMap<string, string> {
   return new Map(
     protoFiles.map((file) => {
-      const text = readFileSync(join(protoFolder, file), 'utf8')
+      const text = readFileSync(join(protoDirectory, file), 'utf8')
         .replaceAll('import "quorate/v1/', 'import "')
         .replace(/^option go_package .*\n\n/m, '');
       const notice = `// Generated from ${file} by scripts/flat-protos.ts. Do not edit, and do not load both into one program.\n\n`;
-      return [join(protoFolder, basename(file)), notice + text];
+      return [join(protoDirectory, basename(file)), notice + text];
     }),
   );
 }

@@ -11,7 +11,7 @@ export const MiB = 1024 * KiB;
  * few dozen bytes long.
  */
 const initialBytes = 128;
-const nothing = Buffer.alloc(0);
+const emptyBuffer = Buffer.alloc(0);
 
 /**
  * Returns the same bytes as a Buffer, without copying. Most inputs are already Buffers, and
@@ -27,15 +27,15 @@ export function asBuffer(bytes: Uint8Array): Buffer {
  * Returns bytes that are safe to retain. A small view of a large buffer, such as Node's pool, is
  * copied, because it would keep the whole buffer alive.
  */
-export function keepable(bytes: Uint8Array): Uint8Array {
-  return bytes.buffer.byteLength <= 2 * bytes.length + initialBytes ? bytes : copyOf(bytes);
+export function copyIfShared(bytes: Uint8Array): Uint8Array {
+  return bytes.buffer.byteLength <= 2 * bytes.length + initialBytes ? bytes : copyBytes(bytes);
 }
 
 /**
  * Copies bytes into a separate allocation outside Node's buffer pool, so that the copy keeps no
  * other memory alive.
  */
-export function copyOf(bytes: Uint8Array): Buffer {
+export function copyBytes(bytes: Uint8Array): Buffer {
   const copy = Buffer.allocUnsafeSlow(bytes.length);
   copy.set(bytes);
   return copy;
@@ -50,7 +50,7 @@ function putU32(bytes: Uint8Array, at: number, value: number): void {
 }
 
 /** Reads a big-endian 64-bit integer. Throws RangeError if the value is not a safe integer. */
-export function u64At(bytes: Buffer, at: number): number {
+export function readU64(bytes: Buffer, at: number): number {
   const high = bytes.readInt32BE(at);
   const low = bytes.readInt32BE(at + 4);
   // V8 would represent the sum below as a float, and deoptimize all code that finds it in an
@@ -62,7 +62,7 @@ export function u64At(bytes: Buffer, at: number): number {
 }
 
 export class ByteWriter {
-  private buffer = nothing;
+  private buffer = emptyBuffer;
   private length = 0;
   private readonly expectedBytes: number;
 
@@ -115,7 +115,7 @@ export class ByteWriter {
   }
 
   /** Writes the length as a u32, followed by the bytes. */
-  sized(bytes: Uint8Array): void {
+  lengthPrefixed(bytes: Uint8Array): void {
     this.u32(bytes.length);
     this.raw(bytes);
   }
@@ -139,7 +139,7 @@ export class ByteWriter {
   }
 
   /** Discards everything after the first `length` bytes. */
-  rewind(length: number): void {
+  truncate(length: number): void {
     this.length = length;
   }
 
@@ -152,9 +152,9 @@ export class ByteWriter {
   }
 
   /** Returns the written bytes and resets the writer. */
-  take(): Buffer {
+  finish(): Buffer {
     const bytes = this.buffer.subarray(0, this.length);
-    this.buffer = nothing;
+    this.buffer = emptyBuffer;
     this.length = 0;
     return bytes;
   }
@@ -174,7 +174,7 @@ export class ByteWriter {
  * is not a safe integer.
  */
 export class ByteReader {
-  private at = 0;
+  private cursor = 0;
   private readonly bytes: Buffer;
   /**
    * The backing memory of `bytes`. Caching it halves the cost of a view, because `subarray` would
@@ -189,12 +189,12 @@ export class ByteReader {
     this.offset = bytes.byteOffset;
   }
 
-  get left(): number {
-    return this.bytes.length - this.at;
+  get remaining(): number {
+    return this.bytes.length - this.cursor;
   }
 
   u8(): number {
-    return this.bytes.readUInt8(this.step(1));
+    return this.bytes.readUInt8(this.advance(1));
   }
 
   bool(): boolean {
@@ -204,19 +204,19 @@ export class ByteReader {
   }
 
   u16(): number {
-    return this.bytes.readUInt16BE(this.step(2));
+    return this.bytes.readUInt16BE(this.advance(2));
   }
 
   u32(): number {
-    return this.bytes.readUInt32BE(this.step(4));
+    return this.bytes.readUInt32BE(this.advance(4));
   }
 
   u64(): number {
-    return u64At(this.bytes, this.step(8));
+    return readU64(this.bytes, this.advance(8));
   }
 
   f64(): number {
-    return this.bytes.readDoubleBE(this.step(8));
+    return this.bytes.readDoubleBE(this.advance(8));
   }
 
   /**
@@ -225,46 +225,48 @@ export class ByteReader {
    */
   list<T>(read: () => T): readonly T[] {
     const count = this.u32();
-    if (count > this.left) throw new RangeError(`a list of ${count} in ${this.left} bytes`);
+    if (count > this.remaining)
+      throw new RangeError(`a list of ${count} in ${this.remaining} bytes`);
     const elements: T[] = [];
     for (let n = 0; n < count; n++) elements.push(read());
     return elements;
   }
 
   /** Reads a u32 length and that many bytes. The result aliases the input. */
-  sized(): Buffer {
+  lengthPrefixed(): Buffer {
     return this.raw(this.u32());
   }
 
   get position(): number {
-    return this.at;
+    return this.cursor;
   }
 
   /**
    * Throws if unread bytes remain, because a field written by a newer version must not be skipped
    * silently.
    */
-  end(what: string): void {
-    if (this.left > 0) throw new RangeError(`${what}: ${this.left} bytes too many`);
+  expectEnd(what: string): void {
+    if (this.remaining > 0) throw new RangeError(`${what}: ${this.remaining} bytes too many`);
   }
 
   /** Returns the bytes read since `position`. The result aliases the input. */
-  since(position: number): Buffer {
-    return Buffer.from(this.memory, this.offset + position, this.at - position);
+  bytesSince(position: number): Buffer {
+    return Buffer.from(this.memory, this.offset + position, this.cursor - position);
   }
 
   /** Reads `length` bytes. The result aliases the input. */
   raw(length: number): Buffer {
-    return this.since(this.step(length));
+    return this.bytesSince(this.advance(length));
   }
 
   text(): string {
     return this.raw(this.u16()).toString('utf8');
   }
 
-  private step(length: number): number {
-    if (length > this.left) throw new RangeError(`${length} bytes wanted, ${this.left} left`);
-    this.at += length;
-    return this.at - length;
+  private advance(length: number): number {
+    if (length > this.remaining)
+      throw new RangeError(`${length} bytes wanted, ${this.remaining} left`);
+    this.cursor += length;
+    return this.cursor - length;
   }
 }

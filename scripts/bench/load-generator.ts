@@ -7,7 +7,7 @@
 import { connect, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { once } from 'node:events';
 import { build, type Histogram } from 'hdr-histogram-js';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -46,10 +46,10 @@ export interface LoadResult {
   readonly p999Us: number;
 }
 
-const putRequest = codecOf<PutRequest>('quorate.v1.PutRequest');
-const getRequest = codecOf<GetRequest>('quorate.v1.GetRequest');
-const batchRequest = codecOf<BatchRequest>('quorate.v1.BatchRequest');
-const batchReply = codecOf<BatchReply>('quorate.v1.BatchReply');
+const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
+const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
+const batchRequest = createCodec<BatchRequest>('quorate.v1.BatchRequest');
+const batchReply = createCodec<BatchReply>('quorate.v1.BatchReply');
 
 /** Window of each stream and connection. The default of 64 KiB would hold only two replies to batches of gets. */
 const windowBytes = 8 * 1024 * 1024;

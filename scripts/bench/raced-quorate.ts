@@ -1,6 +1,6 @@
 /** This project, for the race. */
 import { join } from 'node:path';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
 import { createCa, createNode } from '../../src/auth/issue.js';
 import { startRights } from '../../src/cli/security/auth-steps.js';
@@ -8,8 +8,8 @@ import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-
 import { QuorateClient } from '../../src/client/index.js';
 import type { RacedStore } from './raced-store.js';
 
-const putRequest = codecOf<PutRequest>('quorate.v1.PutRequest');
-const getRequest = codecOf<GetRequest>('quorate.v1.GetRequest');
+const putRequest = createCodec<PutRequest>('quorate.v1.PutRequest');
+const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
 
 /** With `--http2 node`. */
 export function startWithNodeHttp2(directory: string): Promise<RacedStore> {

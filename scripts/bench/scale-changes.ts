@@ -1,5 +1,5 @@
 /** What one change of a topology costs its sender, a node and a client, sent as a change and sent whole. */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import { routingReply, topologyReply } from '../../src/api/admin-service.js';
 import { TopologyHistory } from '../../src/api/topology-history.js';
@@ -8,7 +8,7 @@ import { ClusterView } from '../../src/cluster/cluster-view.js';
 import { withShard } from '../../src/meta/effect.js';
 import { digestTopology, applyPatch } from '../../src/meta/topology-patch.js';
 import { parseTopology, type Topology } from '../../src/meta/topology.js';
-import { overlaid } from '../../src/slots/slot-map.js';
+import { overlayRanges } from '../../src/slots/slot-map.js';
 import { slot } from '../../src/slots/slot.js';
 import { median } from './median.js';
 
@@ -24,7 +24,7 @@ export const changeColumns = [
 const rounds = { change: 61, whole: 7 } as const;
 type Form = keyof typeof rounds;
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /** Moves one slot and changes one shard, so that both long lists change. */
 function changed(topology: Topology, round: number): Topology {
@@ -35,7 +35,7 @@ function changed(topology: Topology, round: number): Topology {
   return {
     ...withShard(topology, { ...shard, replicas: shard.replicas.toReversed() }),
     version: version + 1,
-    slots: overlaid(slots, [moved]),
+    slots: overlayRanges(slots, [moved]),
   };
 }
 
@@ -69,8 +69,8 @@ function readAtNode(view: ClusterView, history: TopologyHistory, bytes: Uint8Arr
 
 function readAtClient(routes: Routes, bytes: Uint8Array): void {
   const { topology, changes = [] } = eventCodec.decode(bytes);
-  if (topology) routes.useTopology(topology);
-  for (const change of changes) routes.useChange(change);
+  if (topology) routes.applyTopology(topology);
+  for (const change of changes) routes.applyChange(change);
 }
 
 /** Reads the CPU time of this process, which other programs disturb less than the clock. */
@@ -88,7 +88,7 @@ export function costsOfChange(first: Topology, form: Form): readonly string[] {
     new Routes(['seed:1']),
   ];
   view.update(parseTopology(JSON.stringify(first)));
-  routes.useTopology(routingReply(first));
+  routes.applyTopology(routingReply(first));
   const ms: Record<'sender' | 'node' | 'client', number[]> = { sender: [], node: [], client: [] };
   let topology = first;
   let bytes: readonly number[] = [];

@@ -125,7 +125,7 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'later-refusal-hides-an-earlier-attempt',
     breaks: 'A refused retry hides the unknown outcome of the first attempt (R52, D04)',
     file: 'src/client/attempts.ts',
-    find: "const outcome = this.isRead ? 'notApplied' : this.unknown ? 'unknown' : error.outcome;",
+    find: "const outcome = this.isRead ? 'notApplied' : this.hasUnknownOutcome ? 'unknown' : error.outcome;",
     replace: "const outcome = this.isRead ? 'notApplied' : error.outcome;",
     checks: [
       tests([
@@ -149,8 +149,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'retry-under-a-new-sequence',
     breaks: 'A client reports open sequence numbers as finished (R50)',
     file: 'src/client/session-tracker.ts',
-    find: 'while (!this.open.has(this.lowest)) this.lowest += 1;',
-    replace: 'this.lowest = sequence;',
+    find: 'while (!this.unfinished.has(this.lowestUnfinished)) this.lowestUnfinished += 1;',
+    replace: 'this.lowestUnfinished = sequence;',
     checks: [tests('client/session-tracker')],
   },
 
@@ -167,8 +167,8 @@ export const serviceMutants: readonly Omit<Mutant, 'section'>[] = [
     name: 'old-news-of-leaders',
     breaks: 'A node with old data sends clients back to the old leader',
     file: 'src/client/routing/routes.ts',
-    find: 'if (address === undefined || term <= known || this.avoids(address)) continue;',
-    replace: 'if (address === undefined || term === known || this.avoids(address)) continue;',
+    find: 'if (address === undefined || term <= known || this.isAvoided(address)) continue;',
+    replace: 'if (address === undefined || term === known || this.isAvoided(address)) continue;',
     checks: [tests('client/leader-updates')],
   },
 

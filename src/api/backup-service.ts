@@ -15,7 +15,7 @@ import { timeSlice } from '../observe/time-slice.js';
 import type { Moment } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
-import { anySlot, type Slot } from '../slots/slot.js';
+import { toSlotOrPin, type Slot } from '../slots/slot.js';
 import type { AdminMethods } from './endpoints/grpc-server.js';
 
 /** A view that is left alone for so long ends, ms: it keeps old files on the disk. */
@@ -146,7 +146,7 @@ export class BackupService {
 
 function slotNumbered(number: number): Slot {
   try {
-    return anySlot(number);
+    return toSlotOrPin(number);
   } catch (error) {
     throw invalid(messageOf(error));
   }

@@ -12,7 +12,7 @@ import type { ExactId } from '../wire/exact-ids.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyRoom } from './endpoints/reply-flow.js';
 import { fitted, replyBytesMaxOf, valueBytesOf } from './reply-size.js';
-import { errorDetail, toKvError } from '../wire/status.js';
+import { toErrorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, deadlineOf } from './endpoints/unary-call.js';
 import type { CallContext, CallTerms, UnaryDone } from '../router/unary.js';
 
@@ -130,7 +130,7 @@ function bringsValue({ get, put, delete: remove }: OperationMessage): boolean {
 }
 
 function allFailed(request: BatchRequest, error: KvError): BatchReply {
-  const detail = errorDetail(error);
+  const detail = toErrorDetail(error);
   return { results: (request.operations ?? []).map(() => ({ error: detail })) };
 }
 

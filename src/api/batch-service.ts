@@ -36,10 +36,10 @@ import type { ApiLimits } from '../config/limits.js';
 import { levelOf, type Level } from '../router/read-level.js';
 import { fitted, replyBytesMaxOf } from './reply-size.js';
 import { positionsOf, tokenFor, within, type Positions } from '../router/session-token.js';
-import { errorDetail, toKvError } from '../wire/status.js';
+import { toErrorDetail, toKvError } from '../wire/status.js';
 import type { CallContext, CallTerms, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
-import { isWrite, bodyOf } from '../wire/operations.js';
+import { isWrite, unwrapOperation } from '../wire/operations.js';
 import type { WriteResults } from '../router/outcomes.js';
 import { askedBy } from './request-header.js';
 
@@ -364,7 +364,7 @@ class BatchRun {
 
   /** Notes what was seen for the token of the batch; gives an operation that asked its own. */
   private headerAt(at: number, seen: () => readonly SlotPosition[]): ReplyHeader | undefined {
-    const header = bodyOf(this.operations[at] ?? {})?.request.header;
+    const header = unwrapOperation(this.operations[at] ?? {})?.request.header;
     const ofBatch = this.request.header?.returnToken === true;
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
@@ -395,7 +395,7 @@ class BatchRun {
   }
 
   private wantsToken(at: number): boolean {
-    return bodyOf(this.operations[at] ?? {})?.request.header?.returnToken === true;
+    return unwrapOperation(this.operations[at] ?? {})?.request.header?.returnToken === true;
   }
 
   /** A share of several slots that is not where it was looked for may belong in several places by now. */
@@ -424,7 +424,7 @@ class BatchRun {
 
   private fail(at: number, error: KvError): void {
     if (isPassing(error)) this.passing.push(error);
-    this.set(at, { error: errorDetail(error) });
+    this.set(at, { error: toErrorDetail(error) });
   }
 
   private set(at: number, result: OperationResultMessage): void {

@@ -2,7 +2,7 @@
  * The KV service: decode, check, route, carry out or pass on, encode. One implementation behind
  * both endpoints. Callbacks and no Promise, because every put and get comes through here.
  */
-import { type Call } from '../../proto/definitions.js';
+import { type RpcMethod } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
@@ -33,7 +33,7 @@ import { refusalError } from '../router/rejections.js';
 
 /** Decoding fails on the client's bytes, not on ours: say so. */
 function decoded<T extends object>(
-  { request }: Pick<Call<T, object>, 'request'>,
+  { request }: Pick<RpcMethod<T, object>, 'request'>,
   bytes: Uint8Array,
 ): T {
   try {
@@ -64,7 +64,7 @@ interface WriteCall {
 }
 
 /** The calls of single writes: their replies are the results of a batch. */
-const writeCalls: Readonly<Record<WriteKind, Call<WriteBody['request'], object>>> = rpc;
+const writeCalls: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], object>>> = rpc;
 
 export class KvService {
   readonly unaryMethods: UnaryMethods;

@@ -3,8 +3,8 @@ import type { OperationResultMessage, RequestHeader } from '../../proto/messages
 import type { ApiLimits } from '../config/limits.js';
 import { leftOut } from '../router/outcomes.js';
 import type { ValueOwner } from '../shard/apply/command.js';
-import { errorDetail } from '../wire/status.js';
-import { resultOf, recordOf } from '../wire/operations.js';
+import { toErrorDetail } from '../wire/status.js';
+import { unwrapResult, getResultRecord } from '../wire/operations.js';
 
 /** What an error takes in a reply, at most. */
 const errorBytesMax = 250;
@@ -22,8 +22,8 @@ export function replyBytesMaxOf(
 
 /** Bytes of the value that a result brings. */
 export function valueBytesOf(result: OperationResultMessage): number {
-  const body = resultOf(result);
-  return (body && recordOf(body))?.value.length ?? 0;
+  const body = unwrapResult(result);
+  return (body && getResultRecord(body))?.value.length ?? 0;
 }
 
 /**
@@ -41,7 +41,9 @@ export function fitted(
       const result = left[at] ?? {};
       const saved = valueBytesOf(result) - errorBytesMax;
       if (saved <= 0 || !isTurn(result)) continue;
-      left[at] = { error: errorDetail(leftOut(ownerOf(result), { size: bytes, limit: bytesMax })) };
+      left[at] = {
+        error: toErrorDetail(leftOut(ownerOf(result), { size: bytes, limit: bytesMax })),
+      };
       excess -= saved;
     }
   return left;

@@ -130,8 +130,8 @@ export class TopologyFeed {
         withChanges: true,
       },
       headers: { [clusterHeader]: identityOf(view.topology) },
-      after: (ms, fire) => clock.after(ms, fire),
-      holdsProcess: true,
+      startTimer: (ms, fire) => clock.after(ms, fire),
+      keepsProcessAlive: true,
       onEvent: (event) => {
         try {
           told = this.read(told, event);

@@ -2,7 +2,7 @@
  * The last changes of this node's topology, each encoded once for all watchers. A watcher that reads slowly, or
  * comes from another node, catches up by them.
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { TopologyChange, WatchEvent } from '../../proto/messages.js';
 import { listInserted, listRemoved, type ListEdit } from '../meta/list-edits.js';
 import {
@@ -18,7 +18,7 @@ import { routingReply } from './admin-service.js';
 /** Most changes that are kept. A node that applies all of them at once copies its lists so many times. */
 export const stepsMax = 128;
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /** A change from one topology of this node to its next one, which may be several versions later. */
 export interface Step {

@@ -6,7 +6,7 @@
  * it has room, of what is newest then. It brings changes if the watcher takes them and this node still has
  * all that the watcher lacks. Otherwise it brings the whole topology.
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { digestTopology } from '../meta/topology-patch.js';
@@ -20,7 +20,7 @@ const heartbeatMs = 2000;
 /** Between two looks at who leads. */
 const lookEveryMs = 100;
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface KnownLeader {
   readonly shard: number;

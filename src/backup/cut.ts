@@ -3,7 +3,7 @@
  * each confirms that it has led all along: so no write is missing that was acknowledged before another one, which a view
  * has, was sent (proto/backup.proto, src/shard/backup-snapshot.ts).
  */
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../proto/backup-messages.js';
 import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
@@ -19,7 +19,7 @@ export interface ClusterCalls {
   /** One call to one node. Rejects with KvError. */
   at<Q extends object, R extends object>(
     address: string,
-    called: Call<Q, R>,
+    called: RpcMethod<Q, R>,
     request: Q,
     options: { readonly timeoutMs: number },
   ): Promise<R>;

@@ -8,7 +8,7 @@ export type SavedRecord = MovedRecord & { readonly stored: Uint8Array };
 
 /** Reads whole records, which alias `piece`. Throws RangeError for other bytes. */
 export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
-  for (const reader = new ByteReader(piece); reader.left > 0;) {
+  for (const reader = new ByteReader(piece); reader.remaining > 0;) {
     const { stored, ...record } = decodeRecord(reader);
     if (stored === undefined || record.kind === KeyKind.session)
       throw new RangeError('a backup has neither sessions nor removed records');

@@ -163,7 +163,7 @@ export class ShardImport {
     const encoded = steps.map((step) => {
       const writer = new ByteWriter();
       encodeStep(writer, step);
-      return writer.take();
+      return writer.finish();
     });
     const slots = homes.map(({ slot }) => slot);
     const { states } = await client.stepMigration({ shardId, steps: encoded, slots });
@@ -205,5 +205,5 @@ function stepOf(kind: SlotStepKind, slots: readonly SlotTerms[]): MigrationStep 
 function cursorOf(sent: number): Uint8Array {
   const writer = new ByteWriter();
   if (sent > 0) writer.u64(sent);
-  return writer.take();
+  return writer.finish();
 }

@@ -3,7 +3,7 @@
  * a signal has more than ten listeners, and takes linear time to remove each one.
  */
 interface Watch {
-  readonly reactions: Set<() => void>;
+  readonly callbacks: Set<() => void>;
   readonly listener: () => void;
 }
 
@@ -13,27 +13,27 @@ const watches = new WeakMap<AbortSignal, Watch>();
  * Calls `callback` at most once, when the signal is aborted. `unwatchAbort` cancels the
  * registration.
  */
-export function watchAbort(signal: AbortSignal | undefined, react: () => void): void {
+export function watchAbort(signal: AbortSignal | undefined, callback: () => void): void {
   if (signal === undefined) return;
   let watch = watches.get(signal);
   if (watch === undefined) {
-    const reactions = new Set<() => void>();
+    const callbacks = new Set<() => void>();
     const listener = (): void => {
       watches.delete(signal);
-      for (const each of reactions) each();
+      for (const each of callbacks) each();
     };
-    watch = { reactions, listener };
+    watch = { callbacks, listener };
     watches.set(signal, watch);
     signal.addEventListener('abort', listener, { once: true });
   }
-  watch.reactions.add(react);
+  watch.callbacks.add(callback);
 }
 
-export function stopWatching(signal: AbortSignal | undefined, react: () => void): void {
+export function unwatchAbort(signal: AbortSignal | undefined, callback: () => void): void {
   const watch = signal && watches.get(signal);
   if (signal === undefined || watch === undefined) return;
-  watch.reactions.delete(react);
-  if (watch.reactions.size > 0) return;
+  watch.callbacks.delete(callback);
+  if (watch.callbacks.size > 0) return;
   // A signal may live as long as the process, so it must not retain anything from a finished
   // request.
   watches.delete(signal);

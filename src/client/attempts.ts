@@ -14,9 +14,9 @@ const retryDelayMs = 25;
  * nodes that each name the other as leader.
  */
 const redirectsMax = 3;
-const keptMax = 8;
+const historyLengthMax = 8;
 
-const passing: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const transientCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
   'KV_WRONG_SHARD',
   'KV_MOVING',
@@ -28,18 +28,18 @@ const passing: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
 ]);
 
 /** Returns whether another attempt might succeed after this error. */
-export function isPassing({ code, fields }: KvError): boolean {
+export function isTransientError({ code, fields }: KvError): boolean {
   // With `retryAfterMs`, the error means that this connection's certificate has expired. A new
   // connection presents the renewed one.
   if (code === 'KV_UNAUTHENTICATED') return (fields.retryAfterMs ?? 0) > 0;
-  return passing.has(code);
+  return transientCodes.has(code);
 }
 
 export class Attempts {
-  private readonly kept: FailedAttempt[] = [];
+  private readonly history: FailedAttempt[] = [];
   private count = 0;
   private redirects = 0;
-  private unknown = false;
+  private hasUnknownOutcome = false;
   /**
    * True while every attempt has failed in TLS. One node with an expired certificate says nothing
    * about the other nodes.
@@ -58,11 +58,11 @@ export class Attempts {
 
   /** The combined outcome of all finished attempts. */
   get outcome(): Outcome {
-    return this.unknown ? 'unknown' : 'notApplied';
+    return this.hasUnknownOutcome ? 'unknown' : 'notApplied';
   }
 
   get last(): FailedAttempt | undefined {
-    return this.kept.at(-1);
+    return this.history.at(-1);
   }
 
   /**
@@ -78,29 +78,31 @@ export class Attempts {
    * pointless or would miss the deadline. All attempts carry the same session, so an unknown
    * outcome lasts only until the server's session record answers a later attempt (D04).
    */
-  next(endpoint: string, error: KvError, deadline: number): number | undefined {
+  recordFailure(endpoint: string, error: KvError, deadline: number): number | undefined {
     this.count += 1;
     this.tlsFailed &&= error.fields.tlsFailed === true;
     // The client returns to a node only after trying the others, so the same error from the same
     // node twice is final.
-    const isLost =
+    const isPermanent =
       (error.code === 'KV_WRONG_CLUSTER' || this.tlsFailed) &&
-      this.kept.some((each) => each.endpoint === endpoint && each.message === error.message);
-    this.unknown ||= error.outcome === 'unknown' && !this.isRead;
-    this.kept.push({ endpoint, code: error.code, message: error.message });
-    if (this.kept.length > keptMax) this.kept.shift();
+      this.history.some((each) => each.endpoint === endpoint && each.message === error.message);
+    this.hasUnknownOutcome ||= error.outcome === 'unknown' && !this.isRead;
+    this.history.push({ endpoint, code: error.code, message: error.message });
+    if (this.history.length > historyLengthMax) this.history.shift();
     const waitMs = this.waitMs(error);
-    return isPassing(error) && !isLost && this.nowMs() + waitMs < deadline ? waitMs : undefined;
+    return isTransientError(error) && !isPermanent && this.nowMs() + waitMs < deadline
+      ? waitMs
+      : undefined;
   }
 
   /**
    * Builds the error that the caller receives, with the combined outcome and the history of
    * attempts.
    */
-  conclude(error: KvError): KvError {
+  toFinalError(error: KvError): KvError {
     // An error that comes from the session record states the outcome of all attempts.
-    if (error.fields.succeeded !== undefined) this.unknown = false;
-    const outcome = this.isRead ? 'notApplied' : this.unknown ? 'unknown' : error.outcome;
+    if (error.fields.succeeded !== undefined) this.hasUnknownOutcome = false;
+    const outcome = this.isRead ? 'notApplied' : this.hasUnknownOutcome ? 'unknown' : error.outcome;
     // A later rejection does not undo what an earlier attempt may have done.
     const hint =
       outcome === 'unknown' && error.outcome === 'notApplied'
@@ -111,14 +113,14 @@ export class Attempts {
       outcome,
       tlsFailed: this.tlsFailed && this.count > 0,
       ...(this.isRead && { isRead: true }),
-      attempts: [...this.kept],
+      attempts: [...this.history],
       attemptCount: this.count,
       cause: error.fields.cause ?? error,
     });
   }
 
   private waitMs(error: KvError): number {
-    if (namesAnother(error)) {
+    if (isRedirect(error)) {
       this.redirects += 1;
       if (this.redirects <= redirectsMax) return 0;
     }
@@ -130,7 +132,7 @@ export class Attempts {
  * Returns whether the error names another node to ask: the shard's leader, or the leader of the
  * shard that owns the slot.
  */
-export function namesAnother({ code, fields }: KvError): boolean {
+export function isRedirect({ code, fields }: KvError): boolean {
   const misdirected = code === 'KV_NOT_LEADER' || code === 'KV_WRONG_SHARD';
   return misdirected && (fields.leaderAddress ?? '') !== '';
 }

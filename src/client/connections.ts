@@ -4,11 +4,11 @@
  */
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import type { Dial } from '../../proto/dial.js';
-import { dialWith, type TlsAccess } from './tls.js';
+import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
 
-export interface Access extends TlsAccess {
+export interface AuthOptions extends ClientTlsOptions {
   /**
    * The authentication token from `quorate auth token add`. `ClientOptions.authToken` is the
    * preferred name.
@@ -21,20 +21,20 @@ export class Connections {
   readonly dial: Dial;
   private readonly connections: NodeConnections;
   private readonly closing = new AbortController();
-  private readonly cluster: () => string;
-  private readonly ownHeaders: Readonly<Record<string, string>>;
+  private readonly getClusterIdentity: () => string;
+  private readonly authHeaders: Readonly<Record<string, string>>;
 
   /**
    * `getClusterIdentity` returns the cluster that requests are meant for, or an empty string while
    * that is unknown.
    */
-  constructor(cluster = (): string => '', access: Access = {}) {
+  constructor(getClusterIdentity = (): string => '', access: AuthOptions = {}) {
     const { token } = access;
-    const dial = dialWith(access);
+    const dial = createDial(access);
     this.dial = (address) => {
       // Check every address, not only the configured ones, because nodes can redirect the client to
       // other hosts.
-      checkToken(access, [`${address.host}:${address.port}`]);
+      checkAuthToken(access, [`${address.host}:${address.port}`]);
       return dial(address);
     };
     this.connections = new NodeConnections((ms, fire) => {
@@ -43,8 +43,8 @@ export class Connections {
         clearTimeout(timer);
       };
     }, this.dial);
-    this.cluster = cluster;
-    this.ownHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
+    this.getClusterIdentity = getClusterIdentity;
+    this.authHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
   }
 
   /**
@@ -52,8 +52,10 @@ export class Connections {
    * request.
    */
   get headers(): Readonly<Record<string, string>> {
-    const cluster = this.cluster();
-    return cluster === '' ? this.ownHeaders : { ...this.ownHeaders, 'x-quorate-cluster': cluster };
+    const getClusterIdentity = this.getClusterIdentity();
+    return getClusterIdentity === ''
+      ? this.authHeaders
+      : { ...this.authHeaders, 'x-quorate-cluster': getClusterIdentity };
   }
 
   /** A signal that is aborted when the client closes, which cancels everything that is waiting. */
@@ -66,13 +68,13 @@ export class Connections {
    * `close`. A malformed address throws KV_UNAVAILABLE and not KV_INVALID, because it may have come
    * from a node.
    */
-  to(endpoint: string): NodeConnection {
+  getConnection(endpoint: string): NodeConnection {
     if (this.closed.aborted) throw closedError('notApplied');
     try {
-      return this.connections.to(endpoint);
+      return this.connections.getConnection(endpoint);
     } catch (cause) {
-      const why = messageOf(cause);
-      throw new KvError(`cannot connect to '${endpoint}': ${why}`, {
+      const reason = messageOf(cause);
+      throw new KvError(`cannot connect to '${endpoint}': ${reason}`, {
         code: 'KV_UNAVAILABLE',
         outcome: 'notApplied',
         unreachable: true,
@@ -97,13 +99,13 @@ export function closedError(outcome: Outcome): KvError {
   return new KvError('the client was closed', { code: 'KV_CANCELLED', outcome });
 }
 
-const thisMachine = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
+const loopbackEndpoint = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
 
 /**
  * Throws RangeError if the token is not a valid header value, or would be sent to another machine
  * without TLS.
  */
-export function checkToken({ token, tls }: Access, endpoints: readonly string[]): void {
+export function checkAuthToken({ token, tls }: AuthOptions, endpoints: readonly string[]): void {
   if (token === undefined) return;
   if (typeof token !== 'string')
     throw new RangeError(
@@ -111,7 +113,7 @@ export function checkToken({ token, tls }: Access, endpoints: readonly string[])
     );
   if (!/^[\x21-\x7e]+$/.test(token))
     throw new RangeError('token must have neither spaces nor special characters');
-  const remote = endpoints.find((endpoint) => !thisMachine.test(endpoint));
+  const remote = endpoints.find((endpoint) => !loopbackEndpoint.test(endpoint));
   if (tls === undefined && remote !== undefined)
     throw new RangeError(
       `a token is sent to ${remote} only with TLS: name the folder with ca.crt (--tls DIR, or the option tls)`,

@@ -3,13 +3,13 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../errors.js';
-import { stopWatching, watchAbort } from './abort-watch.js';
-import { attemptMsMax, isPassing } from './attempts.js';
-import type { SessionBook } from './session-tracker.js';
+import { unwatchAbort, watchAbort } from './abort-watch.js';
+import { attemptMsMax, isTransientError } from './attempts.js';
+import type { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
 import { asKvError, cancelledError } from './unary-call.js';
 
-export interface CallBounds {
+export interface RequestContext {
   /** The deadline in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal: AbortSignal | undefined;
@@ -20,44 +20,44 @@ export interface CallBounds {
  * Reads a key at its shard's leader, and passes the log time in the reply to the session tracker.
  * Rejects with KvError.
  */
-type Ask = (key: Uint8Array, deadline: number) => Promise<unknown>;
+type FetchLogTime = (key: Uint8Array, deadline: number) => Promise<unknown>;
 
-const againMs = 25;
+const retryDelayMs = 25;
 
 interface Failure {
   readonly key: Uint8Array;
   readonly error: KvError;
 }
 
-export class LogTime {
-  private readonly book: SessionBook;
-  private readonly ask: Ask;
+export class LogTimeFetcher {
+  private readonly sessions: SessionTracker;
+  private readonly fetchLogTime: FetchLogTime;
   /** The key of each waiting write, indexed by that write's context. */
-  private readonly keys = new Map<CallBounds, Uint8Array>();
-  private turn = 0;
-  private asking: Promise<Failure | undefined> | undefined;
+  private readonly keys = new Map<RequestContext, Uint8Array>();
+  private nextKeyIndex = 0;
+  private pendingFetch: Promise<Failure | undefined> | undefined;
   private lastError: KvError | undefined;
 
-  constructor(book: SessionBook, ask: Ask) {
-    this.book = book;
-    this.ask = ask;
+  constructor(sessions: SessionTracker, fetchLogTime: FetchLogTime) {
+    this.sessions = sessions;
+    this.fetchLogTime = fetchLogTime;
   }
 
   /**
    * Resolves once the log time is known. A write needs it to compute `notAfterMs`, the time after
    * which it must not be applied.
    */
-  async known(key: Uint8Array, bounds: CallBounds): Promise<void> {
-    this.keys.set(bounds, key);
+  async waitUntilKnown(key: Uint8Array, context: RequestContext): Promise<void> {
+    this.keys.set(context, key);
     try {
-      while (!this.book.knowsLogTime) {
-        if (Date.now() >= bounds.deadline) throw this.lastError ?? lateError();
-        this.asking ??= this.askNext(bounds.deadline);
-        const failure = await this.within(this.asking, bounds);
-        if (failure !== undefined && isFinal(failure, key)) throw failure.error;
+      while (!this.sessions.knowsLogTime) {
+        if (Date.now() >= context.deadline) throw this.lastError ?? logTimeDeadlineError();
+        this.pendingFetch ??= this.fetchWithNextKey(context.deadline);
+        const failure = await this.raceDeadline(this.pendingFetch, context);
+        if (failure !== undefined && isFatalFailure(failure, key)) throw failure.error;
       }
     } finally {
-      this.keys.delete(bounds);
+      this.keys.delete(context);
     }
   }
 
@@ -65,30 +65,30 @@ export class LogTime {
    * Makes one attempt to fetch the log time. The waiting keys are tried in round-robin order, so a
    * shard without a leader delays only its own writes.
    */
-  private async askNext(deadline: number): Promise<Failure | undefined> {
+  private async fetchWithNextKey(deadline: number): Promise<Failure | undefined> {
     const keys = [...this.keys.values()];
-    const key = keys[this.turn++ % keys.length] ?? new Uint8Array();
+    const key = keys[this.nextKeyIndex++ % keys.length] ?? new Uint8Array();
     try {
-      await this.ask(key, Math.min(deadline, Date.now() + attemptMsMax));
+      await this.fetchLogTime(key, Math.min(deadline, Date.now() + attemptMsMax));
       return undefined;
     } catch (reason) {
       const error = asKvError(reason);
       this.lastError = error;
       // Pause after a failure, or a request that fails immediately would loop without letting any
       // timer run.
-      await sleep(againMs);
+      await sleep(retryDelayMs);
       return { key, error };
     } finally {
-      this.asking = undefined;
+      this.pendingFetch = undefined;
     }
   }
 
   /** Waits for the promise, but rejects if the deadline passes or the signal is aborted first. */
-  private within<T>(promise: Promise<T>, { deadline, signal }: CallBounds): Promise<T> {
+  private raceDeadline<T>(promise: Promise<T>, { deadline, signal }: RequestContext): Promise<T> {
     return new Promise((resolve, reject) => {
       const end = (): void => {
         clearTimeout(timer);
-        stopWatching(signal, abort);
+        unwatchAbort(signal, abort);
       };
       const abort = (): void => {
         end();
@@ -96,7 +96,7 @@ export class LogTime {
       };
       const timer = setTimeout(() => {
         end();
-        reject(this.lastError ?? lateError());
+        reject(this.lastError ?? logTimeDeadlineError());
       }, deadline - Date.now());
       watchAbort(signal, abort);
       void promise.then(resolve, reject).finally(end);
@@ -108,12 +108,14 @@ export class LogTime {
  * Returns whether a failed fetch must fail the write of `ownKey`. An error caused by a key fails
  * only the write of that key.
  */
-function isFinal({ key, error }: Failure, own: Uint8Array): boolean {
-  const ofKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
-  return ofKey ? key === own : !isPassing(error) || error.fields.tlsFailed === true;
+function isFatalFailure({ key, error }: Failure, ownKey: Uint8Array): boolean {
+  const isCausedByKey = ['KV_INVALID', 'KV_TOO_LARGE', 'KV_FORBIDDEN'].includes(error.code);
+  return isCausedByKey
+    ? key === ownKey
+    : !isTransientError(error) || error.fields.tlsFailed === true;
 }
 
-function lateError(): KvError {
+function logTimeDeadlineError(): KvError {
   return new KvError('the deadline passed before a node reported its log time', {
     code: 'KV_DEADLINE',
     outcome: 'notApplied',

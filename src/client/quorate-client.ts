@@ -40,8 +40,8 @@ import type {
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
 import { Batcher } from './batching/batcher.js';
-import { checkToken, closedError, Connections, type Access } from './connections.js';
-import { LogTime, type CallBounds } from './log-time.js';
+import { checkAuthToken, closedError, Connections, type AuthOptions } from './connections.js';
+import { LogTimeFetcher, type RequestContext } from './log-time.js';
 import { Operation } from './batching/operation.js';
 import {
   checkBatch,
@@ -53,8 +53,8 @@ import {
   checkRequest,
   checkTxn,
   isForAnyReplica,
-  keyWritten,
-  sliceFrom,
+  findWrittenKey,
+  nextSlice,
   withSession,
   withToken,
 } from './requests.js';
@@ -62,15 +62,15 @@ import { RetriedCalls } from './retried-calls.js';
 import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
-import { SessionBook } from './session-tracker.js';
+import { SessionTracker } from './session-tracker.js';
 import type { SessionToken } from './session-token.js';
 import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 import { rpc } from '../wire/rpc.js';
-import { resultOf } from '../wire/operations.js';
-import { errorDetail } from '../wire/status.js';
+import { unwrapResult } from '../wire/operations.js';
+import { toErrorDetail } from '../wire/status.js';
 
 /**
  * The longest timeout is below the 50 s lifetime of a write's session record, so the server
@@ -78,7 +78,7 @@ import { errorDetail } from '../wire/status.js';
  */
 export const timeoutMsMax = 45_000;
 
-export interface ClientOptions extends Access {
+export interface ClientOptions extends AuthOptions {
   /** The authentication token from `quorate auth token add`. */
   readonly authToken?: string;
   /**
@@ -126,7 +126,7 @@ interface WithHeader {
   header?: ReplyHeader | null | undefined;
 }
 
-const writeCalls: { readonly [K in WriteKind]: Call<RequestOf<K>, ReplyOf<K>> } = rpc;
+const writeCalls: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } = rpc;
 
 /**
  * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
@@ -136,11 +136,11 @@ export class QuorateClient {
   private readonly timeoutMs: number;
   private readonly batching: boolean;
   private readonly connections: Connections;
-  private readonly book = new SessionBook();
+  private readonly sessions = new SessionTracker();
   private readonly routes: Routes;
   private readonly calls: RetriedCalls;
   private readonly batcher: Batcher;
-  private readonly logTime: LogTime;
+  private readonly logTimeFetcher: LogTimeFetcher;
   private readonly topologyCache: TopologyCache;
   /** The topology version that resulted from this client's most recent cluster change. */
   private changedVersion = 0;
@@ -152,26 +152,26 @@ export class QuorateClient {
       throw new RangeError(
         "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
       );
-    const wrong = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
-    if (wrong !== undefined)
-      throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${wrong}'`);
-    checkToken(access, endpoints);
+    const malformed = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
+    if (malformed !== undefined)
+      throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${malformed}'`);
+    checkAuthToken(access, endpoints);
     this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
     this.batching = batching;
     const routes = new Routes(endpoints);
     this.routes = routes;
-    const connections = new Connections(() => routes.cluster, access);
+    const connections = new Connections(() => routes.clusterIdentity, access);
     this.connections = connections;
     this.topologyCache = new TopologyCache(routes, connections);
     this.calls = new RetriedCalls(connections, routes);
     const alone = new UnarySender(connections);
     const together = batching ? new PipelineSender(connections) : alone;
     const onReply = ({ header }: WithHeader): void => {
-      this.learn(header);
+      this.recordLogTime(header);
     };
-    this.batcher = new Batcher({ routes, together, alone, onReply });
-    this.logTime = new LogTime(this.book, (key, deadline) =>
-      this.askTime(key, { deadline, signal: undefined }),
+    this.batcher = new Batcher({ routes, batchSender: together, unarySender: alone, onReply });
+    this.logTimeFetcher = new LogTimeFetcher(this.sessions, (key, deadline) =>
+      this.fetchLogTime(key, { deadline, signal: undefined }),
     );
   }
 
@@ -197,8 +197,8 @@ export class QuorateClient {
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
     const key = checkTxn(request);
-    return this.write(key, options, (session, bounds) =>
-      this.callAlone(rpc.txn, { ...request, session }, key, bounds),
+    return this.write(key, options, (session, context) =>
+      this.writeUnary(rpc.txn, { ...request, session }, key, context),
     );
   }
 
@@ -209,10 +209,10 @@ export class QuorateClient {
    */
   async command(
     key: Uint8Array,
-    words: readonly (Uint8Array | string)[],
+    argv: readonly (Uint8Array | string)[],
     options: CommandOptions = {},
   ): Promise<Uint8Array> {
-    const [reply] = await this.commands(key, [words], options);
+    const [reply] = await this.commands(key, [argv], options);
     if (reply === undefined) throw asKvError(new Error('a command has no reply'));
     return reply;
   }
@@ -227,12 +227,12 @@ export class QuorateClient {
     options: CommandOptions = {},
   ): Promise<readonly Uint8Array[]> {
     checkCommands(key, commands);
-    const bounds = { ...this.boundsOf(options), key, once: true };
+    const context = { ...this.createContext(options), key, once: true };
     const request = {
-      commands: commands.map((words) => ({ words: words.map((word) => Buffer.from(word)) })),
+      commands: commands.map((argv) => ({ words: argv.map((argument) => Buffer.from(argument)) })),
       protocol: options.protocol ?? 2,
     };
-    return (await this.calls.call(rpc.command, request, bounds)).replies ?? [];
+    return (await this.calls.call(rpc.command, request, context)).replies ?? [];
   }
 
   /**
@@ -248,15 +248,17 @@ export class QuorateClient {
     const { closed } = this.connections;
     if (closed.aborted) throw closedError('notApplied');
     this.topologyCache.open();
-    const bounds = this.boundsOf(options);
-    const written = operations.map(keyWritten).find((key) => key !== undefined);
-    if (written !== undefined) await this.timeKnown(written, bounds);
+    const context = this.createContext(options);
+    const writtenKey = operations.map(findWrittenKey).find((key) => key !== undefined);
+    if (writtenKey !== undefined) await this.ensureLogTime(writtenKey, context);
     const results: OperationResultMessage[] = [];
     while (results.length < operations.length) {
-      if (bounds.signal?.aborted === true)
+      if (context.signal?.aborted === true)
         throw cancelledError(results.length > 0 ? 'unknown' : 'notApplied');
-      const slice = sliceFrom(operations, results.length);
-      results.push(...(await Promise.all(slice.map((each) => this.resultOf(each, bounds)))));
+      const slice = nextSlice(operations, results.length);
+      results.push(
+        ...(await Promise.all(slice.map((each) => this.executeBatchOperation(each, context)))),
+      );
       if (closed.aborted) throw closedError('unknown');
     }
     return results;
@@ -273,7 +275,7 @@ export class QuorateClient {
       typeof request.prefix === 'string' ? Buffer.from(request.prefix) : request.prefix;
     const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
     this.topologyCache.open();
-    yield* scanPages(this.calls, encoded, () => this.boundsOf(options));
+    yield* scanPages(this.calls, encoded, () => this.createContext(options));
   }
 
   /**
@@ -282,7 +284,7 @@ export class QuorateClient {
    */
   async readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
     checkBytes('key', key);
-    return this.askTime(key, this.boundsOf(options));
+    return this.fetchLogTime(key, this.createContext(options));
   }
 
   /** Returns the status of the node at `endpoint`. The request is not retried. */
@@ -298,7 +300,7 @@ export class QuorateClient {
     request: InitClusterRequest,
     options: OperationOptions = {},
   ): Promise<TopologyReply> {
-    return this.calls.call(rpc.initCluster, request, this.boundsOf(options));
+    return this.calls.call(rpc.initCluster, request, this.createContext(options));
   }
 
   /**
@@ -315,8 +317,8 @@ export class QuorateClient {
     const once =
       'kind' in command && (command.kind === 'createShard' || command.kind === 'splitShard');
     const reply = await this.calls.call(rpc.changeCluster, request, {
-      ...this.boundsOf(options),
-      once,
+      ...this.createContext(options),
+      atMostOnce: once,
     });
     this.changedVersion = Math.max(this.changedVersion, reply.version);
     return reply;
@@ -327,8 +329,8 @@ export class QuorateClient {
    * change the cluster.
    */
   async rights(options: OperationOptions = {}): Promise<Permissions> {
-    const bounds = { ...this.boundsOf(options), isRead: true };
-    const { document } = await this.calls.call(rpc.getRights, {}, bounds);
+    const context = { ...this.createContext(options), isRead: true };
+    const { document } = await this.calls.call(rpc.getRights, {}, context);
     return JSON.parse(document) as Permissions;
   }
 
@@ -342,10 +344,10 @@ export class QuorateClient {
       rpc.getTopology,
       {},
       {
-        ...this.boundsOf(options),
+        ...this.createContext(options),
         isRead: true,
-        problemOf: ({ version }, endpoint) =>
-          version < wanted ? topologyBehind(endpoint, { version, wanted }) : undefined,
+        validateReply: ({ version }, endpoint) =>
+          version < wanted ? staleTopologyError(endpoint, { version, wanted }) : undefined,
       },
     );
   }
@@ -356,7 +358,7 @@ export class QuorateClient {
     options: OperationOptions = {},
   ): Promise<PlanRebalanceReply> {
     return this.calls.call(rpc.planRebalance, request, {
-      ...this.boundsOf(options),
+      ...this.createContext(options),
       isRead: true,
     });
   }
@@ -366,7 +368,7 @@ export class QuorateClient {
     request: TransferLeaderRequest,
     options: OperationOptions = {},
   ): Promise<TransferLeaderReply> {
-    return this.calls.call(rpc.transferLeader, request, this.boundsOf(options));
+    return this.calls.call(rpc.transferLeader, request, this.createContext(options));
   }
 
   /**
@@ -374,7 +376,7 @@ export class QuorateClient {
    * `replicaHash`.
    */
   async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
-    return this.calls.call(rpc.takeHash, request, this.boundsOf(options));
+    return this.calls.call(rpc.takeHash, request, this.createContext(options));
   }
 
   /** Returns a shard leader's statistics about its slots and its outgoing migrations. */
@@ -382,7 +384,7 @@ export class QuorateClient {
     request: ShardFiguresRequest,
     options: OperationOptions = {},
   ): Promise<ShardFiguresReply> {
-    return this.calls.call(rpc.shardFigures, request, this.boundsOf(options));
+    return this.calls.call(rpc.shardFigures, request, this.createContext(options));
   }
 
   /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */
@@ -390,7 +392,7 @@ export class QuorateClient {
     request: StepMigrationRequest,
     options: OperationOptions = {},
   ): Promise<StepMigrationReply> {
-    return this.calls.call(rpc.stepMigration, request, this.boundsOf(options));
+    return this.calls.call(rpc.stepMigration, request, this.createContext(options));
   }
 
   /** Returns the state hash of the replica on the node at `endpoint`. */
@@ -415,50 +417,53 @@ export class QuorateClient {
   /** Sends one RPC to one specific node, without routing or retries. */
   async at<Q extends object, R extends object>(
     endpoint: string,
-    called: Call<Q, R>,
+    method: RpcMethod<Q, R>,
     request: Q,
     options: OperationOptions,
   ): Promise<R> {
-    return callUnary(this.connections, called, request, { ...this.boundsOf(options), endpoint });
+    return callUnary(this.connections, method, request, {
+      ...this.createContext(options),
+      endpoint,
+    });
   }
 
   private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
     this.topologyCache.open();
     checkRequest('get', request);
-    const bounds = this.boundsOf(options);
+    const context = this.createContext(options);
     checkMessage({ get: request });
     const reply = this.batching
-      ? replyOf((await this.run({ get: request }, bounds)).get)
-      : await this.readAlone(request, bounds);
-    bounds.token?.learn(reply.header);
+      ? requireReply((await this.submitOperation({ get: request }, context)).get)
+      : await this.readUnary(request, context);
+    context.token?.learn(reply.header);
     return reply;
   }
 
-  private async readAlone(request: GetRequest, bounds: CallBounds): Promise<GetReply> {
-    const { token } = bounds;
+  private async readUnary(request: GetRequest, context: RequestContext): Promise<GetReply> {
+    const { token } = context;
     const get = (token && withToken({ get: request }, token).get) ?? request;
     const reply = await this.calls.call(rpc.get, get, {
-      ...bounds,
+      ...context,
       anyReplica: isForAnyReplica(get.level),
       key: get.key,
       header: get.header ?? undefined,
       isRead: true,
     });
-    this.learn(reply.header);
+    this.recordLogTime(reply.header);
     return reply;
   }
 
   /** Fetches the log time from the leader of the key's shard. */
-  private async askTime(key: Uint8Array, bounds: CallBounds): Promise<number> {
-    const options = { ...bounds, key, isRead: true, header: { wantLogTime: true } };
+  private async fetchLogTime(key: Uint8Array, context: RequestContext): Promise<number> {
+    const options = { ...context, key, isRead: true, header: { wantLogTime: true } };
     const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
-    this.learn(header);
+    this.recordLogTime(header);
     if (!header?.logTimeMs) throw asKvError(new Error('the leader did not report its log time'));
     return header.logTimeMs;
   }
 
-  private async timeKnown(key: Uint8Array, bounds: CallBounds): Promise<void> {
-    if (!this.book.knowsLogTime) await this.logTime.known(key, bounds);
+  private async ensureLogTime(key: Uint8Array, context: RequestContext): Promise<void> {
+    if (!this.sessions.knowsLogTime) await this.logTimeFetcher.waitUntilKnown(key, context);
   }
 
   private async writeOne<K extends WriteKind>(
@@ -468,23 +473,25 @@ export class QuorateClient {
   ): Promise<ReplyOf<K>> {
     checkRequest(kind, request);
     checkMessage({ [kind]: request });
-    return this.write(request.key, options, async (session, bounds) => {
+    return this.write(request.key, options, async (session, context) => {
       const full = { ...request, session } as unknown as RequestOf<K>;
       return this.batching
-        ? replyOf((await this.run({ [kind]: full }, bounds))[kind] as ReplyOf<K> | undefined)
-        : this.callAlone(writeCalls[kind], full, request.key, bounds);
+        ? requireReply(
+            (await this.submitOperation({ [kind]: full }, context))[kind] as ReplyOf<K> | undefined,
+          )
+        : this.writeUnary(writeCalls[kind], full, request.key, context);
     });
   }
 
   /** Sends a write as a unary RPC instead of in a batch. */
-  private callAlone<Q extends object, R extends object>(
-    called: Call<Q, R>,
+  private writeUnary<Q extends object, R extends object>(
+    method: RpcMethod<Q, R>,
     request: Q,
     key: Uint8Array,
-    bounds: CallBounds,
+    context: RequestContext,
   ): Promise<R> {
-    const header = bounds.token?.headerOf('none');
-    return this.calls.call(called, request, { ...bounds, header, key });
+    const header = context.token?.headerOf('none');
+    return this.calls.call(method, request, { ...context, header, key });
   }
 
   /**
@@ -494,15 +501,15 @@ export class QuorateClient {
   private async write<R extends WithHeader>(
     key: Uint8Array,
     options: OperationOptions,
-    send: (session: SessionMessage, bounds: CallBounds) => Promise<R>,
+    send: (session: SessionMessage, context: RequestContext) => Promise<R>,
   ): Promise<R> {
     this.topologyCache.open();
-    const bounds = this.boundsOf(options);
-    checkDeadline(bounds.deadline);
-    await this.timeKnown(key, bounds);
-    const reply = await this.inSession(key, (session) => send(session, bounds));
-    this.learn(reply.header);
-    bounds.token?.learn(reply.header, 'unknown');
+    const context = this.createContext(options);
+    checkDeadline(context.deadline);
+    await this.ensureLogTime(key, context);
+    const reply = await this.sendWithSession(key, (session) => send(session, context));
+    this.recordLogTime(reply.header);
+    context.token?.learn(reply.header, 'unknown');
     return reply;
   }
 
@@ -511,55 +518,58 @@ export class QuorateClient {
    * rejects the write's `notAfterMs` as too far ahead. The write is then sent once more, with a new
    * sequence number and that shard's time.
    */
-  private async inSession<R>(
+  private async sendWithSession<R>(
     key: Uint8Array,
     send: (session: SessionMessage) => Promise<R>,
-    mayRepeat = true,
+    mayRetry = true,
   ): Promise<R> {
-    const shard = this.routes.shardOf(this.routes.slotOf(key)) ?? 0;
-    const session = this.book.begin(shard);
+    const shard = this.routes.findShard(this.routes.findSlot(key)) ?? 0;
+    const session = this.sessions.begin(shard);
     try {
       return await send(session);
     } catch (reason) {
       const error = asKvError(reason);
-      if (error.code === 'KV_SESSION_EXPIRED') this.book.forgetBehind(shard);
-      if (!mayRepeat || !isTooFarAhead(error)) throw error;
-      this.book.learnBehind(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
+      if (error.code === 'KV_SESSION_EXPIRED') this.sessions.clearShardLag(shard);
+      if (!mayRetry || !isTooFarAhead(error)) throw error;
+      this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
     } finally {
-      this.book.end(session);
+      this.sessions.end(session);
     }
-    return this.inSession(key, send, false);
+    return this.sendWithSession(key, send, false);
   }
 
   /** Executes one operation of `batch`, and converts a failure into an `error` result. */
-  private async resultOf(
+  private async executeBatchOperation(
     operation: OperationMessage,
-    bounds: CallBounds,
+    context: RequestContext,
   ): Promise<OperationResultMessage> {
-    const key = keyWritten(operation);
+    const key = findWrittenKey(operation);
     try {
       const result =
         key === undefined
-          ? await this.run(operation, bounds)
-          : await this.inSession(key, (session) =>
-              this.run(withSession(operation, session), bounds),
+          ? await this.submitOperation(operation, context)
+          : await this.sendWithSession(key, (session) =>
+              this.submitOperation(withSession(operation, session), context),
             );
-      const { kind, reply } = resultOf(result) ?? {};
-      bounds.token?.learn(reply?.header, kind === 'get' ? 'notApplied' : 'unknown');
+      const { kind, reply } = unwrapResult(result) ?? {};
+      context.token?.learn(reply?.header, kind === 'get' ? 'notApplied' : 'unknown');
       return result;
     } catch (error) {
-      return { error: errorDetail(asKvError(error)) };
+      return { error: toErrorDetail(asKvError(error)) };
     }
   }
 
-  private run(message: OperationMessage, bounds: CallBounds): Promise<OperationResultMessage> {
+  private submitOperation(
+    message: OperationMessage,
+    context: RequestContext,
+  ): Promise<OperationResultMessage> {
     return new Promise((resolve, reject) => {
-      if (bounds.signal?.aborted === true) throw cancelledError('notApplied');
+      if (context.signal?.aborted === true) throw cancelledError('notApplied');
       checkMessage(message);
-      checkDeadline(bounds.deadline);
+      checkDeadline(context.deadline);
       const operation = new Operation({
-        ...bounds,
-        message: bounds.token === undefined ? message : withToken(message, bounds.token),
+        ...context,
+        message: context.token === undefined ? message : withToken(message, context.token),
         done: (error, result) => {
           if (result !== undefined) resolve(result);
           else reject(asKvError(error));
@@ -569,11 +579,11 @@ export class QuorateClient {
     });
   }
 
-  private learn(header: ReplyHeader | null | undefined): void {
-    this.book.learn(header?.logTimeMs);
+  private recordLogTime(header: ReplyHeader | null | undefined): void {
+    this.sessions.recordLogTime(header?.logTimeMs);
   }
 
-  private boundsOf(options: OperationOptions): CallBounds {
+  private createContext(options: OperationOptions): RequestContext {
     checkOperationOptions(options);
     const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
     return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
@@ -588,12 +598,12 @@ function isTooFarAhead({ code, outcome, fields }: KvError): boolean {
   return code === 'KV_INVALID' && outcome === 'notApplied' && (fields.limit ?? 0) > 0;
 }
 
-function replyOf<R>(reply: R | null | undefined): R {
+function requireReply<R>(reply: R | null | undefined): R {
   if (reply !== null && reply !== undefined) return reply;
   throw asKvError(new Error('the reply answers another kind of operation'));
 }
 
-function topologyBehind(
+function staleTopologyError(
   endpoint: string,
   { version, wanted }: { readonly version: number; readonly wanted: number },
 ): KvError {

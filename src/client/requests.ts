@@ -3,7 +3,7 @@
  * to them.
  */
 import protobuf from 'protobufjs';
-import { typeOf } from '../../proto/definitions.js';
+import { lookupMessageType } from '../../proto/definitions.js';
 import {
   ReadLevel,
   type OperationMessage,
@@ -12,7 +12,7 @@ import {
 } from '../../proto/messages.js';
 import { invalid, KvError } from '../errors.js';
 import { slotOf } from '../slots/slot.js';
-import { bodyOf, isWrite } from '../wire/operations.js';
+import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
 
 /** `batch` keeps at most this many operations, and this many value bytes, in flight. */
@@ -20,7 +20,7 @@ const sliceLengthMax = 10_000;
 const sliceBytesMax = 16 * 1024 * 1024;
 
 export function withSession(message: OperationMessage, session: SessionMessage): OperationMessage {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   return body !== undefined && isWrite(body)
     ? { [body.kind]: { ...body.request, session } }
     : message;
@@ -28,7 +28,7 @@ export function withSession(message: OperationMessage, session: SessionMessage):
 
 /** Adds the session token to an operation. A read without a level defaults to AT_LEAST. */
 export function withToken(message: OperationMessage, token: SessionToken): OperationMessage {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   if (body === undefined) return message;
   const { kind, request } = body;
   if (kind !== 'get') return { [kind]: { ...request, header: token.headerOf('none') } };
@@ -56,10 +56,10 @@ export function checkTxn({
   for (const { key, revision, value } of compare) {
     checkBytes('key', key);
     if (value !== undefined && value !== null) checkBytes('value', value);
-    checkCount('revision', revision);
+    checkInteger('revision', revision);
   }
   for (const operation of operations) checkMessage(operation);
-  const key = compare[0]?.key ?? bodyOf(operations[0] ?? {})?.request.key;
+  const key = compare[0]?.key ?? unwrapOperation(operations[0] ?? {})?.request.key;
   if (key !== undefined) return key;
   throw new KvError('a transaction needs at least one compare or operation', {
     code: 'KV_INVALID',
@@ -68,8 +68,8 @@ export function checkTxn({
 }
 
 /** Returns the key that an operation writes, or undefined for a read or a malformed key. */
-export function keyWritten(message: OperationMessage): Uint8Array | undefined {
-  const body = bodyOf(message);
+export function findWrittenKey(message: OperationMessage): Uint8Array | undefined {
+  const body = unwrapOperation(message);
   const key: unknown = body !== undefined && isWrite(body) ? body.request.key : undefined;
   return key instanceof Uint8Array ? key : undefined;
 }
@@ -158,7 +158,7 @@ export function checkBytes(field: string, value: unknown): void {
  * Rejects anything but a safe integer. The encoder would truncate a TTL of 0.5 ms to 0, which means
  * "never expires".
  */
-export function checkCount(field: string, value: unknown, min = 0): void {
+export function checkInteger(field: string, value: unknown, min = 0): void {
   if (value === undefined || value === null) return;
   if (typeof value === 'number' && Number.isSafeInteger(value) && value >= min) return;
   throw new KvError(
@@ -178,16 +178,16 @@ export function checkDeadline(deadline: number): void {
 
 type Check = (name: string, value: unknown) => void;
 
-const checkOfType: Readonly<Partial<Record<string, Check>>> = {
+const checksByFieldType: Readonly<Partial<Record<string, Check>>> = {
   bytes: checkBytes,
   ReadLevel: checkReadLevel,
   uint64: (name, value) => {
-    checkCount(name, value);
+    checkInteger(name, value);
   },
   int64: (name, value) => {
     // The only signed field is the `delta` of an increment, which would add 0 if it were left out.
     if (value === undefined) throw invalid(`${name} is missing: ${examples.increment}`);
-    checkCount(name, value, Number.MIN_SAFE_INTEGER);
+    checkInteger(name, value, Number.MIN_SAFE_INTEGER);
   },
 };
 
@@ -195,13 +195,13 @@ const checkOfType: Readonly<Partial<Record<string, Check>>> = {
  * For each kind of operation, the fields whose values the encoder could silently change, each with
  * its validator.
  */
-const checks = new Map(
-  typeOf('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
+const fieldChecks = new Map(
+  lookupMessageType('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
     const fields = resolvedType instanceof protobuf.Type ? resolvedType.fieldsArray : [];
     return [
       name,
       fields.flatMap((field) => {
-        const check = checkOfType[field.type];
+        const check = checksByFieldType[field.type];
         return check === undefined ? [] : [{ name: field.name, check }];
       }),
     ] as const;
@@ -209,10 +209,10 @@ const checks = new Map(
 );
 
 export function checkMessage(message: OperationMessage): void {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   if (body === undefined) return;
   checkRequest(body.kind, body.request);
-  for (const { name, check } of checks.get(body.kind) ?? [])
+  for (const { name, check } of fieldChecks.get(body.kind) ?? [])
     check(name, Reflect.get(body.request, name));
 }
 
@@ -220,7 +220,7 @@ export function checkMessage(message: OperationMessage): void {
  * Returns the next operations starting at `from`: as many as the slice limits allow, and at least
  * one.
  */
-export function sliceFrom(
+export function nextSlice(
   operations: readonly OperationMessage[],
   from: number,
 ): OperationMessage[] {

@@ -1,13 +1,13 @@
 /** Routes and retries unary RPCs. Every request that is not batched goes through this module. */
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
-import { slotNamed, type Slot } from '../slots/slot.js';
-import { stopWatching, watchAbort } from './abort-watch.js';
+import { pinSlotOr, type Slot } from '../slots/slot.js';
+import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { Attempts, attemptMsMax } from './attempts.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 
 export interface RetriedCallOptions {
   /** The deadline for all attempts together, in milliseconds since 1970. */
@@ -22,7 +22,7 @@ export interface RetriedCallOptions {
   readonly slot?: Slot | undefined;
   readonly isRead?: boolean;
   /** Marks a request that is not idempotent, so that it is not retried after an unknown outcome. */
-  readonly once?: boolean;
+  readonly atMostOnce?: boolean;
   /**
    * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
    * is no slot.
@@ -34,7 +34,7 @@ export interface RetriedCallOptions {
 
 interface ReplyCheck<Reply> {
   /** Returns an error if the reply is unacceptable, in which case another node is asked. */
-  readonly problemOf?: (reply: Reply, endpoint: string) => KvError | undefined;
+  readonly validateReply?: (reply: Reply, endpoint: string) => KvError | undefined;
 }
 
 export class RetriedCalls {
@@ -48,7 +48,7 @@ export class RetriedCalls {
 
   /** Sends the request, and retries transient errors until the deadline. Rejects with KvError. */
   async call<Request extends object, Reply extends object>(
-    called: Call<Request, Reply>,
+    method: RpcMethod<Request, Reply>,
     request: Request,
     options: RetriedCallOptions & ReplyCheck<Reply>,
   ): Promise<Reply> {
@@ -58,39 +58,43 @@ export class RetriedCalls {
       key,
       isRead = false,
       anyReplica = false,
-      once,
-      header: own,
+      atMostOnce,
+      header: extraHeader,
     } = options;
     let { slot: hint } = options;
     const attempts = new Attempts(isRead);
     for (;;) {
       const { routes } = this;
-      const slot = hint ?? (key && routes.slotOf(key));
-      const endpoint = anyReplica ? routes.nextEndpoint(slot) : routes.endpointOf(slot);
+      const slot = hint ?? (key && routes.findSlot(key));
+      const endpoint = anyReplica
+        ? routes.pickReplicaEndpoint(slot)
+        : routes.pickLeaderEndpoint(slot);
       const redirect = attempts.redirect && slot !== undefined && !anyReplica;
       // The encoder drops the header from request types that have no such field.
-      const header = { mapVersion: this.routes.mapVersion, redirect, ...own };
+      const header = { mapVersion: this.routes.mapVersion, redirect, ...extraHeader };
       try {
         const reply = await callUnary(
           this.connections,
-          called,
+          method,
           { ...request, header },
           { deadline, attemptMs: attemptMsMax, endpoint, signal },
         );
-        const { header: answered }: { header?: ReplyHeader | null } = reply;
-        this.routes.reached(endpoint, answered?.mapVersion);
-        const problem = options.problemOf?.(reply, endpoint);
+        const { header: replyHeader }: { header?: ReplyHeader | null } = reply;
+        this.routes.onSuccess(endpoint, replyHeader?.mapVersion);
+        const problem = options.validateReply?.(reply, endpoint);
         if (problem !== undefined) throw problem;
         return reply;
       } catch (reason) {
         const error = asKvError(reason);
-        const waitMs = attempts.next(endpoint, error, deadline);
+        const waitMs = attempts.recordFailure(endpoint, error, deadline);
         routes.onFailure(slot, endpoint, error);
-        hint = (key === undefined ? pinOf(error) : routes.hinted(key, error)) ?? options.slot;
-        const isOver = once === true && error.outcome === 'unknown';
-        if (waitMs === undefined || isOver) throw attempts.conclude(error);
-        if (waitMs > 0) await pause(waitMs, [signal, this.connections.closed]);
-        if (signal?.aborted === true) throw attempts.conclude(cancelledError(attempts.outcome));
+        hint =
+          (key === undefined ? findPinHint(error) : routes.findSlotHint(key, error)) ??
+          options.slot;
+        const mustNotRetry = atMostOnce === true && error.outcome === 'unknown';
+        if (waitMs === undefined || mustNotRetry) throw attempts.toFinalError(error);
+        if (waitMs > 0) await sleepUnlessAborted(waitMs, [signal, this.connections.closed]);
+        if (signal?.aborted === true) throw attempts.toFinalError(cancelledError(attempts.outcome));
       }
     }
   }
@@ -100,16 +104,19 @@ export class RetriedCalls {
  * Returns the pin that an error names. A scan gets such an error if the first keys of its page are
  * pinned.
  */
-function pinOf({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
-  return shardId > 0 ? slotNamed(pinSlot, undefined) : undefined;
+function findPinHint({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
+  return shardId > 0 ? pinSlotOr(pinSlot, undefined) : undefined;
 }
 
 /** Sleeps for `ms` milliseconds, or until one of the signals is aborted. */
-function pause(ms: number, signals: readonly (AbortSignal | undefined)[]): Promise<void> {
+function sleepUnlessAborted(
+  ms: number,
+  signals: readonly (AbortSignal | undefined)[],
+): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {
       clearTimeout(timer);
-      for (const signal of signals) stopWatching(signal, end);
+      for (const signal of signals) unwatchAbort(signal, end);
       resolve();
     };
     const timer = setTimeout(end, ms);

@@ -6,9 +6,9 @@
 import { ReadLevel, type ScanReply, type ScanRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { isPin } from '../slots/pins.js';
-import { anySlot, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
-import type { CallBounds } from './log-time.js';
-import { checkBytes, checkCount, checkReadLevel, isForAnyReplica } from './requests.js';
+import { toSlotOrPin, slot as slotNumber, slotOf, type Slot } from '../slots/slot.js';
+import type { RequestContext } from './log-time.js';
+import { checkBytes, checkInteger, checkReadLevel, isForAnyReplica } from './requests.js';
 import type { RetriedCalls } from './retried-calls.js';
 import { rpc } from '../wire/rpc.js';
 
@@ -19,42 +19,42 @@ import { rpc } from '../wire/rpc.js';
 export async function* scanPages(
   calls: RetriedCalls,
   request: ScanRequest,
-  boundsOf: () => CallBounds,
+  createContext: () => RequestContext,
 ): AsyncGenerator<ScanReply> {
   let next = request;
-  let place = firstSlot(request);
+  let startSlot = validateAndFindStartSlot(request);
   for (;;) {
-    const page = await pageOf(calls, next, place, boundsOf());
+    const page = await fetchPage(calls, next, startSlot, createContext());
     const { limit = 0, afterKey: _, ...rest } = next;
-    const left = limit - (page.kvs?.length ?? 0);
-    const done = page.done === true || (limit > 0 && left <= 0);
+    const remaining = limit - (page.kvs?.length ?? 0);
+    const done = page.done === true || (limit > 0 && remaining <= 0);
     yield { ...page, done };
     if (done) return;
-    next = { ...rest, limit: limit > 0 ? left : 0, cursor: cursorOf(page) };
-    place = slotIn(page.nextSlot);
+    next = { ...rest, limit: limit > 0 ? remaining : 0, cursor: requireCursor(page) };
+    startSlot = toOptionalSlot(page.nextSlot);
   }
 }
 
 /**
  * Fetches one page. `startSlot` is undefined if only the opaque cursor knows where the page starts.
  */
-async function pageOf(
+async function fetchPage(
   calls: RetriedCalls,
   request: ScanRequest,
-  place: Slot | undefined,
-  bounds: CallBounds,
+  startSlot: Slot | undefined,
+  context: RequestContext,
 ): Promise<ScanReply> {
-  const { token } = bounds;
+  const { token } = context;
   const level = request.level ?? (token && ReadLevel.AT_LEAST);
   // Any hash slot can follow a pin in scan order, so the token must then cover all slots.
-  const isKnown = place !== undefined && !isPin(place);
-  const slots = slotIn(request.slot) ?? { from: isKnown ? place : slotNumber(0) };
+  const isKnown = startSlot !== undefined && !isPin(startSlot);
+  const slots = toOptionalSlot(request.slot) ?? { from: isKnown ? startSlot : slotNumber(0) };
   const page = await calls.call(
     rpc.scanPage,
     level === undefined ? request : { ...request, level },
     {
-      ...bounds,
-      slot: place,
+      ...context,
+      slot: startSlot,
       isRead: true,
       anyReplica: isForAnyReplica(level),
       header: token?.headerOf(slots),
@@ -64,29 +64,29 @@ async function pageOf(
   return page;
 }
 
-function firstSlot(request: ScanRequest): Slot | undefined {
+function validateAndFindStartSlot(request: ScanRequest): Slot | undefined {
   const { slot, cursor, afterKey } = request;
   for (const field of ['limit', 'pageBytes', 'maxStalenessMs'] as const)
-    checkCount(field, request[field]);
+    checkInteger(field, request[field]);
   checkBytes('prefix', request.prefix);
   checkReadLevel('level', request.level);
-  checkCount('slot', slot);
+  checkInteger('slot', slot);
   if (cursor !== undefined) checkBytes('cursor', cursor);
   if (afterKey !== undefined) checkBytes('afterKey', afterKey);
   if (afterKey !== undefined && afterKey.byteLength > 0) return slotOf(afterKey);
   const isResumed = cursor !== undefined && cursor.byteLength > 0;
-  return slotIn(slot) ?? (isResumed ? undefined : slotNumber(0));
+  return toOptionalSlot(slot) ?? (isResumed ? undefined : slotNumber(0));
 }
 
-function slotIn(value: number | null | undefined): Slot | undefined {
-  return typeof value === 'number' ? anySlot(value) : undefined;
+function toOptionalSlot(value: number | null | undefined): Slot | undefined {
+  return typeof value === 'number' ? toSlotOrPin(value) : undefined;
 }
 
 /**
  * Returns the cursor of an unfinished page. A missing cursor is an error, because the scan would
  * restart from the beginning.
  */
-function cursorOf({ cursor }: ScanReply): Uint8Array {
+function requireCursor({ cursor }: ScanReply): Uint8Array {
   if (cursor !== undefined && cursor.byteLength > 0) return cursor;
   throw new KvError('a page of a scan has neither a cursor nor an end', {
     code: 'KV_INTERNAL',

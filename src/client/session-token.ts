@@ -3,7 +3,7 @@
  * has used, the token holds the epoch, the revision and, after an expiry, the log time. kv.proto
  * defines the encoding, and `docs/guarantees.md` the guarantees.
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type {
   ReplyHeader,
   RequestHeader,
@@ -13,7 +13,7 @@ import type {
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 
-const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 
 /**
  * Accumulates the state that a session has observed. Pass it to operations as `sessionToken`, and
@@ -36,13 +36,13 @@ export class SessionToken {
       if (!/^[\w-]*$/.test(text)) throw new RangeError('it has characters that are not base64url');
       message = codec.decode(Buffer.from(text, 'base64url'));
     } catch (error) {
-      const why = messageOf(error);
-      throw new KvError(`not a session token (${why}): pass the text of an earlier token`, {
+      const reason = messageOf(error);
+      throw new KvError(`not a session token (${reason}): pass the text of an earlier token`, {
         code: 'KV_INVALID',
         outcome: 'notApplied',
       });
     }
-    token.take(message);
+    token.mergeMessage(message);
     return token;
   }
 
@@ -56,7 +56,7 @@ export class SessionToken {
    * is from a different cluster.
    */
   merge(other: SessionToken): void {
-    this.take({ clusterId: other.clusterId, positions: [...other.positions.values()] });
+    this.mergeMessage({ clusterId: other.clusterId, positions: [...other.positions.values()] });
   }
 
   /**
@@ -68,11 +68,11 @@ export class SessionToken {
     const bytes = header?.token;
     if (bytes === undefined || bytes.byteLength === 0) return;
     try {
-      this.take(codec.decode(bytes));
+      this.mergeMessage(codec.decode(bytes));
     } catch (cause) {
       const code = cause instanceof KvError ? cause.code : 'KV_INTERNAL';
-      const why = messageOf(cause);
-      const text = `the node answered, but its reply cannot be added to the session token: ${why}`;
+      const reason = messageOf(cause);
+      const text = `the node answered, but its reply cannot be added to the session token: ${reason}`;
       throw new KvError(text, { code, outcome, cause });
     }
   }
@@ -83,10 +83,10 @@ export class SessionToken {
    * know which pins they will touch.
    */
   headerOf(slots: Slot | { readonly from: Slot } | 'none'): RequestHeader {
-    return { token: this.encode(this.positionsOf(slots)), returnToken: true };
+    return { token: this.encode(this.selectPositions(slots)), returnToken: true };
   }
 
-  private positionsOf(slots: Slot | { readonly from: Slot } | 'none'): SlotPositionMessage[] {
+  private selectPositions(slots: Slot | { readonly from: Slot } | 'none'): SlotPositionMessage[] {
     if (slots === 'none') return [];
     if (typeof slots === 'object')
       return [...this.positions.values()].filter(({ slot }) => slot >= slots.from);
@@ -97,7 +97,7 @@ export class SessionToken {
     return Buffer.from(codec.encode({ clusterId: this.clusterId, positions }));
   }
 
-  private take({ clusterId, positions }: SessionTokenMessage): void {
+  private mergeMessage({ clusterId, positions }: SessionTokenMessage): void {
     if (clusterId === '') return;
     if (this.clusterId !== '' && this.clusterId !== clusterId) {
       throw new KvError(

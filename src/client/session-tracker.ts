@@ -13,26 +13,26 @@ import type { SessionMessage } from '../../proto/messages.js';
 const lifetimeMs = 50_000;
 
 /** A log time that a server reported, and the local monotonic time at which it arrived. */
-interface Told {
+interface LogTimeSample {
   readonly logTimeMs: number;
   readonly atMs: number;
 }
 
-export class SessionBook {
+export class SessionTracker {
   /** Sixteen random bytes that identify this client. The id is never stored or reused. */
   private readonly clientId: Uint8Array;
   private readonly nowMs: () => number;
-  private next = 1;
-  private readonly open = new Set<number>();
+  private nextSequence = 1;
+  private readonly unfinished = new Set<number>();
   /**
    * All lower sequence numbers are finished. This is tracked separately, because finding a Set's
    * first element scans past its deleted entries.
    */
-  private lowest = 1;
+  private lowestUnfinished = 1;
   /** The highest log time that any shard has reported. */
-  private told: Told = { logTimeMs: 0, atMs: 0 };
+  private latest: LogTimeSample = { logTimeMs: 0, atMs: 0 };
   /** The log times of the shards that lag far behind `latest`, by shard id. */
-  private readonly behind = new Map<number, Told>();
+  private readonly laggingShards = new Map<number, LogTimeSample>();
 
   constructor(clientId: Uint8Array = randomBytes(16), nowMs = () => performance.now()) {
     this.clientId = clientId;
@@ -41,28 +41,28 @@ export class SessionBook {
 
   /** Whether a reply has reported the server's log time, which `begin` needs. */
   get knowsLogTime(): boolean {
-    return this.told.logTimeMs > 0;
+    return this.latest.logTimeMs > 0;
   }
 
   /** Records the log time from a reply header. */
-  learn(logTimeMs: number | undefined): void {
-    if (logTimeMs === undefined || logTimeMs <= this.told.logTimeMs) return;
-    this.told = { logTimeMs, atMs: this.nowMs() };
+  recordLogTime(logTimeMs: number | undefined): void {
+    if (logTimeMs === undefined || logTimeMs <= this.latest.logTimeMs) return;
+    this.latest = { logTimeMs, atMs: this.nowMs() };
   }
 
   /**
    * Records that a shard rejected a write's `notAfterMs` as too far ahead. Later writes to that
    * shard use its own log time.
    */
-  learnBehind(shard: number, logTimeMs: number): void {
-    this.behind.set(shard, { logTimeMs, atMs: this.nowMs() });
+  markShardLagging(shard: number, logTimeMs: number): void {
+    this.laggingShards.set(shard, { logTimeMs, atMs: this.nowMs() });
   }
 
   /**
    * Records that a shard rejected a write as expired, which means that the shard no longer lags.
    */
-  forgetBehind(shard: number): void {
-    this.behind.delete(shard);
+  clearShardLag(shard: number): void {
+    this.laggingShards.delete(shard);
   }
 
   /**
@@ -70,21 +70,21 @@ export class SessionBook {
    * 0 if it is unknown.
    */
   begin(shard = 0): SessionMessage {
-    const sequence = this.next++;
-    this.open.add(sequence);
-    while (!this.open.has(this.lowest)) this.lowest += 1;
-    const { logTimeMs, atMs } = this.behind.get(shard) ?? this.told;
+    const sequence = this.nextSequence++;
+    this.unfinished.add(sequence);
+    while (!this.unfinished.has(this.lowestUnfinished)) this.lowestUnfinished += 1;
+    const { logTimeMs, atMs } = this.laggingShards.get(shard) ?? this.latest;
     const serverNow = logTimeMs + (this.nowMs() - atMs);
     return {
       clientId: this.clientId,
       sequence,
-      firstUnacknowledged: this.lowest,
+      firstUnacknowledged: this.lowestUnfinished,
       notAfterMs: Math.floor(serverNow + lifetimeMs),
     };
   }
 
   /** Marks a write as finished, whatever its outcome. The client must not retry it afterwards. */
   end(session: SessionMessage): void {
-    this.open.delete(session.sequence);
+    this.unfinished.delete(session.sequence);
   }
 }

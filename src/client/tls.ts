@@ -9,7 +9,7 @@ import { Credentials } from '../auth/credentials.js';
 import { createTlsDialer } from '../auth/dial.js';
 import { defaultNodeName } from '../auth/identity.js';
 
-export interface TlsAccess {
+export interface ClientTlsOptions {
   /**
    * A directory written by `quorate cert user`, or the PEM text of its files. A user with a token
    * needs only `ca.crt`. Without this option, connections are not encrypted.
@@ -29,10 +29,10 @@ export interface TlsFiles {
  * Returns the function that opens connections with these TLS options. Throws if a certificate file
  * is missing or invalid.
  */
-export function dialWith({ tls, tlsName = defaultNodeName }: TlsAccess): Dial {
+export function createDial({ tls, tlsName = defaultNodeName }: ClientTlsOptions): Dial {
   if (tls === undefined) return dialPlain;
   if (typeof tls !== 'string' || hasOnlyCa(tls)) {
-    const files = typeof tls === 'string' ? filesIn(tls) : tls;
+    const files = typeof tls === 'string' ? readTlsFiles(tls) : tls;
     return createTlsDialer({
       credentials: { context: createSecureContext(files) },
       nodeName: tlsName,
@@ -41,13 +41,13 @@ export function dialWith({ tls, tlsName = defaultNodeName }: TlsAccess): Dial {
   const credentials = new Credentials(tls, Date.now);
   const dial = createTlsDialer({ credentials, nodeName: tlsName });
   return (address) => {
-    renew(credentials);
+    reloadCredentials(credentials);
     return dial(address);
   };
 }
 
 /** Reads the PEM files of a certificate directory. Throws if a file is missing or invalid. */
-export function filesIn(directory: string): TlsFiles {
+export function readTlsFiles(directory: string): TlsFiles {
   return hasOnlyCa(directory)
     ? { ca: readFileSync(join(directory, 'ca.crt'), 'utf8') }
     : new Credentials(directory, Date.now).pem;
@@ -64,7 +64,7 @@ function hasOnlyCa(directory: string): boolean {
  * Reloads the certificate files, so that a long-running process uses a renewed certificate for its
  * next connection.
  */
-function renew(credentials: Credentials): void {
+function reloadCredentials(credentials: Credentials): void {
   try {
     credentials.refresh();
   } catch {

@@ -1,11 +1,11 @@
 /** Sends one unary RPC as a promise, and converts the ways in which it can fail into KvErrors. */
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
 import { fillDefaults } from '../wire/own-fields.js';
-import { errorOfStatus } from '../wire/status.js';
-import { stopWatching, watchAbort } from './abort-watch.js';
+import { statusToError } from '../wire/status.js';
+import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { closedError, type Connections } from './connections.js';
 import { checkDeadline } from './requests.js';
 
@@ -22,17 +22,17 @@ export const graceMs = 1000;
 const uploadBytesPerSecondMin = 32 * 1024;
 
 /** Returns the error for an RPC that ended without a reply message. */
-export function errorOfEnd(end: CallEnd, endpoint: string): KvError {
+export function callEndToError(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'broken') {
     return new KvError(`${endpoint}: ${end.tlsProblem ?? end.cause.message}`, {
-      code: end.untouched ? 'KV_UNAVAILABLE' : 'KV_UNKNOWN_OUTCOME',
-      outcome: end.untouched ? 'notApplied' : 'unknown',
+      code: end.neverProcessed ? 'KV_UNAVAILABLE' : 'KV_UNKNOWN_OUTCOME',
+      outcome: end.neverProcessed ? 'notApplied' : 'unknown',
       unreachable: true,
       tlsFailed: end.tlsProblem !== undefined,
       cause: end.cause,
     });
   }
-  if (end.status['grpc-status'] !== '0') return errorOfStatus(end.status, endpoint);
+  if (end.status['grpc-status'] !== '0') return statusToError(end.status, endpoint);
   return new KvError(`${endpoint}: the reply has no message`, {
     code: 'KV_INTERNAL',
     outcome: 'unknown',
@@ -47,7 +47,7 @@ export function cancelledError(outcome: Outcome): KvError {
   return new KvError("cancelled by the caller's signal", { code: 'KV_CANCELLED', outcome });
 }
 
-export function silentError(endpoint: string, fields: Partial<KvError['fields']> = {}): KvError {
+export function noReplyError(endpoint: string, fields: Partial<KvError['fields']> = {}): KvError {
   return new KvError(`${endpoint}: no answer within the deadline`, {
     code: 'KV_DEADLINE',
     outcome: 'unknown',
@@ -65,9 +65,9 @@ export function asKvError(error: unknown): KvError {
   return new KvError(text, { code: 'KV_INTERNAL', outcome: 'unknown', cause: error });
 }
 
-function unreadable(endpoint: string, cause: unknown): KvError {
-  const why = messageOf(cause);
-  return new KvError(`${endpoint}: the reply cannot be read: ${why}`, {
+function undecodableReplyError(endpoint: string, cause: unknown): KvError {
+  const reason = messageOf(cause);
+  return new KvError(`${endpoint}: the reply cannot be read: ${reason}`, {
     code: 'KV_INTERNAL',
     outcome: 'unknown',
     cause,
@@ -76,14 +76,14 @@ function unreadable(endpoint: string, cause: unknown): KvError {
 
 /** Encodes a request. Throws KV_INVALID if a field has the wrong type. */
 export function encodeRequest<Request extends object>(
-  { request }: Pick<Call<Request, object>, 'request'>,
+  { request }: Pick<RpcMethod<Request, object>, 'request'>,
   message: Request,
 ): Buffer {
   try {
     return Buffer.from(request.encode(message));
   } catch (cause) {
-    const why = messageOf(cause);
-    throw new KvError(`a field has a value of the wrong type: ${why}`, {
+    const reason = messageOf(cause);
+    throw new KvError(`a field has a value of the wrong type: ${reason}`, {
       code: 'KV_INVALID',
       outcome: 'notApplied',
       cause,
@@ -108,7 +108,7 @@ export interface CallOptions {
  */
 export function callUnary<Request extends object, Reply extends object>(
   connections: Connections,
-  called: Call<Request, Reply>,
+  method: RpcMethod<Request, Reply>,
   request: Request,
   { endpoint, deadline, attemptMs = Infinity, signal }: CallOptions & { readonly endpoint: string },
 ): Promise<Reply> {
@@ -116,16 +116,16 @@ export function callUnary<Request extends object, Reply extends object>(
     if (signal?.aborted === true) throw cancelledError('notApplied');
     checkDeadline(deadline);
     const { closed } = connections;
-    const connection = connections.to(endpoint);
-    const bytes = encodeRequest(called, request);
-    const leftMs = Math.max(0, deadline - Date.now());
+    const connection = connections.getConnection(endpoint);
+    const bytes = encodeRequest(method, request);
+    const remainingMs = Math.max(0, deadline - Date.now());
     // The node starts its timeout when the headers arrive, so the timeout must include the upload
     // time.
     const uploadMs = 1000 * Math.floor(bytes.byteLength / uploadBytesPerSecondMin);
-    const timeoutMs = Math.min(attemptMs + uploadMs, leftMs);
+    const timeoutMs = Math.min(attemptMs + uploadMs, remainingMs);
     let reply: Buffer | undefined;
     const headers = {
-      ':path': called.path,
+      ':path': method.path,
       'grpc-timeout': formatTimeout(timeoutMs),
       ...connections.headers,
     };
@@ -137,37 +137,37 @@ export function callUnary<Request extends object, Reply extends object>(
         stop();
         const isSuccess = end.kind === 'status' && end.status['grpc-status'] === '0';
         try {
-          if (!isSuccess || reply === undefined) throw errorOfEnd(end, endpoint);
+          if (!isSuccess || reply === undefined) throw callEndToError(end, endpoint);
           // Decode from a copy, because the decoded bytes would otherwise keep the whole receive
           // buffer alive.
-          resolve(fillDefaults(called.reply.decode(Buffer.from(reply))));
+          resolve(fillDefaults(method.reply.decode(Buffer.from(reply))));
         } catch (error) {
-          reject(error instanceof KvError ? error : unreadable(endpoint, error));
+          reject(error instanceof KvError ? error : undecodableReplyError(endpoint, error));
         }
       },
     });
-    const giveUp = (error: KvError): void => {
+    const abandon = (error: KvError): void => {
       stop();
       call.cancel();
       reject(error);
     };
     const onAbort = (): void => {
-      giveUp(cancelledError('unknown'));
+      abandon(cancelledError('unknown'));
     };
     const onClose = (): void => {
-      giveUp(closedError('unknown'));
+      abandon(closedError('unknown'));
     };
     const timer = setTimeout(() => {
-      giveUp(silentError(endpoint));
-    }, leftMs);
-    const stopSilence = connection.onSilence(timeoutMs + graceMs, () => {
-      giveUp(silentError(endpoint, { unreachable: true }));
+      abandon(noReplyError(endpoint));
+    }, remainingMs);
+    const cancelSilenceTimeout = connection.onSilence(timeoutMs + graceMs, () => {
+      abandon(noReplyError(endpoint, { unreachable: true }));
     });
     const stop = (): void => {
       clearTimeout(timer);
-      stopSilence();
-      stopWatching(signal, onAbort);
-      stopWatching(closed, onClose);
+      cancelSilenceTimeout();
+      unwatchAbort(signal, onAbort);
+      unwatchAbort(closed, onClose);
     };
     watchAbort(signal, onAbort);
     watchAbort(closed, onClose);

@@ -13,8 +13,8 @@ import {
 } from '../meta/topology.js';
 import { diffLists, listInserted } from '../meta/list-edits.js';
 import { toPinRule } from '../meta/pins.js';
-import { isPin, Pins, segmentAt } from '../slots/pins.js';
-import { rangeOf, type SlotMap } from '../slots/slot-map.js';
+import { isPin, Pins, findSegment } from '../slots/pins.js';
+import { findSlotRange, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
 
 /** Who has a slot, and the epoch of that ownership. */
@@ -78,17 +78,17 @@ export class ClusterView {
 
   private findOwnerInMap(slot: Slot): SlotOwner | undefined {
     if (isPin(slot)) return this.pinOwners.get(slot);
-    return this.map && rangeOf(this.map, slot);
+    return this.map && findSlotRange(this.map, slot);
   }
 
   /** The pin that a key belongs to by the map, or else its hash slot. */
   findKeySlot(key: Uint8Array): Slot {
-    return this.pins.slotOf(key);
+    return this.pins.findSlot(key);
   }
 
   /** Where the keys of a hash slot are from this one on; empty: from the first. */
   findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
-    return segmentAt(hashSlot, this.pins.of(hashSlot), from).slot;
+    return findSegment(hashSlot, this.pins.inHashSlot(hashSlot), from).slot;
   }
 
   /**

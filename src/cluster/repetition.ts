@@ -11,7 +11,7 @@ import {
   type OperationRecord,
   type Topology,
 } from '../meta/topology.js';
-import { joinSpans, partsOf, problemOfSpans, type SlotSpan } from '../slots/slot-spans.js';
+import { mergeSpans, intersectRanges, validateSpans, type SlotSpan } from '../slots/slot-spans.js';
 import type { IssuedIds } from '../../proto/issued-ids.js';
 
 type SuccessResult = Extract<MetaResult, { kind: 'done' }>;
@@ -56,10 +56,12 @@ function findSameMigrations(
 ): IssuedIds | undefined {
   const migrations: number[] = [];
   for (const { slots, source, target } of moves) {
-    if (problemOfSpans(slots) !== undefined) return undefined;
-    const joined = joinSpans(slots);
+    if (validateSpans(slots) !== undefined) return undefined;
+    const joined = mergeSpans(slots);
     // A later one may have taken the slots elsewhere since.
-    const last = topology.migrations.findLast((each) => partsOf(each.slots, joined).length > 0);
+    const last = topology.migrations.findLast(
+      (each) => intersectRanges(each.slots, joined).length > 0,
+    );
     if (last?.source !== source || last.target !== target) return undefined;
     if (!areSpansEqual(last.slots, joined) || abortedStates.has(last.state)) return undefined;
     migrations.push(last.id);

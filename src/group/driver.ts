@@ -27,7 +27,7 @@ import {
   type SnapshotMeta,
   type Term,
 } from '../../raft/index.js';
-import { keepable } from '../bytes.js';
+import { copyIfShared } from '../bytes.js';
 import type { GroupMessage, IncomingSnapshot } from '../transport/transport.js';
 import { Applier } from './applier.js';
 import { CatchUps } from './catch-ups.js';
@@ -170,7 +170,7 @@ export class Driver<R> implements Group<R>, GroupContext<R> {
       if (!pause.defer(propose, payload.length)) refuse('overloaded');
     } else {
       // The core keeps 16 MiB of entries, counted by their own size.
-      const verdict = this.node.propose(keepable(payload));
+      const verdict = this.node.propose(copyIfShared(payload));
       if (verdict.kind === 'appended') {
         this.counts.proposals++;
         this.proposals.add(verdict, done, room);

@@ -29,11 +29,11 @@ import {
 } from './pins.js';
 import {
   countSlots,
-  joinSpans,
-  partsOf,
-  problemOfSpans,
-  slotsOf,
-  textOfSpans,
+  mergeSpans,
+  intersectRanges,
+  validateSpans,
+  iterateSlots,
+  formatSpans,
   type SlotSpan,
 } from '../slots/slot-spans.js';
 import type { MigrationRecord, PinRecord, ShardRecord, Topology } from './topology.js';
@@ -95,7 +95,7 @@ function createMigration(
   { move, id, nowMs }: { readonly move: SlotMove; readonly id: number; readonly nowMs: number },
   open: readonly MigrationRecord[],
 ): MigrationRecord | Rejection {
-  const problem = problemOfSpans(move.slots);
+  const problem = validateSpans(move.slots);
   if (problem !== undefined) return rejected('badSlots', problem);
   const source = requireShard(topology, move.source);
   if (isRejection(source)) return source;
@@ -103,7 +103,7 @@ function createMigration(
   if (isRejection(target)) return target;
   if (source.id === target.id)
     return rejected('badMove', `shard ${source.id} is both source and target: name another target`);
-  const slots = joinSpans(move.slots);
+  const slots = mergeSpans(move.slots);
   const taken =
     checkSlotsNotMigrating(slots, open) ??
     checkSlotsOwned(topology, slots, source) ??
@@ -133,7 +133,7 @@ function checkSlotsNotMigrating(
   open: readonly MigrationRecord[],
 ): Rejection | undefined {
   for (const { id, source, target, slots: migratingSlots } of open) {
-    const [both] = partsOf(migratingSlots, slots);
+    const [both] = intersectRanges(migratingSlots, slots);
     if (both === undefined) continue;
     return rejected(
       'slotMigrating',
@@ -149,7 +149,7 @@ function checkSlotsOwned(
   slots: readonly SlotSpan[],
   { id }: ShardRecord,
 ): Rejection | undefined {
-  const parts = partsOf(rangesWithPins(topology), slots);
+  const parts = intersectRanges(rangesWithPins(topology), slots);
   const other = parts.find(({ shard }) => shard !== id);
   if (other === undefined) return checkPinsExist(slots, parts);
   return rejected(
@@ -164,8 +164,8 @@ function checkPinsExist(
   found: readonly SlotSpan[],
 ): Rejection | undefined {
   if (countSlots(found) === countSlots(slots)) return undefined;
-  const known = new Set([...slotsOf(found)]);
-  const missing = [...slotsOf(slots)].find((slot) => !known.has(slot));
+  const known = new Set([...iterateSlots(found)]);
+  const missing = [...iterateSlots(slots)].find((slot) => !known.has(slot));
   return rejected(
     'badSlots',
     `there is no pin ${missing}: slots are 0 to 16383, and quorate slot map lists the pins above them`,
@@ -281,12 +281,12 @@ export function applyMoveSlots(topology: Topology, command: CommandOf<'moveSlots
   const { id, nowMs } = command;
   const migration = requireMigration(topology, id);
   if (isRejection(migration)) return migration;
-  const slots = problemOfSpans(command.slots) === undefined ? joinSpans(command.slots) : [];
-  if (slots.length === 0 || countSlots(partsOf(migration.slots, slots)) < countSlots(slots))
+  const slots = validateSpans(command.slots) === undefined ? mergeSpans(command.slots) : [];
+  if (slots.length === 0 || countSlots(intersectRanges(migration.slots, slots)) < countSlots(slots))
     return rejected(
       'badSlots',
-      `migration ${id} does not move all of the slots ${textOfSpans(command.slots)}, only ` +
-        textOfSpans(migration.slots.slice(0, 8)),
+      `migration ${id} does not move all of the slots ${formatSpans(command.slots)}, only ` +
+        formatSpans(migration.slots.slice(0, 8)),
     );
   if (!migration.hasRun)
     return rejected('migrationNotBegun', `migration ${id} has not begun: nothing can have moved`);

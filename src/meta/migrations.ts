@@ -11,11 +11,11 @@
  * none, so it ends as soon as it is cancelled. Slots that were handed over stay at the target, however the
  * migration ends.
  */
-import { overlaid, type SlotRange } from '../slots/slot-map.js';
+import { overlayRanges, type SlotRange } from '../slots/slot-map.js';
 import { getSetting } from './settings.js';
 import { rangesWithPins } from './pins.js';
 import { slotCount } from '../slots/slot.js';
-import { countSlots, partsOf, type SlotSpan } from '../slots/slot-spans.js';
+import { countSlots, intersectRanges, type SlotSpan } from '../slots/slot-spans.js';
 import type { MigrationRecord, MigrationState, PinRecord, Topology } from './topology.js';
 
 /** Number of ended migrations that stay visible, besides those that a running operation waits for. */
@@ -42,7 +42,7 @@ export function countRemainingSlots(
   topology: Topology,
   { slots, source }: MigrationRecord,
 ): number {
-  const parts = partsOf(rangesWithPins(topology), slots);
+  const parts = intersectRanges(rangesWithPins(topology), slots);
   return countSlots(parts.filter(({ shard }) => shard === source));
 }
 
@@ -80,7 +80,9 @@ export function reassignSlots(
   { source, target }: MigrationRecord,
   slots: readonly SlotSpan[],
 ): { readonly topology: Topology; readonly moved: number } {
-  const parts = partsOf(rangesWithPins(topology), slots).filter(({ shard }) => shard === source);
+  const parts = intersectRanges(rangesWithPins(topology), slots).filter(
+    ({ shard }) => shard === source,
+  );
   if (parts.length === 0) return { topology, moved: 0 };
   const reassigned = parts.map((part) => ({ ...part, shard: target, epoch: part.epoch + 1 }));
   const hashSlotRanges = reassigned.filter(({ first }) => first < slotCount);
@@ -88,7 +90,9 @@ export function reassignSlots(
     topology: {
       ...topology,
       slots:
-        hashSlotRanges.length === 0 ? topology.slots : overlaid(topology.slots, hashSlotRanges),
+        hashSlotRanges.length === 0
+          ? topology.slots
+          : overlayRanges(topology.slots, hashSlotRanges),
       pins:
         hashSlotRanges.length === reassigned.length
           ? topology.pins

@@ -7,8 +7,8 @@
  *
  * While a pin is in `pinning` or `unpinning`, its hash slot cannot migrate.
  */
-import { overlap, type PinRule } from '../slots/pins.js';
-import { partsOf, type SlotSpan } from '../slots/slot-spans.js';
+import { pinsOverlap, type PinRule } from '../slots/pins.js';
+import { intersectRanges, type SlotSpan } from '../slots/slot-spans.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import type { PinRecord, Topology } from './topology.js';
@@ -42,7 +42,7 @@ export function rangesWithPins({ slots, pins }: Topology): readonly SlotRange[] 
 
 /** Finds the shard of a slot or pin; undefined: there is no such pin. */
 export function findSlotOwner(topology: Topology, slot: Slot): number | undefined {
-  return partsOf(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
+  return intersectRanges(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
 }
 
 export function isPinInTransition({ state }: PinRecord): boolean {
@@ -75,7 +75,7 @@ export function findOverlappingPin(
   pin: Pick<PinRecord, 'slot' | 'key' | 'isPrefix'>,
 ): PinRecord | undefined {
   const rule = toPinRule(pin);
-  return pins.find((each) => overlap(toPinRule(each), rule));
+  return pins.find((each) => pinsOverlap(toPinRule(each), rule));
 }
 
 export function withPin(topology: Topology, pin: PinRecord): Topology {

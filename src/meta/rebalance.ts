@@ -3,7 +3,13 @@
  * none that migrates already. Pure.
  */
 import { slotCount } from '../slots/slot.js';
-import { countSlots, joinSpans, partsOf, takeSlots, type SlotSpan } from '../slots/slot-spans.js';
+import {
+  countSlots,
+  mergeSpans,
+  intersectRanges,
+  takeSlots,
+  type SlotSpan,
+} from '../slots/slot-spans.js';
 import type { SlotMove } from './migration-commands.js';
 import { openMigrations } from './migrations.js';
 import { hashSlotOfPin, isPinInTransition } from './pins.js';
@@ -122,7 +128,9 @@ function computeShardLoads(
   for (const { source, target, slots, state } of open) {
     // A migration that is being cancelled leaves its remaining slots at the source.
     if (state === 'cancelling' || state === 'failing') continue;
-    const left = countSlots(partsOf(topology.slots, slots).filter(({ shard }) => shard === source));
+    const left = countSlots(
+      intersectRanges(topology.slots, slots).filter(({ shard }) => shard === source),
+    );
     const [from, to] = [byShard.get(source), byShard.get(target)];
     if (from !== undefined) from.slots -= left;
     if (to !== undefined) to.slots += left;
@@ -134,13 +142,13 @@ function computeShardLoads(
     ...open.flatMap(({ slots }) => slots),
     ...pinHashSlots.map((slot) => ({ first: slot, last: slot })),
   ];
-  for (const part of partsOf(topology.slots, complementSpans(busy))) {
+  for (const part of intersectRanges(topology.slots, complementSpans(busy))) {
     const known = ranges.get(part.shard);
     if (known === undefined) ranges.set(part.shard, [part]);
     else known.push(part);
   }
   for (const load of loads)
-    load.movable = joinSpans(ranges.get(load.shard) ?? []).toSorted(
+    load.movable = mergeSpans(ranges.get(load.shard) ?? []).toSorted(
       (a, b) => b.last - b.first - (a.last - a.first) || a.first - b.first,
     );
   return loads;
@@ -149,7 +157,7 @@ function computeShardLoads(
 function complementSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
   const rest: SlotSpan[] = [];
   let next = 0;
-  for (const { first, last } of joinSpans(spans)) {
+  for (const { first, last } of mergeSpans(spans)) {
     if (first > next) rest.push({ first: next, last: first - 1 });
     next = last + 1;
   }
@@ -206,7 +214,7 @@ function planMoves(
       if (receiver === undefined) return moves;
       const { taken, left } = takeSlots(spans, Math.min(excess, receiver.deficit));
       const count = countSlots(taken);
-      moves.push({ slots: joinSpans(taken), source: donor.shard, target: receiver.shard });
+      moves.push({ slots: mergeSpans(taken), source: donor.shard, target: receiver.shard });
       spans = left;
       excess -= count;
       receiver.deficit -= count;

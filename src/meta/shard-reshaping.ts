@@ -1,7 +1,7 @@
 /** Applies commands that merge, split and remove shards. */
 import type { GroupId } from '../../raft/index.js';
 import type { CommandOf, Rejection } from './commands.js';
-import { slotsOfShard } from '../slots/slot-map.js';
+import { listShardSpans } from '../slots/slot-map.js';
 import {
   changed,
   isRejection,
@@ -15,7 +15,7 @@ import { openMigrations } from './migrations.js';
 import { rangesWithPins } from './pins.js';
 import { endShardReplacement, startOperation, findRunningMergeOrSplit } from './operations.js';
 import { createShard } from './shard-commands.js';
-import { countSlots, equalShares } from '../slots/slot-spans.js';
+import { countSlots, splitEvenly } from '../slots/slot-spans.js';
 import type { OperationRecord, Topology } from './topology.js';
 
 const splitShardsMax = 64;
@@ -29,7 +29,7 @@ export function applyRemoveShard(
   if (topology.removedShards.some((each) => each === id)) return unchanged();
   const shard = requireShard(topology, id);
   if (isRejection(shard)) return shard;
-  const slots = countSlots(slotsOfShard(rangesWithPins(topology), id));
+  const slots = countSlots(listShardSpans(rangesWithPins(topology), id));
   const rejectInUse = (what: string): Rejection => rejected('shardInUse', `shard ${id} ${what}`);
   if (slots > 0)
     return rejectInUse(`has ${slots} slots: merge it into other shards, which also removes it`);
@@ -70,9 +70,9 @@ export function applyMergeShard(
   }
   const problem = checkNoMergeOrSplit(topology, id) ?? checkNoInboundMigration(topology, id);
   if (problem !== undefined) return problem;
-  const slots = slotsOfShard(rangesWithPins(topology), id);
+  const slots = listShardSpans(rangesWithPins(topology), id);
   // With fewer slots than target shards, the last of those get none.
-  const moves = equalShares(slots, into.length).map((share, at): SlotMove => ({
+  const moves = splitEvenly(slots, into.length).map((share, at): SlotMove => ({
     slots: share,
     source: id,
     target: into[at] ?? id,
@@ -102,7 +102,7 @@ export function applySplitShard(
       'badSplit',
       `a shard can be split into 2 to ${splitShardsMax} shards, got ${into}`,
     );
-  const slots = slotsOfShard(topology.slots, id);
+  const slots = listShardSpans(topology.slots, id);
   if (countSlots(slots) < into)
     return rejected(
       'badSplit',
@@ -113,7 +113,7 @@ export function applySplitShard(
   if (problem !== undefined) return problem;
   const moves: SlotMove[] = [];
   let next = topology;
-  for (const share of equalShares(slots, into).slice(1)) {
+  for (const share of splitEvenly(slots, into).slice(1)) {
     const created = createShard(next, command.replication ?? shard.replication);
     if (isRejection(created)) return created;
     next = created.topology;

@@ -15,7 +15,7 @@
 import { z } from 'zod';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { baseClusterLevel } from '../config/level.js';
-import { anySlot, slotCount } from '../slots/slot.js';
+import { toSlotOrPin, slotCount } from '../slots/slot.js';
 import type { SlotRange } from '../slots/slot-map.js';
 import {
   emptyTopology,
@@ -121,7 +121,7 @@ const migrationSchema = z.strictObject({
 });
 
 const pinSchema = z.strictObject({
-  slot: int.transform(anySlot),
+  slot: int.transform(toSlotOrPin),
   key: z.string(),
   isPrefix: z.boolean(),
   state: z.enum(['pinning', 'pinned', 'unpinning']),

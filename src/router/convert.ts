@@ -27,14 +27,14 @@ import type {
 } from '../shard/apply/command.js';
 import type { ApiLimits } from '../config/limits.js';
 import {
-  bodyOf,
+  unwrapOperation,
   operationKinds,
   type OperationBody,
   type WriteBody,
-  resultOf,
+  unwrapResult,
 } from '../wire/operations.js';
 import type { OperationOutcome } from './outcomes.js';
-import { errorDetail, errorOfDetail } from '../wire/status.js';
+import { toErrorDetail, detailToError } from '../wire/status.js';
 
 const sequenceMax = Number.MAX_SAFE_INTEGER;
 const clientIdBytes = 16;
@@ -161,7 +161,7 @@ export function operationOf(body: OperationBody, limits: ApiLimits): Operation {
 
 /** The operation of a message, with its kind. Throws KvError KV_INVALID for an empty message. */
 export function bodyIn(message: OperationMessage): OperationBody {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   if (body !== undefined) return body;
   throw invalid(`an operation is empty: set one of ${operationKinds.join(', ')}`);
 }
@@ -208,7 +208,7 @@ export function resultMessage(
 ): OperationResultMessage {
   switch (result.kind) {
     case 'failed':
-      return { error: errorDetail(result.error) };
+      return { error: toErrorDetail(result.error) };
     case 'get': {
       const { kv } = result;
       return { get: kv === undefined ? { header, found: false } : { header, found: true, kv } };
@@ -259,8 +259,8 @@ export function compareMessage(compare: Compare): { key: Uint8Array } {
 
 /** The result that another node replied with. */
 export function outcomeOf(message: OperationResultMessage | undefined): OperationOutcome {
-  if (message?.error) return { kind: 'failed', error: errorOfDetail(message.error) };
-  const result = message && resultOf(message);
+  if (message?.error) return { kind: 'failed', error: detailToError(message.error) };
+  const result = message && unwrapResult(message);
   switch (result?.kind) {
     case undefined:
       return { kind: 'failed', error: noResult() };

@@ -11,7 +11,7 @@ import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitEnded } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Work, Written } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
-import { noKey, slotNamed, slotOf, type Slot } from '../slots/slot.js';
+import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import { transactionKeys } from './convert.js';
 import type { NodeCalls } from './forwarder.js';
 import type { Level } from './read-level.js';
@@ -223,14 +223,14 @@ export class Dispatch {
   /** What another node's error says of the owner of the slot: of the pin that it names, if it names one. */
   learn(home: Slot, { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields): void {
     this.onMapVersion(mapVersion);
-    const slot = slotNamed(pinSlot, home);
+    const slot = pinSlotOr(pinSlot, home);
     if (shardId > 0) this.options.onOwner(slot, { shard: shardId, epoch: slotEpoch });
   }
 
   /** Where to go next by what an error says: perhaps to a pin, or past one, that no map here names yet. */
   hinted(home: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
     if (shardId === 0) return undefined;
-    const slot = slotNamed(pinSlot, home);
+    const slot = pinSlotOr(pinSlot, home);
     return this.options.ownerOf(slot) === undefined ? undefined : slot;
   }
 
@@ -240,7 +240,7 @@ export class Dispatch {
     if (!misdirected.has(code) || (fields.mapVersion ?? 0) > 0) return error;
     // Which slot is not there is for the shard to say, of the others this node judges.
     const otherwise = code === 'KV_WRONG_SHARD' ? home : placed();
-    const slot = slotNamed(fields.pinSlot, otherwise);
+    const slot = pinSlotOr(fields.pinSlot, otherwise);
     const owner = this.options.ownerOf(slot);
     if (owner === undefined) return error;
     const { shard: shardId, epoch: slotEpoch, node } = owner;

@@ -10,7 +10,7 @@ import { KvError, messageOf } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { GrpcCall, type CallEnd } from '../wire/grpc-call.js';
 import { NodeConnections } from '../wire/node-connections.js';
-import { errorOfStatus } from '../wire/status.js';
+import { statusToError } from '../wire/status.js';
 import { clusterHeader } from './cluster-guard.js';
 import { formatTimeout } from '../wire/grpc-frame.js';
 import { forwardedHeader, type CallContext, type UnaryDone } from './unary.js';
@@ -121,7 +121,7 @@ export class Forwarder implements NodeCalls {
     let sent: GrpcCall;
     try {
       if (this.closed) throw new Error('this node is stopping');
-      sent = new GrpcCall(connections.to(address), headers, {
+      sent = new GrpcCall(connections.getConnection(address), headers, {
         onMessage: (message) => {
           reply = message;
         },
@@ -153,11 +153,11 @@ export class Forwarder implements NodeCalls {
 /** Undefined: it is a success. */
 function errorOf(end: CallEnd, address: string, reply: unknown): KvError | undefined {
   if (end.kind === 'broken')
-    return end.untouched
+    return end.neverProcessed
       ? unreachable(address, end.tlsProblem ?? end.cause)
       : broken(address, end.cause);
   if (end.status['grpc-status'] !== '0') {
-    const error = errorOfStatus(end.status, address);
+    const error = statusToError(end.status, address);
     // The client is right here: it is the leader that has gone from there, or does not know this node.
     if (error.code === 'KV_UNAUTHENTICATED') return unreachable(address, unknownNode);
     return error.code === 'KV_WRONG_CLUSTER' ? unreachable(address, error) : error;

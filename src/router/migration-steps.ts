@@ -76,7 +76,7 @@ function checkLogTimes(
 function bytesOf(step: MigrationStep): Uint8Array {
   const writer = new ByteWriter();
   encodeStep(writer, step);
-  return writer.take();
+  return writer.finish();
 }
 
 /** A target of a newer version must not stop the source. */
@@ -96,7 +96,7 @@ function stepOf(bytes: Uint8Array): MigrationStep {
   try {
     const reader = new ByteReader(bytes);
     step = decodeStep(reader);
-    reader.end('migration step');
+    reader.expectEnd('migration step');
     // In the log a record that cannot be read would stop every replica of the shard forever (D16).
     if (step.kind === 'chunk') for (const part of step.parts) checkRecords(part.records);
   } catch (error) {

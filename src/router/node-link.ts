@@ -1,5 +1,5 @@
 /** Admin calls from this node to others, over the connections that forwarded requests use. */
-import { type Call } from '../../proto/definitions.js';
+import { type RpcMethod } from '../../proto/definitions.js';
 import type {
   ChangeClusterReply,
   ChangeClusterRequest,
@@ -80,7 +80,7 @@ export class NodeLink {
 
   private call<Q extends object, R extends object>(
     address: string,
-    { path, request, reply }: Call<Q, R>,
+    { path, request, reply }: RpcMethod<Q, R>,
     message: Q,
     { asOrigin = false, withinMs = timeoutMs } = {},
   ): Promise<R> {

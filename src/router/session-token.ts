@@ -1,12 +1,12 @@
 /** Session tokens between their bytes on the wire and the positions of slots (rule D24). */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader, SessionTokenMessage } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import { isPin } from '../slots/pins.js';
-import { anySlot, pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
+import { toSlotOrPin, pinSlotMax, slotCount, type Slot } from '../slots/slot.js';
 import { mergePosition, type SlotPosition } from '../shard/slot-position.js';
 
-const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 
 export type Positions = ReadonlyMap<Slot, SlotPosition>;
 
@@ -31,7 +31,7 @@ export function positionsOf(
     if (slot > pinSlotMax || ![epoch, revision, logTimeMs].every(Number.isSafeInteger))
       throw malformed(`slot ${slot}`);
     if (only === undefined || slot === only || slot >= slotCount)
-      mergePosition(found, { slot: anySlot(slot), epoch, revision, logTimeMs });
+      mergePosition(found, { slot: toSlotOrPin(slot), epoch, revision, logTimeMs });
   }
   return found;
 }

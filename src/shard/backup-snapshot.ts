@@ -117,12 +117,12 @@ export class Moment {
         if (last === undefined) break;
         for (const record of records) encodeRecord(writer, record);
         next = cursorAt(last);
-        if (writer.size >= partBytes) return { records: writer.take(), next, end: false };
+        if (writer.size >= partBytes) return { records: writer.finish(), next, end: false };
         length = last.kind === KeyKind.value ? length - records.length : pairsAtOnce;
       }
       length = 1;
     }
-    return { records: writer.take(), next, end: true };
+    return { records: writer.finish(), next, end: true };
   }
 
   close(): void {

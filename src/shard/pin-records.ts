@@ -15,7 +15,7 @@ import {
   type SlotInstance,
 } from '../../storage/index.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { behindKey, type PinRule } from '../slots/pins.js';
+import { keySuccessor, type PinRule } from '../slots/pins.js';
 import { birthOf, decodeValue } from './apply/value-codec.js';
 import type { CarriedRecord, Carry } from './migration/pin-step.js';
 import {
@@ -53,9 +53,9 @@ function cursorBehind({ record, owner }: Found): Uint8Array {
   if (owner === undefined) return cursorAt(record);
   const writer = new ByteWriter();
   writer.u8(record.kind);
-  writer.sized(owner);
-  writer.sized(record.key);
-  return writer.take();
+  writer.lengthPrefixed(owner);
+  writer.lengthPrefixed(record.key);
+  return writer.finish();
 }
 
 async function* recordsOf(
@@ -96,13 +96,13 @@ function placeOf(
   if (cursor.length === 0) return { start: kindRange(prefix, place, KeyKind.value).start };
   if (cursor[0] !== KeyKind.element) return { start: behind(prefix, place, cursor) };
   const reader = new ByteReader(cursor.subarray(1));
-  const start = slotKey(prefix, place, KeyKind.value, reader.sized());
-  const last = { kind: KeyKind.element, key: reader.sized() };
+  const start = slotKey(prefix, place, KeyKind.value, reader.lengthPrefixed());
+  const last = { kind: KeyKind.element, key: reader.lengthPrefixed() };
   return { start, element: behind(prefix, place, cursorAt(last)) };
 }
 
 function valuesOf(prefix: Uint8Array, place: SlotInstance, { key, isPrefix }: PinRule): KeyRange {
   if (isPrefix) return kindRange(prefix, place, KeyKind.value, key);
   const start = slotKey(prefix, place, KeyKind.value, key);
-  return { start, end: behindKey(start) };
+  return { start, end: keySuccessor(start) };
 }

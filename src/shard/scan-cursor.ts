@@ -4,7 +4,7 @@
  * in the order of their hash slot, so a cursor stays good when keys are pinned and unpinned.
  */
 import { invalid, KvError } from '../errors.js';
-import { behindKey } from '../slots/pins.js';
+import { keySuccessor } from '../slots/pins.js';
 import { slot as slotNumber, slotCount, slotOf, type Slot } from '../slots/slot.js';
 
 const version = 1;
@@ -40,7 +40,7 @@ export function decodeCursor(cursor: Uint8Array): ScanPosition {
     });
   }
   const key = bytes.subarray(headBytes);
-  const from = bytes[3] === 1 ? behindKey(key) : bytes[3] === 2 ? key : new Uint8Array();
+  const from = bytes[3] === 1 ? keySuccessor(key) : bytes[3] === 2 ? key : new Uint8Array();
   return { slot: slotNumber(slot), from };
 }
 
@@ -66,7 +66,7 @@ export function startOf({
       ? decodeCursor(cursor)
       : afterKey === undefined
         ? { slot: undefined, from: new Uint8Array() }
-        : { slot: slotOf(afterKey), from: behindKey(afterKey) };
+        : { slot: slotOf(afterKey), from: keySuccessor(afterKey) };
   const start = position.slot ?? slot ?? slotNumber(0);
   if (slot !== undefined && start !== slot) {
     throw invalid(

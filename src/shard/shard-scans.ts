@@ -4,7 +4,7 @@ import { KiB } from '../bytes.js';
 import { KvError } from '../errors.js';
 import type { Clock } from '../observe/clock.js';
 import { timeSlice, type Pause } from '../observe/time-slice.js';
-import { behindKey, behindPrefix, type Segment } from '../slots/pins.js';
+import { keySuccessor, prefixSuccessor, type Segment } from '../slots/pins.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import type { KeyValue } from './apply/command.js';
 import { seenValue, type ReadLease, type ReadGate, type ReadLevel } from './read-gate.js';
@@ -155,7 +155,7 @@ export class ShardScans {
         ...this.gate.positionsOf(slot, found.expiredAtMs).filter(({ revision }) => revision > 0),
       );
       if (!found.done) {
-        end = { slot: home, from: found.last === undefined ? from : behindKey(found.last) };
+        end = { slot: home, from: found.last === undefined ? from : keySuccessor(found.last) };
         break;
       }
       if (goesOn(segment, request.prefix)) {
@@ -244,7 +244,7 @@ function isSegment(a: Segment, b: Segment): boolean {
 /** Keys with the prefix may follow in the same hash slot. */
 function goesOn({ end }: Segment, prefix: Uint8Array): boolean {
   if (end === undefined) return false;
-  const behind = behindPrefix(prefix);
+  const behind = prefixSuccessor(prefix);
   return behind.length === 0 || Buffer.compare(end, behind) < 0;
 }
 

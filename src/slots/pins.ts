@@ -36,24 +36,24 @@ export function isPin(slot: Slot): boolean {
   return slot >= slotCount;
 }
 
-export function covers({ key, isPrefix }: PinRule, userKey: Uint8Array): boolean {
+export function pinCoversKey({ key, isPrefix }: PinRule, userKey: Uint8Array): boolean {
   const length = key.length;
   if (isPrefix ? userKey.length < length : userKey.length !== length) return false;
   return Buffer.compare(userKey.subarray(0, length), key) === 0;
 }
 
 /** Returns whether some key would belong to both pins. */
-export function overlap(a: PinRule, b: PinRule): boolean {
-  return covers(a, b.key) || covers(b, a.key);
+export function pinsOverlap(a: PinRule, b: PinRule): boolean {
+  return pinCoversKey(a, b.key) || pinCoversKey(b, a.key);
 }
 
 /** Returns the exclusive end of a pin's key range. */
-export function endOfPin({ key, isPrefix }: PinRule): Uint8Array {
-  return isPrefix ? behindPrefix(key) : behindKey(key);
+export function pinEndKey({ key, isPrefix }: PinRule): Uint8Array {
+  return isPrefix ? prefixSuccessor(key) : keySuccessor(key);
 }
 
 /** Returns the smallest key that is greater than `key`. */
-export function behindKey(key: Uint8Array): Uint8Array {
+export function keySuccessor(key: Uint8Array): Uint8Array {
   return Buffer.concat([key, Buffer.of(0)]);
 }
 
@@ -61,7 +61,7 @@ export function behindKey(key: Uint8Array): Uint8Array {
  * Returns the smallest key that is greater than all keys with this prefix, or an empty key if there
  * is none.
  */
-export function behindPrefix(prefix: Uint8Array): Uint8Array {
+export function prefixSuccessor(prefix: Uint8Array): Uint8Array {
   let length = prefix.length;
   while (length > 0 && prefix[length - 1] === 0xff) length--;
   const end = Buffer.from(prefix.subarray(0, length));
@@ -73,36 +73,36 @@ export function behindPrefix(prefix: Uint8Array): Uint8Array {
  * Returns the segment of a hash slot whose range contains the key `from`. An empty key selects the
  * first segment.
  */
-export function segmentAt(home: Slot, rules: readonly PinRule[], from: Uint8Array): Segment {
+export function findSegment(hashSlot: Slot, rules: readonly PinRule[], from: Uint8Array): Segment {
   let end: Uint8Array | undefined;
   for (const rule of rules) {
     if (Buffer.compare(from, rule.key) < 0) {
       if (end === undefined || Buffer.compare(rule.key, end) < 0) end = rule.key;
-    } else if (Buffer.compare(from, endOfPin(rule)) < 0) {
-      return { slot: rule.slot, end: endOfPin(rule) };
+    } else if (Buffer.compare(from, pinEndKey(rule)) < 0) {
+      return { slot: rule.slot, end: pinEndKey(rule) };
     }
   }
-  return { slot: home, end };
+  return { slot: hashSlot, end };
 }
 
 /** A set of pins, indexed by hash slot. */
 export class Pins {
-  private readonly byHome = new Map<Slot, readonly PinRule[]>();
+  private readonly byHashSlot = new Map<Slot, readonly PinRule[]>();
 
   constructor(rules: Iterable<PinRule>) {
     for (const rule of rules) {
-      const home = slotOf(rule.key);
-      this.byHome.set(home, [...this.of(home), rule]);
+      const hashSlot = slotOf(rule.key);
+      this.byHashSlot.set(hashSlot, [...this.inHashSlot(hashSlot), rule]);
     }
   }
 
-  of(home: Slot): readonly PinRule[] {
-    return this.byHome.get(home) ?? noRules;
+  inHashSlot(hashSlot: Slot): readonly PinRule[] {
+    return this.byHashSlot.get(hashSlot) ?? noRules;
   }
 
-  slotOf(key: Uint8Array): Slot {
-    const home = slotOf(key);
-    if (this.byHome.size === 0) return home;
-    return this.of(home).find((rule) => covers(rule, key))?.slot ?? home;
+  findSlot(key: Uint8Array): Slot {
+    const hashSlot = slotOf(key);
+    if (this.byHashSlot.size === 0) return hashSlot;
+    return this.inHashSlot(hashSlot).find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot;
   }
 }

@@ -1,6 +1,6 @@
 /** The slot map: an immutable, versioned list of slot ranges with the shard that owns each. */
 import { slotCount, type Slot } from './slot.js';
-import { joinSpans, type SlotSpan } from './slot-spans.js';
+import { mergeSpans, type SlotSpan } from './slot-spans.js';
 
 export interface SlotRange {
   readonly first: number;
@@ -18,7 +18,7 @@ export interface SlotMap {
 }
 
 /** Returns the range that contains a slot, by binary search. */
-export function rangeOf(map: SlotMap, slot: Slot): SlotRange {
+export function findSlotRange(map: SlotMap, slot: Slot): SlotRange {
   let low = 0;
   let high = map.ranges.length - 1;
   while (low < high) {
@@ -34,15 +34,15 @@ export function rangeOf(map: SlotMap, slot: Slot): SlotRange {
 }
 
 /** Returns the slots that a shard owns, as merged spans. */
-export function slotsOfShard(slots: readonly SlotRange[], shard: number): readonly SlotSpan[] {
-  return joinSpans(slots.filter((range) => range.shard === shard));
+export function listShardSpans(slots: readonly SlotRange[], shard: number): readonly SlotSpan[] {
+  return mergeSpans(slots.filter((range) => range.shard === shard));
 }
 
 /**
  * Returns the ranges with `parts` replacing the slots that they cover. Each part must lie within
  * one existing range.
  */
-export function overlaid(
+export function overlayRanges(
   slots: readonly SlotRange[],
   parts: readonly SlotRange[],
 ): readonly SlotRange[] {

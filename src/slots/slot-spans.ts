@@ -14,7 +14,7 @@ export interface SlotSpan {
  * Validates user-supplied spans, which may be in any order. Returns an error message, or undefined
  * if they are valid.
  */
-export function problemOfSpans(spans: readonly SlotSpan[]): string | undefined {
+export function validateSpans(spans: readonly SlotSpan[]): string | undefined {
   if (spans.length === 0) return 'no slots given: name at least one, 0 to 16383';
   for (const { first, last } of spans) {
     const bad = [first, last].find(
@@ -25,12 +25,14 @@ export function problemOfSpans(spans: readonly SlotSpan[]): string | undefined {
     if (first > last) return `slots ${first}-${last}: a range begins with the smaller slot`;
   }
   const sorted = sortedSpans(spans);
-  const twice = sorted.find(({ first }, at) => first <= (sorted[at - 1]?.last ?? -1));
-  return twice === undefined ? undefined : `slot ${twice.first} is named twice: name each once`;
+  const duplicate = sorted.find(({ first }, at) => first <= (sorted[at - 1]?.last ?? -1));
+  return duplicate === undefined
+    ? undefined
+    : `slot ${duplicate.first} is named twice: name each once`;
 }
 
 /** Normalizes spans: sorts them, and merges those that overlap or touch. */
-export function joinSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
+export function mergeSpans(spans: readonly SlotSpan[]): readonly SlotSpan[] {
   const joined: SlotSpan[] = [];
   for (const { first, last } of sortedSpans(spans)) {
     const before = joined.at(-1);
@@ -49,7 +51,7 @@ export function countSlots(spans: readonly SlotSpan[]): number {
 }
 
 /** Formats spans for display, such as '0-4095, 8192'. */
-export function textOfSpans(spans: readonly SlotSpan[]): string {
+export function formatSpans(spans: readonly SlotSpan[]): string {
   return spans.map(({ first, last }) => (first === last ? first : `${first}-${last}`)).join(', ');
 }
 
@@ -57,7 +59,7 @@ export function textOfSpans(spans: readonly SlotSpan[]): string {
  * Intersects sorted `ranges` with normalized `spans`. Each result is part of one range and keeps
  * that range's other fields.
  */
-export function partsOf<R extends SlotSpan>(
+export function intersectRanges<R extends SlotSpan>(
   ranges: readonly R[],
   spans: readonly SlotSpan[],
 ): readonly R[] {
@@ -96,7 +98,7 @@ export function takeSlots(
 }
 
 /** Divides the slots, in order, into shares whose sizes differ by at most one. */
-export function equalShares(
+export function splitEvenly(
   spans: readonly SlotSpan[],
   shares: number,
 ): readonly (readonly SlotSpan[])[] {
@@ -111,13 +113,13 @@ export function equalShares(
 }
 
 /** Yields every slot of the spans. */
-export function* slotsOf(spans: readonly SlotSpan[]): Generator<Slot> {
+export function* iterateSlots(spans: readonly SlotSpan[]): Generator<Slot> {
   for (const { first, last } of spans)
     for (let slot = first; slot <= last; slot++) yield slot as Slot;
 }
 
 /** Merges a sorted list of slots into spans. */
-export function spansOf(slots: readonly Slot[]): readonly SlotSpan[] {
+export function slotsToSpans(slots: readonly Slot[]): readonly SlotSpan[] {
   const spans: { first: number; last: number }[] = [];
   for (const slot of slots) {
     const before = spans.at(-1);

@@ -56,7 +56,7 @@ export function slot(value: number): Slot {
 }
 
 /** Converts a number to a hash slot or pin. Throws RangeError outside 0 to 65533. */
-export function anySlot(value: number): Slot {
+export function toSlotOrPin(value: number): Slot {
   if (!Number.isInteger(value) || value < 0 || value > pinSlotMax)
     throw new RangeError(`slot must be an integer from 0 to ${pinSlotMax}, got ${value}`);
   return value as Slot;
@@ -66,7 +66,7 @@ export function anySlot(value: number): Slot {
  * Returns the `pinSlot` field of an error if it is a valid pin, and `otherwise` if not. Never
  * throws.
  */
-export function slotNamed<T extends Slot | undefined>(
+export function pinSlotOr<T extends Slot | undefined>(
   pinSlot: number | undefined,
   otherwise: T,
 ): Slot | T {

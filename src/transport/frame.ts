@@ -57,7 +57,7 @@ export class FrameWriter {
     this.payload.patchU32(0, payload.length);
     this.payload.patchU32(4, crc32(payload));
     this.empty = true;
-    return this.payload.take();
+    return this.payload.finish();
   }
 }
 

@@ -3,7 +3,7 @@
  * rejects, with a code and a message, connections from another cluster, for another node, from an unknown
  * node, or from a node whose data directory has been replaced (D40, R24).
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { NodeId } from '../../raft/index.js';
 import { decodeClusterLevel } from '../config/level.js';
 
@@ -31,8 +31,8 @@ export interface HelloReply {
   level?: number;
 }
 
-export const helloCodec = codecOf<Hello>('quorate.v1.Hello');
-export const helloReplyCodec = codecOf<HelloReply>('quorate.v1.HelloReply');
+export const helloCodec = createCodec<Hello>('quorate.v1.Hello');
+export const helloReplyCodec = createCodec<HelloReply>('quorate.v1.HelloReply');
 
 /** Stores the data directory id that each node presented on first contact. It survives restarts. */
 export interface DirectoryRegistry {

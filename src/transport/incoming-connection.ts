@@ -231,7 +231,7 @@ export class IncomingConnection {
   private onMessages(peer: NodeId, rest: Buffer): void {
     const reader = new ByteReader(rest);
     const messages: GroupMessage[] = [];
-    while (reader.left > 0) messages.push(decodeMessage(reader));
+    while (reader.remaining > 0) messages.push(decodeMessage(reader));
     this.options.count('framesIn');
     this.options.count('messagesIn', messages.length);
     this.options.receiver.onMessages(peer, messages);

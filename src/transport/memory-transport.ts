@@ -226,7 +226,7 @@ export class MemoryTransport implements Transport {
     this.parser.push(bytes, ({ body: rest }) => {
       const reader = new ByteReader(rest);
       const messages: GroupMessage[] = [];
-      while (reader.left > 0) messages.push(decodeMessage(reader));
+      while (reader.remaining > 0) messages.push(decodeMessage(reader));
       this.counts.messagesIn += messages.length;
       this.receiver?.onMessages(from, messages);
     });

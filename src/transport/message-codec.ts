@@ -27,7 +27,7 @@ import {
   type MessageType,
   type SnapshotMeta,
 } from '../../raft/index.js';
-import { keepable, type ByteReader, type ByteWriter } from '../bytes.js';
+import { copyIfShared, type ByteReader, type ByteWriter } from '../bytes.js';
 import type { GroupMessage } from './transport.js';
 import { messageOf } from '../errors.js';
 
@@ -243,14 +243,19 @@ function decodeBody(
 function decodeEntries(reader: ByteReader): readonly Entry[] {
   const count = reader.u32();
   // Reject an impossible count before allocating memory for it.
-  if (count * entryHeaderBytes > reader.left)
-    throw new MalformedMessage(`${count} entries in ${reader.left} bytes`);
+  if (count * entryHeaderBytes > reader.remaining)
+    throw new MalformedMessage(`${count} entries in ${reader.remaining} bytes`);
   const entries: Entry[] = [];
   for (let n = 0; n < count; n++) {
     const [index, term, kind] = [reader.u64(), reader.u64(), reader.u8()];
     if (!entryKinds.has(kind)) throw new MalformedMessage(`entry kind ${kind}`);
     // The cast is safe, because the kind was just checked.
-    entries.push({ index, term, kind: kind as EntryKind, data: keepable(reader.sized()) });
+    entries.push({
+      index,
+      term,
+      kind: kind as EntryKind,
+      data: copyIfShared(reader.lengthPrefixed()),
+    });
   }
   return entries;
 }

@@ -11,7 +11,7 @@ import type { Log } from '../observe/log.js';
 import { parseAddress, type Address } from '../config/address.js';
 import { decodeClusterLevel } from '../config/level.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { tlsProblem } from '../wire/tls-problem.js';
+import { explainTlsFailure } from '../wire/tls-problem.js';
 import {
   FrameKind,
   FrameParser,
@@ -222,7 +222,7 @@ export class OutgoingConnection {
   private onError(error: Error): void {
     const { node: peer, log } = this.options;
     log('debug', { peer, error: error.message }, 'peer connection failed');
-    const reason = tlsProblem(error, undefined);
+    const reason = explainTlsFailure(error, undefined);
     if (reason === undefined) return;
     // Log each reason only once, because the connection is retried indefinitely.
     if (reason !== this.lastLoggedProblem)
@@ -289,11 +289,11 @@ export class OutgoingConnection {
     const reader = new ByteReader(rest);
     const [sentUs, peerMs] = decodeOrReject('pong', () => [reader.u64(), reader.u64()]);
     // Older versions omit these fields, which means that the disk is not full and there is no Redis port.
-    this.isDiskFull = reader.left > 0 && decodeOrReject('pong', () => reader.bool());
+    this.isDiskFull = reader.remaining > 0 && decodeOrReject('pong', () => reader.bool());
     this.redisAddress =
-      reader.left > 0 ? parseAddress(decodeOrReject('pong', () => reader.text())) : undefined;
+      reader.remaining > 0 ? parseAddress(decodeOrReject('pong', () => reader.text())) : undefined;
     const ledShards: number[] = [];
-    while (reader.left > 0) ledShards.push(decodeOrReject('pong', () => reader.u32()));
+    while (reader.remaining > 0) ledShards.push(decodeOrReject('pong', () => reader.u32()));
     this.ledShards = ledShards;
     this.roundTripUs = Math.max(0, Math.round(clock.monotonicMs() * 1000 - sentUs));
     // The peer read its clock between ping and pong. Keep the previous estimate if it fits this interval, so

@@ -21,7 +21,7 @@ export function decodeBatch(bytes: Uint8Array): BatchRequest & ExactId {
   const request = rpc.pipeline.request.decode(bytes);
   return Number.isSafeInteger(request.id ?? 0)
     ? request
-    : Object.assign(request, { exactId: idIn(bytes) });
+    : Object.assign(request, { exactId: findEncodedId(bytes) });
 }
 
 export function encodeBatchReply(reply: BatchReply & ExactId): Uint8Array {
@@ -34,7 +34,7 @@ export function encodeBatchReply(reply: BatchReply & ExactId): Uint8Array {
  * Returns the encoded id of a batch. If the field occurs more than once the last one wins, as
  * protobuf requires.
  */
-function idIn(bytes: Uint8Array): Uint8Array {
+function findEncodedId(bytes: Uint8Array): Uint8Array {
   const reader = protobuf.Reader.create(bytes);
   let id = Uint8Array.of(0);
   while (reader.pos < reader.len) {

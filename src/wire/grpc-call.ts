@@ -5,7 +5,7 @@
 import { constants, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import { framePrefixBytes, frameMessage } from './grpc-frame.js';
 import type { NodeConnection } from './node-connection.js';
-import { tlsProblem } from './tls-problem.js';
+import { explainTlsFailure } from './tls-problem.js';
 
 /** The size limit of a received message. */
 const messageBytesMax = 64 * 1024 * 1024;
@@ -14,13 +14,13 @@ const messageBytesMax = 64 * 1024 * 1024;
  * A longer message is written in chunks of this size, and the arrival of each chunk counts as
  * progress.
  */
-const pieceBytes = 128 * 1024;
+const uploadChunkBytes = 128 * 1024;
 
 /**
  * These errors prove that the request was never sent: the node had sent GOAWAY, or the connection
  * ran out of stream ids.
  */
-const neverSent: ReadonlySet<unknown> = new Set([
+const neverSentCodes: ReadonlySet<unknown> = new Set([
   'ERR_HTTP2_GOAWAY_SESSION',
   'ERR_HTTP2_OUT_OF_STREAMS',
 ]);
@@ -33,7 +33,7 @@ export type CallEnd =
       readonly kind: 'broken';
       readonly cause: Error;
       /** True if the node certainly did not process the request. */
-      readonly untouched: boolean;
+      readonly neverProcessed: boolean;
       /**
        * Explains the TLS failure, if certificates or options must change before a connection can
        * succeed.
@@ -58,7 +58,7 @@ export class GrpcCall {
    * The bytes needed to make progress: the frame prefix at first, and the whole frame once its
    * length is known.
    */
-  private needed = framePrefixBytes;
+  private neededBytes = framePrefixBytes;
   private ended = false;
   /**
    * Frames that wait while a long message is uploaded. An `undefined` element marks the end of the
@@ -90,7 +90,7 @@ export class GrpcCall {
       this.status = fields;
     });
     this.stream.on('data', (chunk: Buffer) => {
-      this.take(chunk);
+      this.onData(chunk);
     });
     this.stream.on('end', () => {
       // A node may reply before it has read the whole request. Ending our side lets the stream emit
@@ -98,12 +98,15 @@ export class GrpcCall {
       this.stream.end();
     });
     this.stream.on('error', (cause) => {
-      this.end(this.broken(cause));
+      this.end(this.describeFailure(cause));
     });
     this.stream.on('close', () => {
       const { status, stream } = this;
       if (status?.['grpc-status'] !== undefined) this.end({ kind: 'status', status });
-      else this.end(this.broken(new Error(`the stream was closed with code ${stream.rstCode}`)));
+      else
+        this.end(
+          this.describeFailure(new Error(`the stream was closed with code ${stream.rstCode}`)),
+        );
     });
   }
 
@@ -114,7 +117,7 @@ export class GrpcCall {
   /** Sends an optional last message and half-closes the stream. The node can still reply. */
   finish(message?: Uint8Array): void {
     const frame = message && frameMessage(message);
-    if (!this.isUploading && (frame?.byteLength ?? 0) <= pieceBytes) {
+    if (!this.isUploading && (frame?.byteLength ?? 0) <= uploadChunkBytes) {
       this.stream.end(frame);
       return;
     }
@@ -131,7 +134,7 @@ export class GrpcCall {
   private write(bytes: Uint8Array | undefined): void {
     if (this.isUploading) this.unsent.push(bytes);
     else if (bytes === undefined) this.stream.end();
-    else if (bytes.byteLength <= pieceBytes) this.stream.write(bytes);
+    else if (bytes.byteLength <= uploadChunkBytes) this.stream.write(bytes);
     else this.upload(bytes);
   }
 
@@ -141,12 +144,13 @@ export class GrpcCall {
    */
   private upload(bytes: Uint8Array): void {
     this.isUploading = true;
-    this.stream.write(bytes.subarray(0, pieceBytes), () => {
+    this.stream.write(bytes.subarray(0, uploadChunkBytes), () => {
       // The call ended during the write, and the stream's events report how.
       if (!this.stream.writable) return;
       this.connection.confirmUpload();
       this.isUploading = false;
-      for (const next of [bytes.subarray(pieceBytes), ...this.unsent.splice(0)]) this.write(next);
+      for (const next of [bytes.subarray(uploadChunkBytes), ...this.unsent.splice(0)])
+        this.write(next);
     });
   }
 
@@ -156,24 +160,24 @@ export class GrpcCall {
     this.events.onEnd(end);
   }
 
-  private broken(cause: Error): CallEnd {
+  private describeFailure(cause: Error): CallEnd {
     // When a connection fails, its streams report only a cancellation, and the real error is in
     // `cause`.
     const reason = cause.cause instanceof Error ? cause.cause : cause;
-    const problem = tlsProblem(reason, this.stream.rstCode);
-    const untouched =
+    const problem = explainTlsFailure(reason, this.stream.rstCode);
+    const neverProcessed =
       problem !== undefined ||
       !this.connection.wasConnected ||
       this.stream.rstCode === constants.NGHTTP2_REFUSED_STREAM ||
-      ('code' in cause && neverSent.has(cause.code));
-    return { kind: 'broken', cause: reason, untouched, tlsProblem: problem };
+      ('code' in cause && neverSentCodes.has(cause.code));
+    return { kind: 'broken', cause: reason, neverProcessed, tlsProblem: problem };
   }
 
-  private take(chunk: Buffer): void {
+  private onData(chunk: Buffer): void {
     this.connection.progress += chunk.length;
     this.chunks.push(chunk);
     this.bytes += chunk.length;
-    while (!this.ended && this.bytes >= this.needed) {
+    while (!this.ended && this.bytes >= this.neededBytes) {
       const [first] = this.chunks;
       const all = first?.length === this.bytes ? first : Buffer.concat(this.chunks);
       this.chunks = [all];
@@ -182,16 +186,16 @@ export class GrpcCall {
         this.stream.destroy(new Error('a reply is compressed, or larger than 64 MiB'));
         return;
       }
-      this.needed = length;
+      this.neededBytes = length;
       if (this.bytes < length) return;
-      this.cut(all, length);
+      this.deliverMessage(all, length);
     }
   }
 
-  private cut(all: Buffer, length: number): void {
+  private deliverMessage(all: Buffer, length: number): void {
     this.bytes -= length;
     this.chunks = this.bytes === 0 ? [] : [all.subarray(length)];
-    this.needed = framePrefixBytes;
+    this.neededBytes = framePrefixBytes;
     this.events.onMessage(all.subarray(framePrefixBytes, length));
   }
 }

@@ -25,7 +25,7 @@ export interface FramedMessage {
  * Extracts the single message from the body of a unary request. Throws KV_INVALID if the framing is
  * wrong.
  */
-export function messageIn(body: Buffer): FramedMessage {
+export function parseUnaryBody(body: Buffer): FramedMessage {
   if (body.length < framePrefixBytes) {
     throw invalid(
       `request body of ${body.length} bytes holds no gRPC message: it needs a 5-byte prefix`,

@@ -9,7 +9,7 @@ import type { Socket } from 'node:net';
 import { dialUrl, type Dial } from '../../proto/dial.js';
 
 /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
-export type After = (ms: number, fire: () => void) => () => void;
+export type StartTimer = (ms: number, fire: () => void) => () => void;
 
 /**
  * The HTTP/2 flow-control window for replies. With the default of 64 KiB, one megabyte would take
@@ -17,12 +17,12 @@ export type After = (ms: number, fire: () => void) => () => void;
  */
 const windowBytes = 8 * 1024 * 1024;
 /** The interval of the liveness check, which runs while calls are in flight. */
-const lookEveryMs = 1000;
+const livenessIntervalMs = 1000;
 /**
  * The connection is destroyed after this many consecutive checks without incoming bytes. The first
  * such check sends a ping.
  */
-const looksMax = 4;
+const silentChecksMax = 4;
 /** The limit on unanswered pings. A long request sends one ping after each chunk. */
 const pingsMax = 512;
 
@@ -34,7 +34,7 @@ export class NodeConnection {
   progress = 0;
   private readonly session: ClientHttp2Session;
   private socket: Socket | undefined;
-  private readonly after: After;
+  private readonly startTimer: StartTimer;
   private calls = 0;
   private connected = false;
   /** The socket's `bytesRead` at the previous liveness check. */
@@ -43,12 +43,12 @@ export class NodeConnection {
    * The number of consecutive liveness checks without incoming bytes. The count persists across
    * calls that time out.
    */
-  private looksInVain = 0;
-  private stopLooking: () => void = () => undefined;
+  private silentChecks = 0;
+  private cancelLivenessCheck: () => void = () => undefined;
 
   /** Starts connecting to `address`, which is host:port. Throws if the address is malformed. */
-  constructor(address: string, after: After, dial: Dial) {
-    this.after = after;
+  constructor(address: string, startTimer: StartTimer, dial: Dial) {
+    this.startTimer = startTimer;
     this.session = connect(`http://${address}`, {
       // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: windowBytes, enablePush: false },
@@ -74,7 +74,7 @@ export class NodeConnection {
     return this.connected;
   }
 
-  get takesCalls(): boolean {
+  get acceptsCalls(): boolean {
     return !this.session.destroyed && !this.session.closed;
   }
 
@@ -92,16 +92,16 @@ export class NodeConnection {
     this.calls += 1;
     if (this.calls === 1) {
       this.session.ref();
-      this.look();
+      this.scheduleLivenessCheck();
     }
     stream.on('error', (cause) => {
       // Stream ids run out after 2^30 calls. Unless it is closed, the session would stay open and
       // reject every new call.
-      if ('code' in cause && cause.code === 'ERR_HTTP2_OUT_OF_STREAMS') this.retire();
+      if ('code' in cause && cause.code === 'ERR_HTTP2_OUT_OF_STREAMS') this.closeGracefully();
     });
     stream.on('close', () => {
       this.calls -= 1;
-      if (this.calls === 0) this.rest();
+      if (this.calls === 0) this.onIdle();
     });
     return stream;
   }
@@ -119,13 +119,13 @@ export class NodeConnection {
   }
 
   /** Stops accepting calls, and lets the calls in flight finish. */
-  retire(): void {
+  closeGracefully(): void {
     this.session.close();
   }
 
   /** Closes the connection immediately, which fails the calls in flight. */
   destroy(reason?: string): void {
-    this.stopLooking();
+    this.cancelLivenessCheck();
     this.session.destroy(reason === undefined ? undefined : new Error(reason));
     // A session does not destroy a socket that is still connecting, and that socket would keep the
     // process alive for two minutes.
@@ -138,7 +138,7 @@ export class NodeConnection {
    */
   onSilence(ms: number, fire: () => void): () => void {
     const before = this.progress;
-    let stop = this.after(ms, () => {
+    let stop = this.startTimer(ms, () => {
       if (this.progress === before) fire();
       else stop = this.onSilence(ms, fire);
     });
@@ -151,20 +151,23 @@ export class NodeConnection {
    * Schedules the next liveness check. It counts checks and not elapsed time, because after a pause
    * of this process, received data may still be unread.
    */
-  private look(): void {
-    this.stopLooking = this.after(lookEveryMs, () => {
+  private scheduleLivenessCheck(): void {
+    this.cancelLivenessCheck = this.startTimer(livenessIntervalMs, () => {
       if (this.session.destroyed) return;
       const { bytesRead } = this.session.socket;
-      this.looksInVain = bytesRead === this.bytesRead ? this.looksInVain + 1 : 0;
+      this.silentChecks = bytesRead === this.bytesRead ? this.silentChecks + 1 : 0;
       this.bytesRead = bytesRead;
-      if (this.looksInVain === 1) this.session.ping(() => undefined);
-      if (this.looksInVain < looksMax) this.look();
-      else this.destroy(`nothing was heard from it for ${(looksMax * lookEveryMs) / 1000} s`);
+      if (this.silentChecks === 1) this.session.ping(() => undefined);
+      if (this.silentChecks < silentChecksMax) this.scheduleLivenessCheck();
+      else
+        this.destroy(
+          `nothing was heard from it for ${(silentChecksMax * livenessIntervalMs) / 1000} s`,
+        );
     });
   }
 
-  private rest(): void {
-    this.stopLooking();
+  private onIdle(): void {
+    this.cancelLivenessCheck();
     // A session that is still connecting creates new sockets, each of which would keep the process
     // alive, so destroy it.
     if (this.connected) this.session.unref();

@@ -3,7 +3,7 @@
  * after it fails.
  */
 import { dialPlain, type Dial } from '../../proto/dial.js';
-import { NodeConnection, type After } from './node-connection.js';
+import { NodeConnection, type StartTimer } from './node-connection.js';
 
 /**
  * Nodes can redirect to arbitrary addresses, so the pool is bounded. At the limit, the oldest
@@ -12,26 +12,26 @@ import { NodeConnection, type After } from './node-connection.js';
 const connectionsMax = 256;
 
 export class NodeConnections {
-  private readonly after: After;
+  private readonly startTimer: StartTimer;
   private readonly dial: Dial;
   private readonly byAddress = new Map<string, NodeConnection>();
 
-  constructor(after: After, dial = dialPlain) {
-    this.after = after;
+  constructor(startTimer: StartTimer, dial = dialPlain) {
+    this.startTimer = startTimer;
     this.dial = dial;
   }
 
   /** Returns a usable connection to the address. Throws if the address is malformed. */
-  to(address: string): NodeConnection {
+  getConnection(address: string): NodeConnection {
     const known = this.byAddress.get(address);
-    if (known?.takesCalls === true) return known;
+    if (known?.acceptsCalls === true) return known;
     this.byAddress.delete(address);
     const [oldest] = this.byAddress;
     if (oldest !== undefined && this.byAddress.size >= connectionsMax) {
       this.byAddress.delete(oldest[0]);
-      oldest[1].retire();
+      oldest[1].closeGracefully();
     }
-    const connection = new NodeConnection(address, this.after, this.dial);
+    const connection = new NodeConnection(address, this.startTimer, this.dial);
     this.byAddress.set(address, connection);
     return connection;
   }

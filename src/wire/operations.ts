@@ -20,27 +20,27 @@ export type ResultBody = {
   readonly [K in OperationKind]: { readonly kind: K; readonly reply: ReplyOf<K> };
 }[OperationKind];
 
-const isWriteOf = {
+const isWriteByKind = {
   get: false,
   put: true,
   delete: true,
   increment: true,
 } as const satisfies Readonly<Record<OperationKind, boolean>>;
 
-export const operationKinds = Object.keys(isWriteOf) as readonly OperationKind[];
+export const operationKinds = Object.keys(isWriteByKind) as readonly OperationKind[];
 
 export type WriteKind = {
-  [K in OperationKind]: (typeof isWriteOf)[K] extends true ? K : never;
+  [K in OperationKind]: (typeof isWriteByKind)[K] extends true ? K : never;
 }[OperationKind];
 export type WriteBody = Extract<OperationBody, { readonly kind: WriteKind }>;
 
-export const writeKinds = operationKinds.filter((kind): kind is WriteKind => isWriteOf[kind]);
+export const writeKinds = operationKinds.filter((kind): kind is WriteKind => isWriteByKind[kind]);
 
 /**
  * Returns the operation in a message, or undefined if the message is empty or has a kind unknown to
  * this version.
  */
-export function bodyOf(message: OperationMessage): OperationBody | undefined {
+export function unwrapOperation(message: OperationMessage): OperationBody | undefined {
   // The fields are tested by name because a loop over the kinds takes five times as long. A test
   // covers every kind.
   if (message.get) return { kind: 'get', request: message.get };
@@ -51,13 +51,13 @@ export function bodyOf(message: OperationMessage): OperationBody | undefined {
 }
 
 export function isWrite(body: OperationBody): body is WriteBody {
-  return isWriteOf[body.kind];
+  return isWriteByKind[body.kind];
 }
 
 /**
  * Returns the reply in a result, or undefined for an error or for a kind unknown to this version.
  */
-export function resultOf(message: OperationResultMessage): ResultBody | undefined {
+export function unwrapResult(message: OperationResultMessage): ResultBody | undefined {
   if (message.get) return { kind: 'get', reply: message.get };
   if (message.put) return { kind: 'put', reply: message.put };
   if (message.delete) return { kind: 'delete', reply: message.delete };
@@ -69,7 +69,7 @@ export function resultOf(message: OperationResultMessage): ResultBody | undefine
  * Returns the key-value record in a result: the value that was read, or the previous value of a
  * write.
  */
-export function recordOf({ kind, reply }: ResultBody): ReplyOf<'get'>['kv'] {
+export function getResultRecord({ kind, reply }: ResultBody): ReplyOf<'get'>['kv'] {
   switch (kind) {
     case 'get':
       return reply.kv;

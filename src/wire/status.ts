@@ -4,7 +4,7 @@
  * reply may come from a server that is not a Quorate node.
  */
 import type { IncomingHttpHeaders } from 'node:http2';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail } from '../../proto/messages.js';
 import { KvError, type ErrorCode, messageOf } from '../errors.js';
 import { decodeGrpcMessage } from './grpc-frame.js';
@@ -28,7 +28,7 @@ export const GrpcStatus = {
   UNAUTHENTICATED: 16,
 } as const;
 
-const statusOf: Readonly<Record<ErrorCode, number>> = {
+const grpcStatusByCode: Readonly<Record<ErrorCode, number>> = {
   KV_INVALID: GrpcStatus.INVALID_ARGUMENT,
   KV_TOO_LARGE: GrpcStatus.INVALID_ARGUMENT,
   KV_NOT_LEADER: GrpcStatus.UNAVAILABLE,
@@ -63,8 +63,8 @@ interface StatusMessage {
   details?: { type_url: string; value: Uint8Array }[];
 }
 
-const detailCodec = codecOf<ErrorDetail>('quorate.v1.ErrorDetail');
-const statusCodec = codecOf<StatusMessage>('google.rpc.Status');
+const detailCodec = createCodec<ErrorDetail>('quorate.v1.ErrorDetail');
+const statusCodec = createCodec<StatusMessage>('google.rpc.Status');
 const detailUrl = 'type.googleapis.com/quorate.v1.ErrorDetail';
 
 /** The gRPC trailers that report a failed call. */
@@ -93,8 +93,8 @@ export function toKvError(error: unknown): KvError {
  * Returns the gRPC status for an error code. An error forwarded from a newer node may have a code
  * that this version does not know.
  */
-export function grpcStatusOf(code: ErrorCode): number {
-  return Object.hasOwn(statusOf, code) ? statusOf[code] : GrpcStatus.UNKNOWN;
+export function toGrpcStatus(code: ErrorCode): number {
+  return Object.hasOwn(grpcStatusByCode, code) ? grpcStatusByCode[code] : GrpcStatus.UNKNOWN;
 }
 
 /** Clients may limit trailers to 8 KiB, and the trailers contain the message three times. */
@@ -104,7 +104,7 @@ const messageBytesMax = 1024;
  * Truncates an error message for sending. A message may quote a caller's input, which can have any
  * length.
  */
-export function shortMessage(message: string): string {
+export function truncateMessage(message: string): string {
   const bytes = Buffer.from(message, 'utf8');
   if (bytes.length <= messageBytesMax) return message;
   // A multi-byte character that is cut in two decodes as U+FFFD, so remove it.
@@ -112,13 +112,13 @@ export function shortMessage(message: string): string {
 }
 
 /** Converts an error to the ErrorDetail that is sent in trailers and in batch results. */
-export function errorDetail(error: KvError): ErrorDetail {
+export function toErrorDetail(error: KvError): ErrorDetail {
   const { leaderNode, leaderAddress, mapVersion, retryAfterMs, limit, size } = error.fields;
   const { shardId, slotEpoch, pinSlot, succeeded, revision = 0 } = error.fields;
   return {
     code: error.code,
     outcome: error.outcome === 'unknown' ? OutcomeCode.UNKNOWN : OutcomeCode.NOT_APPLIED,
-    message: shortMessage(error.message),
+    message: truncateMessage(error.message),
     leaderNode: leaderNode ?? 0,
     leaderAddress: leaderAddress ?? '',
     mapVersion: mapVersion ?? 0,
@@ -132,10 +132,10 @@ export function errorDetail(error: KvError): ErrorDetail {
   };
 }
 
-export function statusTrailers(error: KvError): StatusTrailers {
-  const message = shortMessage(error.message);
-  const code = grpcStatusOf(error.code);
-  const value = detailCodec.encode(errorDetail(error));
+export function toStatusTrailers(error: KvError): StatusTrailers {
+  const message = truncateMessage(error.message);
+  const code = toGrpcStatus(error.code);
+  const value = detailCodec.encode(toErrorDetail(error));
   const details = statusCodec.encode({
     code,
     message,
@@ -148,7 +148,7 @@ export function statusTrailers(error: KvError): StatusTrailers {
  * The error codes for statuses without an ErrorDetail, which come from a gRPC library, a proxy or
  * an unrelated server.
  */
-const plainCodes: Readonly<Partial<Record<number, ErrorCode>>> = {
+const codeByGrpcStatus: Readonly<Partial<Record<number, ErrorCode>>> = {
   [GrpcStatus.CANCELLED]: 'KV_CANCELLED',
   [GrpcStatus.DEADLINE_EXCEEDED]: 'KV_DEADLINE',
   [GrpcStatus.RESOURCE_EXHAUSTED]: 'KV_OVERLOADED',
@@ -160,23 +160,23 @@ const plainCodes: Readonly<Partial<Record<number, ErrorCode>>> = {
  * Converts headers or trailers with a non-zero `grpc-status`, received from `endpoint`, to a
  * KvError.
  */
-export function errorOfStatus(status: IncomingHttpHeaders, endpoint: string): KvError {
+export function statusToError(status: IncomingHttpHeaders, endpoint: string): KvError {
   const header = status['grpc-status-details-bin'];
   const detail = typeof header === 'string' ? decodeDetail(header) : undefined;
-  if (detail !== undefined) return errorOfDetail(detail);
+  if (detail !== undefined) return detailToError(detail);
   const number = Number(status['grpc-status']);
   const message = decodeGrpcMessage(String(status['grpc-message'] ?? `status ${number}`));
   // gRPC libraries use the same status for an oversized message and for a full queue.
   const isTooLarge =
     number === GrpcStatus.RESOURCE_EXHAUSTED && message.includes('larger than max');
   return new KvError(`${endpoint}: ${message}`, {
-    code: isTooLarge ? 'KV_TOO_LARGE' : (plainCodes[number] ?? 'KV_INTERNAL'),
+    code: isTooLarge ? 'KV_TOO_LARGE' : (codeByGrpcStatus[number] ?? 'KV_INTERNAL'),
     outcome: number === GrpcStatus.UNIMPLEMENTED ? 'notApplied' : 'unknown',
   });
 }
 
 /** Converts an ErrorDetail from trailers or from a batch result to a KvError. */
-export function errorOfDetail(detail: ErrorDetail): KvError {
+export function detailToError(detail: ErrorDetail): KvError {
   const { pinSlot = 0, succeeded, revision = 0 } = detail;
   return new KvError(detail.message, {
     // A newer node may send codes that this version does not know. They reach the caller unchanged.

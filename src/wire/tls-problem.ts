@@ -4,11 +4,11 @@
  */
 import { constants } from 'node:http2';
 
-const foreign =
+const unknownCaMessage =
   'the certificate of the node comes from a CA that is not in ca.crt: name the folder for this cluster with --tls';
 
 /** The messages, indexed by Node.js and OpenSSL error code. */
-const problems: ReadonlyMap<unknown, string> = new Map([
+const messagesByCode: ReadonlyMap<unknown, string> = new Map([
   [
     'ERR_SSL_WRONG_VERSION_NUMBER',
     'the node takes no TLS: leave out --tls and QUORATE_TLS, or start the node with --tls',
@@ -22,25 +22,28 @@ const problems: ReadonlyMap<unknown, string> = new Map([
     'INVALID_PURPOSE',
     'the node has the certificate of a user: make one for it with `quorate cert node DIR`',
   ],
-  ['SELF_SIGNED_CERT_IN_CHAIN', foreign],
-  ['DEPTH_ZERO_SELF_SIGNED_CERT', foreign],
-  ['UNABLE_TO_VERIFY_LEAF_SIGNATURE', foreign],
+  ['SELF_SIGNED_CERT_IN_CHAIN', unknownCaMessage],
+  ['DEPTH_ZERO_SELF_SIGNED_CERT', unknownCaMessage],
+  ['UNABLE_TO_VERIFY_LEAF_SIGNATURE', unknownCaMessage],
   [
     'UNABLE_TO_GET_ISSUER_CERT',
     "ca.crt has an intermediate CA of the node's certificate, but not the root CA: add the root",
   ],
-  ['UNABLE_TO_GET_ISSUER_CERT_LOCALLY', foreign],
-  ['CERT_SIGNATURE_FAILURE', foreign],
+  ['UNABLE_TO_GET_ISSUER_CERT_LOCALLY', unknownCaMessage],
+  ['CERT_SIGNATURE_FAILURE', unknownCaMessage],
 ]);
 
 /**
  * Explains a TLS failure, given the error and the HTTP/2 stream error code. Returns undefined if
  * the failure is unrelated to TLS.
  */
-export function tlsProblem(cause: Error, streamCode: number | undefined): string | undefined {
+export function explainTlsFailure(
+  cause: Error,
+  streamCode: number | undefined,
+): string | undefined {
   if (streamCode === constants.NGHTTP2_INADEQUATE_SECURITY)
     return 'the node takes only connections with TLS: name the folder of your certificate with --tls';
   const code = 'code' in cause ? cause.code : undefined;
   // This error's own message already names the address, the expected name and the actual name.
-  return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : problems.get(code);
+  return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : messagesByCode.get(code);
 }

@@ -2,7 +2,7 @@
 import { gzipSync } from 'node:zlib';
 import { Client, credentials, Metadata, status, type ServiceError } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { PutReply, PutRequest } from '../../proto/messages.js';
 import { BatchPipeline } from '../../src/api/batch-pipeline.js';
 import { Deadlines } from '../../src/router/deadlines.js';
@@ -20,8 +20,8 @@ import {
 } from './client-port.js';
 import { data, frame, hello, RawPeer, requestBlock, WHOLE } from './http2/raw-peer.js';
 
-const requests = codecOf<PutRequest>('quorate.v1.PutRequest');
-const replies = codecOf<PutReply>('quorate.v1.PutReply');
+const requests = createCodec<PutRequest>('quorate.v1.PutRequest');
+const replies = createCodec<PutReply>('quorate.v1.PutReply');
 const putPath = '/quorate.v1.KV/Put';
 const HEADERS = 1;
 

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import {
   OutcomeCode,
   type BatchReply,
@@ -19,8 +19,8 @@ import type { KeyValue, WriteResult } from '../../src/shard/apply/command.js';
 import { noRoom } from '../../src/shard/shard-errors.js';
 import { noWork } from './no-work.js';
 
-const requests = codecOf<BatchRequest>('quorate.v1.BatchRequest');
-const replies = codecOf<BatchReply>('quorate.v1.BatchReply');
+const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');
+const replies = createCodec<BatchReply>('quorate.v1.BatchReply');
 const key = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const put = (name: string): OperationMessage => ({ put: { key: key(name), value: key('v') } });
 

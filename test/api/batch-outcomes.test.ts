@@ -7,11 +7,11 @@ import { defaultLimits } from '../../src/config/limits.js';
 import type { CallContext } from '../../src/router/unary.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { BatchRequest } from '../../proto/messages.js';
 import { noWork } from './no-work.js';
 
-const request = codecOf<BatchRequest>('quorate.v1.BatchRequest');
+const request = createCodec<BatchRequest>('quorate.v1.BatchRequest');
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 /** Address without a listener. */
 const deadAddress = '127.0.0.1:1';

@@ -2,7 +2,7 @@
 import { once } from 'node:events';
 import { constants, type ClientHttp2Session, type ClientHttp2Stream } from 'node:http2';
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { BatchRequest } from '../../proto/messages.js';
 import type { StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import type { UnaryMethod } from '../../src/router/unary.js';
@@ -81,7 +81,9 @@ for (const kind of endpointKinds) {
 
     it('serves a connection on which many streams are not read', async () => {
       const operations = [{ put: { key: Buffer.of(1), value: Buffer.alloc(100) } }];
-      const batch = framed(codecOf<BatchRequest>('quorate.v1.BatchRequest').encode({ operations }));
+      const batch = framed(
+        createCodec<BatchRequest>('quorate.v1.BatchRequest').encode({ operations }),
+      );
       // Each fits in the window of its stream; together they exceed that of the connection.
       const body = Buffer.alloc(8000 * batch.length, batch);
       let written = 0;

@@ -13,7 +13,7 @@ import { defaultLimits, type ApiLimits } from '../../src/config/limits.js';
 import type { CallContext, UnaryMethod } from '../../src/router/unary.js';
 import { KvError } from '../../src/errors.js';
 import { systemClock } from '../../src/observe/clock.js';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -24,8 +24,8 @@ import type {
 } from '../../proto/messages.js';
 import { kvErrorOf } from '../support/service-error.js';
 
-const getRequest = codecOf<GetRequest>('quorate.v1.GetRequest');
-const getReply = codecOf<GetReply>('quorate.v1.GetReply');
+const getRequest = createCodec<GetRequest>('quorate.v1.GetRequest');
+const getReply = createCodec<GetReply>('quorate.v1.GetReply');
 const text = (bytes: Uint8Array): string => Buffer.from(bytes).toString('utf8');
 
 const limits: ApiLimits = { ...defaultLimits, requestBytesMax: 64 * 1024 };
@@ -355,7 +355,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         te: 'trailers',
         'content-type': 'application/grpc',
       });
-      stream.end(frame(codecOf<ScanRequest>('quorate.v1.ScanRequest').encode({ limit: 3000 })));
+      stream.end(frame(createCodec<ScanRequest>('quorate.v1.ScanRequest').encode({ limit: 3000 })));
       await waitUntil('pages are sent', () => scans.pages > before.pages + 500);
       let trailers: IncomingHttpHeaders = {};
       stream.on('trailers', (received) => (trailers = received));
@@ -378,7 +378,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
       });
       stream.on('error', () => undefined);
       stream.end(
-        frame(codecOf<ScanRequest>('quorate.v1.ScanRequest').encode({ limit: 1_000_000 })),
+        frame(createCodec<ScanRequest>('quorate.v1.ScanRequest').encode({ limit: 1_000_000 })),
       );
       await waitUntil('pages are sent', () => scans.pages > before.pages + 64);
       for (let n = 0; n < 50; n++) await get(endpoint, 'meanwhile');
@@ -399,7 +399,7 @@ for (const kind of ['http2', 'lean', 'grpc'] as const) {
         endpoint.client.makeUnaryRequest(
           '/quorate.v1.Admin/Status',
           () => Buffer.alloc(0),
-          (bytes) => codecOf<{ nodeId: number }>('quorate.v1.StatusReply').decode(bytes),
+          (bytes) => createCodec<{ nodeId: number }>('quorate.v1.StatusReply').decode(bytes),
           {},
           (error, value) => {
             if (error === null) resolve(value?.nodeId);
@@ -486,8 +486,8 @@ function frame(message: Uint8Array): Buffer {
 }
 
 async function scan(endpoint: Endpoint, limit: number): Promise<ScanReply[]> {
-  const request = codecOf<ScanRequest>('quorate.v1.ScanRequest');
-  const reply = codecOf<ScanReply>('quorate.v1.ScanReply');
+  const request = createCodec<ScanRequest>('quorate.v1.ScanRequest');
+  const reply = createCodec<ScanReply>('quorate.v1.ScanReply');
   const stream = endpoint.client.makeServerStreamRequest(
     '/quorate.v1.KV/Scan',
     (message: ScanRequest) => Buffer.from(request.encode(message)),
@@ -500,8 +500,8 @@ async function scan(endpoint: Endpoint, limit: number): Promise<ScanReply[]> {
 }
 
 async function pipeline(endpoint: Endpoint, count: number): Promise<number[]> {
-  const request = codecOf<BatchRequest>('quorate.v1.BatchRequest');
-  const reply = codecOf<BatchReply>('quorate.v1.BatchReply');
+  const request = createCodec<BatchRequest>('quorate.v1.BatchRequest');
+  const reply = createCodec<BatchReply>('quorate.v1.BatchReply');
   const stream = endpoint.client.makeBidiStreamRequest(
     '/quorate.v1.KV/Pipeline',
     (message: BatchRequest) => Buffer.from(request.encode(message)),

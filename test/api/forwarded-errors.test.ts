@@ -3,14 +3,14 @@ import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
 import { Dispatch, type OwnerHint } from '../../src/router/dispatch.js';
 import { Forwarder } from '../../src/router/forwarder.js';
-import { statusTrailers } from '../../src/wire/status.js';
+import { toStatusTrailers } from '../../src/wire/status.js';
 import { KvError, type KvErrorFields } from '../../src/errors.js';
 import { systemClock } from '../../src/observe/clock.js';
-import { anySlot, slotOf, type Slot } from '../../src/slots/slot.js';
+import { toSlotOrPin, slotOf, type Slot } from '../../src/slots/slot.js';
 
 const key = Buffer.from('k');
 const home = slotOf(key);
-const pin = anySlot(16_390);
+const pin = toSlotOrPin(16_390);
 
 const elsewhere: KvErrorFields = {
   code: 'KV_WRONG_SHARD',
@@ -28,7 +28,7 @@ const elsewhere: KvErrorFields = {
 /** Starts a node that refuses every request. */
 function refusing(error: KvError): Promise<Http2Server> {
   const server = createServer();
-  const { code, message, details } = statusTrailers(error);
+  const { code, message, details } = toStatusTrailers(error);
   server.on('stream', (stream) => {
     stream.resume();
     stream.respond(
@@ -127,7 +127,7 @@ describe('the error of a forwarded request', () => {
   it("D31: gets an owner from this node's own map if the other node named none", () => {
     const known = new Map<Slot, OwnerHint>([
       [home, { shard: 4, epoch: 1, node: undefined }],
-      [anySlot(0), { shard: 9, epoch: 9, node: undefined }],
+      [toSlotOrPin(0), { shard: 9, epoch: 9, node: undefined }],
     ]);
     const dispatch = new Dispatch({
       clock: systemClock,

@@ -34,7 +34,7 @@ async function sent(
   };
   const writer = new ByteWriter();
   if (!(step instanceof Uint8Array)) encodeStep(writer, step);
-  const steps = [step instanceof Uint8Array ? step : writer.take()];
+  const steps = [step instanceof Uint8Array ? step : writer.finish()];
   try {
     await stepHere(shard, { shardId: 2, steps, slots: [slot], ...source }, isDiskFull, {
       nowMs: 100_000,

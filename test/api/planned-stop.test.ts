@@ -4,7 +4,7 @@ import type { ClientHttp2Session } from 'node:http2';
 import { expect } from 'chai';
 import { StoppablePipelines } from '../../src/api/endpoints/stoppable-pipelines.js';
 import { rpc } from '../../src/wire/rpc.js';
-import { errorOfStatus } from '../../src/wire/status.js';
+import { statusToError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
   connectTo,
@@ -55,7 +55,7 @@ for (const kind of endpointKinds)
 
     async function endOf(ending: RawCall): Promise<readonly unknown[]> {
       await once(ending.stream, 'end');
-      const { code, outcome } = errorOfStatus(ending.headers, 'node');
+      const { code, outcome } = statusToError(ending.headers, 'node');
       return [ending.bytes / replyBytes, code, outcome];
     }
 

@@ -8,7 +8,7 @@ import { expect } from 'chai';
 import { socketPair } from '../../src/api/endpoints/socket-pair.js';
 import { scanUnreadMsMax, type StreamMethods } from '../../src/api/endpoints/stream-methods.js';
 import { KiB } from '../../src/bytes.js';
-import { errorOfStatus } from '../../src/wire/status.js';
+import { statusToError } from '../../src/wire/status.js';
 import { ManualClock } from '../support/manual-clock.js';
 import {
   connectTo,
@@ -123,7 +123,7 @@ for (const kind of endpointKinds)
         return sinks[0]?.ended === true;
       });
       await statusOf(call);
-      expect(errorOfStatus(call.headers, 'node').code).to.equal('KV_SLOW_CLIENT');
+      expect(statusToError(call.headers, 'node').code).to.equal('KV_SLOW_CLIENT');
     });
   });
 

@@ -1,12 +1,12 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messages.js';
 import { positionsOf, tokenFor } from '../../src/router/session-token.js';
 import { KvError } from '../../src/errors.js';
 import { slot } from '../../src/slots/slot.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
 
-const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const position = (fields: Partial<SlotPositionMessage>): SlotPositionMessage => ({
   slot: 1,
   epoch: 1,

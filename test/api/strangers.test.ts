@@ -1,7 +1,7 @@
 import { constants, createServer, type ServerHttp2Stream } from 'node:http2';
 import type { AddressInfo } from 'node:net';
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type BatchReply, type BatchRequest } from '../../proto/messages.js';
 import { BatchService } from '../../src/api/batch-service.js';
 import { Deadlines } from '../../src/router/deadlines.js';
@@ -10,13 +10,13 @@ import { Forwarder } from '../../src/router/forwarder.js';
 import { frameMessage } from '../../src/wire/grpc-frame.js';
 import { defaultLimits } from '../../src/config/limits.js';
 import { NodeLink } from '../../src/router/node-link.js';
-import { statusTrailers, toKvError } from '../../src/wire/status.js';
+import { toStatusTrailers, toKvError } from '../../src/wire/status.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 import { systemClock } from '../../src/observe/clock.js';
 import { slotOf } from '../../src/slots/slot.js';
 
-const requests = codecOf<BatchRequest>('quorate.v1.BatchRequest');
-const replies = codecOf<BatchReply>('quorate.v1.BatchReply');
+const requests = createCodec<BatchRequest>('quorate.v1.BatchRequest');
+const replies = createCodec<BatchReply>('quorate.v1.BatchReply');
 
 type Answer = (stream: ServerHttp2Stream) => void;
 
@@ -48,7 +48,7 @@ function details(code: string, pinSlot: number): string {
     slotEpoch: 5,
     pinSlot,
   });
-  return Buffer.from(statusTrailers(error).details).toString('base64');
+  return Buffer.from(toStatusTrailers(error).details).toString('base64');
 }
 
 const strange: Readonly<Record<string, Answer>> = {

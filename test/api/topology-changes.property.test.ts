@@ -10,8 +10,8 @@ import { decodePinKey } from '../../src/meta/pins.js';
 import { digestTopology } from '../../src/meta/topology-patch.js';
 import { diffTopologyRecords, decodeTopology } from '../../src/meta/topology-pieces.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology.js';
-import { rangeOf } from '../../src/slots/slot-map.js';
-import { anySlot } from '../../src/slots/slot.js';
+import { findSlotRange } from '../../src/slots/slot-map.js';
+import { toSlotOrPin } from '../../src/slots/slot.js';
 import { after, apply, directoryOf } from '../meta/clusters.js';
 import { command, first, migrating, pinning } from '../meta/random-commands.js';
 import { Follower, Source } from './topology-stage.js';
@@ -52,7 +52,10 @@ const events = fc.array(
 function act(topology: Topology, action: Action): Topology {
   if (action.kind !== 'handover') return apply(topology, action).topology;
   const { from, more, target } = action;
-  const { shard: source, last } = rangeOf({ version: 1, ranges: topology.slots }, anySlot(from));
+  const { shard: source, last } = findSlotRange(
+    { version: 1, ranges: topology.slots },
+    toSlotOrPin(from),
+  );
   const slots = [{ first: from, last: Math.min(last, from + more) }];
   const id = topology.next.migration;
   const started = act(topology, {
@@ -81,14 +84,14 @@ function waysOf(routes: Routes, topologies: readonly Topology[]): unknown {
     [...new Set(Array.from({ length: 20 }, next))].sort();
   return {
     version: routes.mapVersion,
-    endpoints: inTurn(() => routes.nextEndpoint()),
-    keys: pins.map((pin) => routes.slotOf(decodePinKey(pin))),
+    endpoints: inTurn(() => routes.pickReplicaEndpoint()),
+    keys: pins.map((pin) => routes.findSlot(decodePinKey(pin))),
     slots: [...new Set([...borders, ...pins.map(({ slot }) => slot)])]
-      .map(anySlot)
+      .map(toSlotOrPin)
       .map((slot) => [
-        routes.shardOf(slot),
-        routes.endpointOf(slot),
-        inTurn(() => routes.nextEndpoint(slot)),
+        routes.findShard(slot),
+        routes.pickLeaderEndpoint(slot),
+        inTurn(() => routes.pickReplicaEndpoint(slot)),
       ]),
   };
 }
@@ -108,16 +111,16 @@ async function play(init: MetaCommand, history: Action[][][], seen: Set<string>)
     const before = topology;
     await source.take(...batches.map((batch) => (topology = batch.reduce(act, topology))));
     for (const event of received.splice(0)) {
-      if (event.topology) routes.useTopology(event.topology);
+      if (event.topology) routes.applyTopology(event.topology);
       for (const change of event.changes ?? []) {
-        routes.useChange(change);
+        routes.applyChange(change);
         for (const [name, list] of Object.entries({ ...change, ...change.changed }))
           if (Array.isArray(list) && list.length > 0) seen.add(name);
       }
     }
     deepStrictEqual(node.view.topology, topology);
     const whole = new Routes(['seed:1']);
-    whole.useTopology(routingReply(topology));
+    whole.applyTopology(routingReply(topology));
     deepStrictEqual(waysOf(routes, [before, topology]), waysOf(whole, [before, topology]));
   }
   expect(digestTopology(node.view.topology)).to.equal(digestTopology(reloaded(topology)));

@@ -1,5 +1,5 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { WatchEvent } from '../../proto/messages.js';
 import type { ReplySink } from '../../src/api/endpoints/stream-methods.js';
 import { TopologyService, type KnownLeader } from '../../src/api/topology-service.js';
@@ -7,7 +7,7 @@ import { KvError } from '../../src/errors.js';
 import { emptyTopology, type Topology } from '../../src/meta/topology.js';
 import type { Clock } from '../../src/observe/clock.js';
 
-const codec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const codec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /** Describes an event as "v3 +map 1:2@5": version, map sent, shard:leader@term. */
 function shown(bytes: Uint8Array): string {

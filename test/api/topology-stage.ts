@@ -1,5 +1,5 @@
 /** A node that serves its topology, and a node that follows it. All messages pass through their bytes. */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { TopologyReply, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { newsReply } from '../../src/api/admin-service.js';
 import { TopologyFeed } from '../../src/api/topology-feed.js';
@@ -8,8 +8,8 @@ import { ClusterView } from '../../src/cluster/cluster-view.js';
 import type { Topology } from '../../src/meta/topology.js';
 import { ManualClock } from '../support/manual-clock.js';
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
-const replyCodec = codecOf<TopologyReply>('quorate.v1.TopologyReply');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
+const replyCodec = createCodec<TopologyReply>('quorate.v1.TopologyReply');
 
 export const turn = (): Promise<void> => new Promise((resolve) => setImmediate(resolve));
 

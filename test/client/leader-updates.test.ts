@@ -33,29 +33,29 @@ const topology: TopologyReply = {
 describe('news about leaders', () => {
   it('is ignored if it is from a lower term', () => {
     const routes = new Routes(['a:1', 'b:1']);
-    routes.useTopology(topology);
-    routes.useLeaders([{ shardId: 1, nodeId: 2, term: 5 }]);
-    expect(routes.endpointOf(slot(1))).to.equal('b:1');
-    routes.useLeaders([{ shardId: 1, nodeId: 1, term: 3 }]);
-    expect(routes.endpointOf(slot(1)), 'older news').to.equal('b:1');
-    routes.useLeaders([{ shardId: 1, nodeId: 1, term: 6 }]);
-    expect(routes.endpointOf(slot(1)), 'newer news').to.equal('a:1');
+    routes.applyTopology(topology);
+    routes.applyLeaders([{ shardId: 1, nodeId: 2, term: 5 }]);
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('b:1');
+    routes.applyLeaders([{ shardId: 1, nodeId: 1, term: 3 }]);
+    expect(routes.pickLeaderEndpoint(slot(1)), 'older news').to.equal('b:1');
+    routes.applyLeaders([{ shardId: 1, nodeId: 1, term: 6 }]);
+    expect(routes.pickLeaderEndpoint(slot(1)), 'newer news').to.equal('a:1');
   });
 });
 
 describe('the topology of another cluster', () => {
   it('is ignored, even with the same name and a newer version', () => {
     const routes = new Routes(['a:1', 'b:1']);
-    routes.useTopology({ ...topology, identity: 'c/1' });
+    routes.applyTopology({ ...topology, identity: 'c/1' });
     const others = [
       { ...topology, clusterId: 'd' },
       { ...topology, identity: 'c/2' },
     ];
-    for (const other of others) routes.useTopology({ ...other, version: 9 });
-    expect([routes.mapVersion, routes.cluster]).to.deep.equal([1, 'c/1']);
+    for (const other of others) routes.applyTopology({ ...other, version: 9 });
+    expect([routes.mapVersion, routes.clusterIdentity]).to.deep.equal([1, 'c/1']);
     // A node of this cluster that is not upgraded yet.
-    routes.useTopology({ ...topology, version: 2 });
-    expect([routes.mapVersion, routes.cluster]).to.deep.equal([2, 'c/1']);
+    routes.applyTopology({ ...topology, version: 2 });
+    expect([routes.mapVersion, routes.clusterIdentity]).to.deep.equal([2, 'c/1']);
   });
 });
 

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
-import { LogTime } from '../../src/client/log-time.js';
-import { SessionBook } from '../../src/client/session-tracker.js';
+import { LogTimeFetcher } from '../../src/client/log-time.js';
+import { SessionTracker } from '../../src/client/session-tracker.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 import { refusal, text } from './support/fake-node.js';
@@ -12,52 +12,58 @@ const within = (ms: number, signal?: AbortSignal) => ({ deadline: Date.now() + m
 
 describe('the log time that a client needs', () => {
   it("is requested from the write's shard, once for all waiting writes", async () => {
-    const book = new SessionBook();
+    const book = new SessionTracker();
     const asked: string[] = [];
-    const time = new LogTime(book, async (key) => {
+    const time = new LogTimeFetcher(book, async (key) => {
       asked.push(text(key));
       await new Promise(setImmediate);
-      book.learn(1000);
+      book.recordLogTime(1000);
     });
-    await Promise.all(['a', 'b', 'c'].map((key) => time.known(bytes(key), within(5000))));
-    await time.known(bytes('d'), within(5000));
+    await Promise.all(['a', 'b', 'c'].map((key) => time.waitUntilKnown(bytes(key), within(5000))));
+    await time.waitUntilKnown(bytes('d'), within(5000));
     expect(asked).to.deep.equal(['a']);
   });
 
   it("is available although one shard has no leader; only that shard's writes wait", async () => {
-    const book = new SessionBook();
+    const book = new SessionTracker();
     const asked: string[] = [];
-    const time = new LogTime(book, async (key) => {
+    const time = new LogTimeFetcher(book, async (key) => {
       asked.push(text(key));
       await new Promise(setImmediate);
-      if (text(key) === 'led') book.learn(1000);
+      if (text(key) === 'led') book.recordLogTime(1000);
       else throw refused('KV_UNAVAILABLE');
     });
-    await Promise.all(['lost', 'led'].map((key) => time.known(bytes(key), within(5000))));
+    await Promise.all(['lost', 'led'].map((key) => time.waitUntilKnown(bytes(key), within(5000))));
     expect(asked).to.deep.equal(['lost', 'led']);
   });
 
   it('fails only for a key that is refused', async () => {
-    const book = new SessionBook();
-    const time = new LogTime(book, (key) => {
+    const book = new SessionTracker();
+    const time = new LogTimeFetcher(book, (key) => {
       if (key.byteLength === 0) return Promise.reject(refused('KV_INVALID'));
-      book.learn(1000);
+      book.recordLogTime(1000);
       return Promise.resolve();
     });
-    const [wrong, right] = [bytes(''), bytes('k')].map((key) => time.known(key, within(5000)));
+    const [wrong, right] = [bytes(''), bytes('k')].map((key) =>
+      time.waitUntilKnown(key, within(5000)),
+    );
     expect((await errorOf(wrong ?? Promise.resolve())).code).to.equal('KV_INVALID');
     await right;
   });
 
   it('can arrive until the deadline or the signal, however quickly nodes refuse', async () => {
-    const time = new LogTime(new SessionBook(), () => Promise.reject(refused('KV_UNAVAILABLE')));
+    const time = new LogTimeFetcher(new SessionTracker(), () =>
+      Promise.reject(refused('KV_UNAVAILABLE')),
+    );
     const stop = new AbortController();
-    const aborted = errorOf(time.known(bytes('a'), within(60_000, stop.signal)));
-    const late = errorOf(time.known(bytes('b'), within(120)));
+    const aborted = errorOf(time.waitUntilKnown(bytes('a'), within(60_000, stop.signal)));
+    const late = errorOf(time.waitUntilKnown(bytes('b'), within(120)));
     expect((await late).message).to.equal('refused: KV_UNAVAILABLE');
     stop.abort();
     expect((await aborted).code).to.equal('KV_CANCELLED');
-    expect((await errorOf(time.known(bytes('c'), within(0)))).code).to.equal('KV_UNAVAILABLE');
+    expect((await errorOf(time.waitUntilKnown(bytes('c'), within(0)))).code).to.equal(
+      'KV_UNAVAILABLE',
+    );
   });
 
   it('comes only from the leader', () =>

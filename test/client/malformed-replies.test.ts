@@ -1,14 +1,14 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import { OutcomeCode, type ErrorDetail, type SessionTokenMessage } from '../../proto/messages.js';
 import { watchTopology } from '../../proto/topology-watch.js';
 import { SessionToken } from '../../src/client/index.js';
 import { slotCount } from '../../src/slots/slot.js';
-import { errorOfStatus } from '../../src/wire/status.js';
+import { statusToError } from '../../src/wire/status.js';
 import { bytes, errorOf, until, withNodes } from './support/fake-cluster.js';
 import { refusal, type FakeNode } from './support/fake-node.js';
 
-const tokenCodec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const tokenCodec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const key = bytes('k');
 const value = bytes('v');
 
@@ -60,13 +60,13 @@ describe('an invalid leader address', () => {
       const stop = watchTopology({
         endpoint,
         request: {},
-        after: (ms, fire) => {
+        startTimer: (ms, fire) => {
           const timer = setTimeout(fire, ms);
           return () => {
             clearTimeout(timer);
           };
         },
-        holdsProcess: true,
+        keepsProcessAlive: true,
         onEvent: () => undefined,
         onEnd: (reason) => reasons.push(reason),
       });
@@ -86,8 +86,8 @@ describe('an invalid topology event', () => {
       watchTopology({
         endpoint: node.endpoint,
         request: {},
-        after: () => () => undefined,
-        holdsProcess: true,
+        startTimer: () => () => undefined,
+        keepsProcessAlive: true,
         onEvent: () => {
           JSON.parse('no document');
         },
@@ -130,7 +130,7 @@ describe('a reply whose token does not fit the session', () => {
 describe('an error with invalid details', () => {
   it('is reported by its status', () => {
     const status = { 'grpc-status': '12', 'grpc-status-details-bin': '////' };
-    expect(errorOfStatus(status, 'a:1').code).to.equal('KV_UNIMPLEMENTED');
+    expect(statusToError(status, 'a:1').code).to.equal('KV_UNIMPLEMENTED');
   });
 });
 
@@ -156,7 +156,7 @@ describe('an error that names a slot beyond all pins', () => {
 
 describe('the status RESOURCE_EXHAUSTED without details', () => {
   const codeOf = (message: string): string =>
-    errorOfStatus({ 'grpc-status': '8', 'grpc-message': message }, 'x:1').code;
+    statusToError({ 'grpc-status': '8', 'grpc-message': message }, 'x:1').code;
 
   it('means an overloaded node, unless it names a message over the limit', () => {
     expect(codeOf('Bandwidth exhausted or memory limit exceeded')).to.equal('KV_OVERLOADED');

@@ -209,10 +209,10 @@ describe('the routes of a client', () => {
             migrations: [],
             pins: [],
           };
-          routes.useTopology({ ...rest, version: 1, slots: ranges });
+          routes.applyTopology({ ...rest, version: 1, slots: ranges });
           for (const each of [...slots, ...firsts]) {
             const range = ranges.find(({ first, last }) => first <= each && each <= last);
-            expect(routes.shardOf(slot(each))).to.equal(range?.shardId);
+            expect(routes.findShard(slot(each))).to.equal(range?.shardId);
           }
         },
       ),
@@ -222,26 +222,26 @@ describe('the routes of a client', () => {
   it('are forgotten with their node, and avoid failing endpoints', () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'c:1' }));
-    expect(routes.endpointOf(slot(1))).to.equal('c:1');
-    expect(routes.endpointOf(slot(2))).to.equal('a:1');
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('c:1');
+    expect(routes.pickLeaderEndpoint(slot(2))).to.equal('a:1');
     routes.onFailure(slot(1), 'c:1', error({ unreachable: true }));
-    expect(routes.endpointOf(slot(1))).to.equal('a:1');
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('a:1');
     // The client has just tried this node, and avoids it for a moment.
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'c:1' }));
-    expect(routes.endpointOf(slot(1))).to.equal('a:1');
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('a:1');
     for (let n = 0; n < 3; n++) routes.onFailure(slot(2), 'a:1', error({ unreachable: true }));
-    expect(routes.endpointOf(slot(2))).to.equal('b:1');
+    expect(routes.pickLeaderEndpoint(slot(2))).to.equal('b:1');
     routes.onFailure(slot(2), 'b:1', error({ unreachable: true }));
-    expect(['a:1', 'b:1']).to.include(routes.endpointOf(slot(2)));
+    expect(['a:1', 'b:1']).to.include(routes.pickLeaderEndpoint(slot(2)));
   });
 
   it('keep an overloaded leader', () => {
     const routes = new Routes(['a:1', 'b:1']);
     routes.onFailure(slot(1), 'a:1', error({ leaderAddress: 'b:1' }));
     routes.onFailure(slot(1), 'b:1', error({ code: 'KV_OVERLOADED' }));
-    expect(routes.endpointOf(slot(1))).to.equal('b:1');
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('b:1');
     routes.onFailure(slot(1), 'b:1', error({ code: 'KV_UNAVAILABLE' }));
-    expect(routes.endpointOf(slot(1))).to.equal('a:1');
+    expect(routes.pickLeaderEndpoint(slot(1))).to.equal('a:1');
   });
 });
 

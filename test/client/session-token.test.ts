@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { SessionTokenMessage, SlotPositionMessage } from '../../proto/messages.js';
 import { KvError, SessionToken } from '../../src/client/index.js';
 import { Routes } from '../../src/client/routing/routes.js';
 import { slot } from '../../src/slots/slot.js';
 
-const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const at = (number: number, revision: number, more = {}): SlotPositionMessage => ({
   slot: number,
   epoch: 1,
@@ -96,7 +96,7 @@ describe('reads that any replica may answer', () => {
   it('go to each endpoint in turn, except one that was unreachable a moment ago', () => {
     const endpoints = ['a:1', 'b:1', 'c:1'];
     const routes = new Routes(endpoints);
-    const turns = (): string[] => Array.from({ length: 6 }, () => routes.nextEndpoint());
+    const turns = (): string[] => Array.from({ length: 6 }, () => routes.pickReplicaEndpoint());
     expect(turns()).to.deep.equal([...endpoints, ...endpoints]);
     const gone = new KvError('gone', {
       code: 'KV_UNAVAILABLE',

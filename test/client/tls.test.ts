@@ -127,15 +127,15 @@ describe('a client with TLS', () => {
     const leaderless = new KvError('no leader', { code, outcome });
     const deadline = Date.now() + 60_000;
     const alone = new Attempts(true);
-    expect(alone.next('a:1', expired, deadline)).to.be.a('number');
-    expect(alone.next('a:1', expired, deadline)).to.equal(undefined);
+    expect(alone.recordFailure('a:1', expired, deadline)).to.be.a('number');
+    expect(alone.recordFailure('a:1', expired, deadline)).to.equal(undefined);
     const attempts = new Attempts(true);
     for (const [endpoint, error] of [
       ['a:1', expired],
       ['b:1', leaderless],
       ['a:1', expired],
     ] as const)
-      expect(attempts.next(endpoint, error, deadline)).to.be.a('number');
+      expect(attempts.recordFailure(endpoint, error, deadline)).to.be.a('number');
   });
 
   it('takes a new certificate with its next connection', async () => {
@@ -173,10 +173,13 @@ describe('a client with TLS', () => {
   it('is needed for a token at the address of a leader, too, if that is elsewhere', async () => {
     const here = await serve(answering(createPlain()));
     const connections = new Connections(undefined, { token: 'qt-1-secret' });
-    connections.to(here);
+    connections.getConnection(here);
     // The same port by a name that may stand for another machine.
     const elsewhere = here.replace('127.0.0.1', '0.0.0.0');
-    expect(() => connections.to(elsewhere)).to.throw(KvError, /0\.0\.0\.0:\d+ only with TLS/);
+    expect(() => connections.getConnection(elsewhere)).to.throw(
+      KvError,
+      /0\.0\.0\.0:\d+ only with TLS/,
+    );
     connections.close();
   });
 });

@@ -208,7 +208,7 @@ describe("D31: hints about a slot's owner", () => {
     migrations: [],
     pins: [],
   };
-  const topology = (version: number, epoch: number): Parameters<Routes['useTopology']>[0] => ({
+  const topology = (version: number, epoch: number): Parameters<Routes['applyTopology']>[0] => ({
     clusterId: 'c',
     document: '',
     version,
@@ -226,17 +226,17 @@ describe("D31: hints about a slot's owner", () => {
 
   it('are used if their epoch is higher, whatever the version of the map', () => {
     const routes = new Routes(['a:1']);
-    routes.useTopology(topology(5, 2));
+    routes.applyTopology(topology(5, 2));
     routes.onFailure(slot(7), 'a:1', wrong(2, 3, 'b:1'));
-    expect([routes.shardOf(slot(7)), routes.shardOf(slot(8))]).to.deep.equal([2, 1]);
-    expect(routes.endpointOf(slot(7))).to.equal('b:1');
-    routes.useTopology(topology(9, 2));
-    expect(routes.shardOf(slot(7)), 'a newer map that is behind').to.equal(2);
+    expect([routes.findShard(slot(7)), routes.findShard(slot(8))]).to.deep.equal([2, 1]);
+    expect(routes.pickLeaderEndpoint(slot(7))).to.equal('b:1');
+    routes.applyTopology(topology(9, 2));
+    expect(routes.findShard(slot(7)), 'a newer map that is behind').to.equal(2);
     routes.onFailure(slot(7), 'a:1', wrong(4, 2, 'c:1'));
-    expect(routes.shardOf(slot(7)), 'an older hint').to.equal(2);
-    expect(routes.endpointOf(slot(7))).to.equal('b:1');
-    routes.useTopology(topology(10, 4));
-    expect(routes.shardOf(slot(7)), 'the map has caught up').to.equal(1);
+    expect(routes.findShard(slot(7)), 'an older hint').to.equal(2);
+    expect(routes.pickLeaderEndpoint(slot(7))).to.equal('b:1');
+    routes.applyTopology(topology(10, 4));
+    expect(routes.findShard(slot(7)), 'the map has caught up').to.equal(1);
   });
 
   it('R72: are followed until the request is answered, under one request id', () =>

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import { groupId, nodeId, replicaId } from '../../raft/index.js';
 import { ClusterView, RemoteReplicas } from '../../src/cluster/cluster-view.js';
 import { emptyTopology, type ShardRecord, type Topology } from '../../src/meta/topology.js';
-import { anySlot, slot, slotOf } from '../../src/slots/slot.js';
+import { toSlotOrPin, slot, slotOf } from '../../src/slots/slot.js';
 
 function shard(id: number, nodes: readonly number[]): ShardRecord {
   const replicas = nodes.map((node) => ({ replica: replicaId(node * 10), node: nodeId(node) }));
@@ -47,7 +47,7 @@ describe("a node's view of the cluster", () => {
     const view = new ClusterView();
     const key = Buffer.from('a');
     const pin = {
-      slot: anySlot(16_384),
+      slot: toSlotOrPin(16_384),
       key: key.toString('base64'),
       isPrefix: false,
       state: 'pinned',

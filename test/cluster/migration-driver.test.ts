@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { bareTerms } from '../../src/shard/migration/migration-step.js';
 import { SlotOwnership } from '../../src/shard/migration/slot-state.js';
-import { anySlot } from '../../src/slots/slot.js';
+import { toSlotOrPin } from '../../src/slots/slot.js';
 import { bytes } from '../shard/command-texts.js';
 import { sayOfPin } from '../shard/pinning.js';
 import { reportOf, targetShard } from '../shard/two-shards.js';
@@ -39,7 +39,7 @@ describe('the driver of a migration', () => {
   it('R73: retries with pauses while keys move between the slot and a pin, and fails in the end', () =>
     driven({ keys: 1, size: 1 }, async (migration) => {
       const { source } = migration.two;
-      const between = { slot: anySlot(16_384), key: bytes('{a}0'), isPrefix: false };
+      const between = { slot: toSlotOrPin(16_384), key: bytes('{a}0'), isPrefix: false };
       const { slot, ...named } = between;
       await sayOfPin(source, { kind: 'pin', pin: slot, id: 7, ...named });
       migration.begin();

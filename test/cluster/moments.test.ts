@@ -40,11 +40,11 @@ function begin(cluster: ShardCluster, key: string): { outcome: string } {
 
 function has(moment: Moment, key: string): boolean {
   const reader = new ByteReader(moment.read(slotOf(bytes(key)), noBytes).records);
-  while (reader.left > 0) {
+  while (reader.remaining > 0) {
     reader.u8();
     reader.u64();
-    const found = reader.sized().toString();
-    reader.sized();
+    const found = reader.lengthPrefixed().toString();
+    reader.lengthPrefixed();
     if (found === key) return true;
   }
   return false;

@@ -1,6 +1,6 @@
 /** Checks every topology, and each step to the next one, in a slow and obvious way. */
 import { expect } from 'chai';
-import { overlap } from '../../src/slots/pins.js';
+import { pinsOverlap } from '../../src/slots/pins.js';
 import { pinSlotMax, slotCount } from '../../src/slots/slot.js';
 import { hashSlotOfPin, toPinRule } from '../../src/meta/pins.js';
 import { getSetting } from '../../src/meta/settings.js';
@@ -96,7 +96,7 @@ export class TopologyCheck {
     }
     for (const [at, pin] of pins.entries())
       for (const other of pins.slice(at + 1))
-        expect(overlap(toPinRule(pin), toPinRule(other)), 'keys in common').to.equal(false);
+        expect(pinsOverlap(toPinRule(pin), toPinRule(other)), 'keys in common').to.equal(false);
   }
 
   private checkNodes({ nodes, next }: Topology): void {

@@ -2,7 +2,7 @@ import { loadSync } from '@grpc/proto-loader';
 import { readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoFolder } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../proto/definitions.js';
 import { generateFlatProtos } from '../../scripts/flat-protos.js';
 
 describe('the .proto files directly in proto/', () => {
@@ -14,8 +14,8 @@ describe('the .proto files directly in proto/', () => {
   });
 
   it('load without include directories, and define the same names', () => {
-    const flat = loadSync(protoFiles.map((file) => join(protoFolder, basename(file))));
-    const nested = loadSync([...protoFiles], { includeDirs: [protoFolder] });
+    const flat = loadSync(protoFiles.map((file) => join(protoDirectory, basename(file))));
+    const nested = loadSync([...protoFiles], { includeDirs: [protoDirectory] });
     expect(Object.keys(flat)).to.include('quorate.v1.KV').and.have.members(Object.keys(nested));
   });
 });

@@ -1,14 +1,14 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoFolder, typeOf } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory, lookupMessageType } from '../../proto/definitions.js';
 
 /**
  * The source of the interfaces, beside the .proto files. Types are gone at run time, so their text is
  * compared: one field a line, as the formatter keeps it.
  */
 const source = ['messages.ts', 'backup-messages.ts']
-  .map((file) => readFileSync(join(protoFolder, file), 'utf8'))
+  .map((file) => readFileSync(join(protoDirectory, file), 'utf8'))
   .join('\n');
 
 interface Interface {
@@ -43,7 +43,7 @@ const handshake = new Set(['Hello', 'HelloReply']);
 /** Names of all messages of package quorate.v1, in file order. */
 function messageNames(): readonly string[] {
   return protoFiles.flatMap((file) =>
-    [...readFileSync(join(protoFolder, file), 'utf8').matchAll(/^message (\w+)/gm)].map(
+    [...readFileSync(join(protoDirectory, file), 'utf8').matchAll(/^message (\w+)/gm)].map(
       ([, name]) => name ?? '',
     ),
   );
@@ -69,7 +69,7 @@ interface ProtoField {
 }
 
 function protoFieldsOf(message: string): readonly ProtoField[] {
-  return typeOf(`quorate.v1.${message}`).fieldsArray.map((field) => {
+  return lookupMessageType(`quorate.v1.${message}`).fieldsArray.map((field) => {
     const resolved = field.resolve().resolvedType;
     const isMessage = resolved !== null && 'fieldsArray' in resolved;
     const short = field.type.split('.').at(-1) ?? '';
@@ -117,7 +117,7 @@ describe('the TypeScript types of the messages', () => {
   }
 
   it('have the enumeration values of the .proto files', () => {
-    const root = typeOf('quorate.v1.GetRequest').root;
+    const root = lookupMessageType('quorate.v1.GetRequest').root;
     for (const [constant, name] of [
       ['ReadLevel', 'quorate.v1.ReadLevel'],
       ['OutcomeCode', 'quorate.v1.Outcome'],

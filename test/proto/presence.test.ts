@@ -1,9 +1,9 @@
 import { expect } from 'chai';
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { CompareMessage, PutRequest } from '../../proto/messages.js';
 
 describe('a field that was not sent', () => {
-  const compare = codecOf<CompareMessage>('quorate.v1.Compare');
+  const compare = createCodec<CompareMessage>('quorate.v1.Compare');
   const key = Buffer.from('k');
 
   it('is null in a oneof, unlike a field that was sent', () => {
@@ -22,7 +22,7 @@ describe('a field that was not sent', () => {
   });
 
   it('is null if it is optional, and empty if it is bytes', () => {
-    const put = codecOf<PutRequest>('quorate.v1.PutRequest');
+    const put = createCodec<PutRequest>('quorate.v1.PutRequest');
     const { ifRevision, value } = put.decode(new Uint8Array());
     expect(ifRevision).to.equal(null);
     expect(value).to.deep.equal(Buffer.alloc(0));

@@ -6,7 +6,7 @@ import { EntryKind } from '../../raft/index.js';
 import { KeyKind } from '../../storage/index.js';
 import { RecordKind } from '../../storage/raft-log/record.js';
 import { encodeMetaCommand, type CommandOf, type MetaCommand } from '../../src/meta/commands.js';
-import { anySlot, slot } from '../../src/slots/slot.js';
+import { toSlotOrPin, slot } from '../../src/slots/slot.js';
 import * as codec from '../../src/shard/apply/command-codec.js';
 import type {
   Compare,
@@ -39,7 +39,7 @@ type ByKind<T extends { readonly kind: string }> = {
 
 const timeMs = 1_700_000_000_000;
 const [key, value] = [Buffer.from('key'), Buffer.from('value')];
-const [home, pin] = [slot(7), anySlot(16384)];
+const [home, pin] = [slot(7), toSlotOrPin(16384)];
 
 const named = <T>(
   of: string,

@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect } from 'chai';
-import { protoFiles, protoFolder } from '../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../proto/definitions.js';
 import { Caller, type UserPermissions } from '../../src/auth/access.js';
 import {
   callRights,
@@ -60,7 +60,7 @@ const may = (user: string): UserPermissions => {
 describe('the rights that calls need', () => {
   it('are stated for each call', () => {
     const calls = protoFiles.flatMap((file) =>
-      callsOfService(readFileSync(join(protoFolder, file), 'utf8')),
+      callsOfService(readFileSync(join(protoDirectory, file), 'utf8')),
     );
     expect(calls).to.include('KV/Pipeline').and.include('Topology/Watch');
     expect(Object.keys(expected)).to.include.members(calls);

@@ -5,7 +5,7 @@
  * written last, its revisions rise, and no write is applied twice.
  */
 import { expect } from 'chai';
-import { covers, type PinRule } from '../../src/slots/pins.js';
+import { pinCoversKey, type PinRule } from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { keysOfWrite } from '../../src/shard/apply/write-slot.js';
 import { isExpired } from '../../src/shard/apply/stored-values.js';
@@ -398,7 +398,7 @@ export class PinWorld {
 
   /** Keys of a pin. */
   keysOf(pin: PinRule): readonly string[] {
-    return keys.filter((key) => covers(pin, bytes(key)));
+    return keys.filter((key) => pinCoversKey(pin, bytes(key)));
   }
 }
 

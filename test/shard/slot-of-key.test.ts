@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { PinRule } from '../../src/slots/pins.js';
-import { anySlot, slotOf, type Slot } from '../../src/slots/slot.js';
+import { toSlotOrPin, slotOf, type Slot } from '../../src/slots/slot.js';
 import type { SlotPosition } from '../../src/shard/slot-position.js';
 import {
   SlotOwnership,
@@ -16,8 +16,8 @@ import { ServedShard } from './served-shard.js';
 const home = slotOf(bytes('{t}'));
 const key = '{t}m';
 const other = '{t}z';
-const pin: PinRule = { slot: anySlot(16_384), key: bytes(key), isPrefix: false };
-const laterPin: PinRule = { ...pin, slot: anySlot(16_385) };
+const pin: PinRule = { slot: toSlotOrPin(16_384), key: bytes(key), isPrefix: false };
+const laterPin: PinRule = { ...pin, slot: toSlotOrPin(16_385) };
 
 const single = write(put(key, 'v'));
 const across = write(transaction([], [put(key, 'v'), put(other, 'v')]));

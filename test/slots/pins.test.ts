@@ -1,6 +1,12 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { Pins, covers, overlap, segmentAt, type PinRule } from '../../src/slots/pins.js';
+import {
+  Pins,
+  pinCoversKey,
+  pinsOverlap,
+  findSegment,
+  type PinRule,
+} from '../../src/slots/pins.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'latin1');
@@ -24,15 +30,15 @@ describe('the pins of a slot map', () => {
       ['{t}ya', slotOf(bytes('t'))],
       ['x{t}x', slotOf(bytes('t'))],
     ] as const)
-      expect(pins.slotOf(bytes(key)), key).to.equal(slot);
+      expect(pins.findSlot(bytes(key)), key).to.equal(slot);
   });
 
   it('overlap if a key could belong to both', () => {
-    expect(overlap(rule(1, '{t}', true), rule(2, '{t}x'))).to.equal(true);
-    expect(overlap(rule(1, '{t}x'), rule(2, '{t}', true))).to.equal(true);
-    expect(overlap(rule(1, '{t}x'), rule(2, '{t}x', true))).to.equal(true);
-    expect(overlap(rule(1, '{t}xy', true), rule(2, '{t}x'))).to.equal(false);
-    expect(overlap(rule(1, '{t}x', true), rule(2, '{t}y', true))).to.equal(false);
+    expect(pinsOverlap(rule(1, '{t}', true), rule(2, '{t}x'))).to.equal(true);
+    expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}', true))).to.equal(true);
+    expect(pinsOverlap(rule(1, '{t}x'), rule(2, '{t}x', true))).to.equal(true);
+    expect(pinsOverlap(rule(1, '{t}xy', true), rule(2, '{t}x'))).to.equal(false);
+    expect(pinsOverlap(rule(1, '{t}x', true), rule(2, '{t}y', true))).to.equal(false);
   });
 
   it('divide the keys of a hash slot into ordered segments', () => {
@@ -46,16 +52,16 @@ describe('the pins of a slot map', () => {
         const rules: PinRule[] = [];
         for (const each of named) {
           const next = { ...each, slot: (16_384 + rules.length) as Slot };
-          if (!rules.some((other) => overlap(other, next))) rules.push(next);
+          if (!rules.some((other) => pinsOverlap(other, next))) rules.push(next);
         }
         const home = slotOf(bytes('t'));
-        const wanted = rules.find((each) => covers(each, key))?.slot ?? home;
-        const { slot, end } = segmentAt(home, rules, key);
+        const wanted = rules.find((each) => pinCoversKey(each, key))?.slot ?? home;
+        const { slot, end } = findSegment(home, rules, key);
         expect(slot).to.equal(wanted);
         if (end === undefined) return;
         expect(Buffer.compare(end, key)).to.equal(1);
         // Up to its end a segment is of one slot, and there it is over.
-        expect(segmentAt(home, rules, end)).to.not.deep.equal({ slot, end });
+        expect(findSegment(home, rules, end)).to.not.deep.equal({ slot, end });
       }),
     );
   });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { rangeOf, type SlotMap, type SlotRange } from '../../src/slots/slot-map.js';
+import { findSlotRange, type SlotMap, type SlotRange } from '../../src/slots/slot-map.js';
 import { slot, slotCount } from '../../src/slots/slot.js';
 
 /** A map from the slots at which a new range begins. */
@@ -23,10 +23,10 @@ describe('a slot map', () => {
         const map = mapOf(each);
         const slow = map.ranges.filter(({ first, last }) => first <= wanted && wanted <= last);
         expect(slow).to.have.length(1);
-        expect(rangeOf(map, slot(wanted))).to.equal(slow[0]);
+        expect(findSlotRange(map, slot(wanted))).to.equal(slow[0]);
         for (const range of map.ranges) {
-          expect(rangeOf(map, slot(range.first))).to.equal(range);
-          expect(rangeOf(map, slot(range.last))).to.equal(range);
+          expect(findSlotRange(map, slot(range.first))).to.equal(range);
+          expect(findSlotRange(map, slot(range.last))).to.equal(range);
         }
       }),
     );
@@ -40,12 +40,12 @@ describe('a slot map', () => {
         { first: 200, last: 16000, shard: 2, epoch: 1 },
       ],
     };
-    expect(rangeOf(gap, slot(99)).shard).to.equal(1);
+    expect(findSlotRange(gap, slot(99)).shard).to.equal(1);
     for (const missing of [100, 199, 16001])
-      expect(() => rangeOf(gap, slot(missing))).to.throw(
+      expect(() => findSlotRange(gap, slot(missing))).to.throw(
         RangeError,
         `slot map 4 does not cover slot ${missing}`,
       );
-    expect(() => rangeOf({ version: 1, ranges: [] }, slot(0))).to.throw(RangeError);
+    expect(() => findSlotRange({ version: 1, ranges: [] }, slot(0))).to.throw(RangeError);
   });
 });

@@ -1,12 +1,12 @@
 /** The error of a call over grpc-js as the client library would read it. */
 import type { ServiceError } from '@grpc/grpc-js';
 import type { KvError } from '../../src/errors.js';
-import { errorOfStatus } from '../../src/wire/status.js';
+import { statusToError } from '../../src/wire/status.js';
 
 export function kvErrorOf({ code, details, metadata }: ServiceError): KvError {
   const [bytes] = metadata.get('grpc-status-details-bin');
   const status = { 'grpc-status': String(code), 'grpc-message': encodeURIComponent(details) };
   const detail =
     bytes instanceof Buffer ? { 'grpc-status-details-bin': bytes.toString('base64') } : {};
-  return errorOfStatus({ ...status, ...detail }, 'x');
+  return statusToError({ ...status, ...detail }, 'x');
 }

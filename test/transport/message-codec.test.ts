@@ -15,7 +15,7 @@ import { anyMessage, anyMessageOf, anySnapshotMeta, messageTypes } from './arbit
 function encoded(...messages: readonly GroupMessage[]): Buffer {
   const writer = new ByteWriter();
   for (const message of messages) encodeMessage(writer, message);
-  return writer.take();
+  return writer.finish();
 }
 
 /** Every number in it, however deep; bytes are no numbers. */
@@ -46,7 +46,7 @@ describe('a message as bytes', () => {
         fc.property(anyMessageOf(type), (message) => {
           const reader = new ByteReader(encoded(message));
           expect(decodeMessage(reader)).to.deep.equal(message);
-          expect(reader.left).to.equal(0);
+          expect(reader.remaining).to.equal(0);
         }),
       );
     });
@@ -57,7 +57,7 @@ describe('a message as bytes', () => {
       fc.property(fc.array(anyMessage, { maxLength: 20 }), (messages) => {
         const reader = new ByteReader(encoded(...messages));
         const read: GroupMessage[] = [];
-        while (reader.left > 0) read.push(decodeMessage(reader));
+        while (reader.remaining > 0) read.push(decodeMessage(reader));
         expect(read).to.deep.equal(messages);
       }),
     );
@@ -127,7 +127,7 @@ describe('a message as bytes', () => {
     for (const id of [1, 2]) writer.u32(id);
     for (const number of [1, 1, 1, 1]) writer.u64(number);
     writer.u32(0xffff_ffff);
-    expect(() => decodeMessage(new ByteReader(writer.take()))).to.throw(
+    expect(() => decodeMessage(new ByteReader(writer.finish()))).to.throw(
       MalformedMessage,
       '4294967295 entries in 0 bytes',
     );
@@ -150,7 +150,7 @@ describe('the head of a snapshot as bytes', () => {
       fc.property(anySnapshotMeta, fc.double({ min: 0, max: 1, noNaN: true }), (meta, where) => {
         const writer = new ByteWriter();
         encodeSnapshotMeta(writer, meta);
-        const bytes = writer.take();
+        const bytes = writer.finish();
         expect(decodeSnapshotMeta(new ByteReader(bytes))).to.deep.equal(meta);
         const cut = bytes.subarray(0, Math.floor(where * (bytes.byteLength - 1)));
         const read = (): unknown =>

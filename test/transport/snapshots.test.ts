@@ -299,5 +299,5 @@ function headBytes(): Buffer {
   for (const id of [from, to]) writer.u32(id);
   writer.u64(header.term);
   encodeSnapshotMeta(writer, header.snapshot);
-  return writer.take();
+  return writer.finish();
 }

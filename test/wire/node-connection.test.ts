@@ -75,7 +75,7 @@ describe('the connection to a node', () => {
     withNode(async ({ ask, sessions, forwarder }, line) => {
       expect(await ask()).to.equal(undefined);
       const connections = Reflect.get(forwarder, 'connections') as NodeConnections;
-      const session: unknown = Reflect.get(connections.to(line.endpoint), 'session');
+      const session: unknown = Reflect.get(connections.getConnection(line.endpoint), 'session');
       // As after 2^30 calls.
       (session as { setNextStreamID(id: number): void }).setNextStreamID(2 ** 31 - 1);
       const errors = [await ask(), await ask(), await ask()].filter((each) => each !== undefined);

@@ -7,7 +7,7 @@ import { constants, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
-import { copyOf, KiB, MiB } from '../../bytes.js';
+import { copyBytes, KiB, MiB } from '../../bytes.js';
 import { KvError, messageOf } from '../../errors.js';
 import { isOpen } from '../../router/rpc-permissions.js';
 import { forwardedHeader } from '../../router/unary.js';
@@ -177,7 +177,7 @@ function passRequest(
   stream.on('data', (piece: Buffer) => {
     if (!request.admit(piece) || !inner.writable) return;
     // A piece is a view of all that the socket has read with it, which a caller without a login must not keep.
-    if (request.isOpen) inner.write(copyOf(piece));
+    if (request.isOpen) inner.write(copyBytes(piece));
     else if (!inner.write(piece)) stream.pause();
   });
   inner.on('drain', () => stream.resume());

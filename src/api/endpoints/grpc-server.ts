@@ -33,7 +33,7 @@ import { Health } from './health.js';
 import { addReflection } from './reflection.js';
 import { openMessageBytesMax } from './relayed-request.js';
 import type { ApiLimits } from '../../config/limits.js';
-import { statusTrailers, toKvError } from '../../wire/status.js';
+import { toStatusTrailers, toKvError } from '../../wire/status.js';
 import { deadlineError, deadlineOf } from './unary-call.js';
 import {
   forwardedHeader,
@@ -242,7 +242,7 @@ class GrpcCall implements CallContext, Expiring {
 
 /** Any error in the form grpc-js wants. */
 function failure(error: unknown): { code: number; details: string; metadata: Metadata } {
-  const { code, message, details } = statusTrailers(toKvError(error));
+  const { code, message, details } = toStatusTrailers(toKvError(error));
   const metadata = new Metadata();
   metadata.set('grpc-status-details-bin', Buffer.from(details));
   return { code, details: message, metadata };

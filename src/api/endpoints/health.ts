@@ -6,8 +6,8 @@ import { status, type ServerUnaryCall, type ServerWritableStream } from '@grpc/g
 import type { sendUnaryData, Server } from '@grpc/grpc-js';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { serviceIn } from '../../../proto/definitions.js';
-import { shortMessage } from '../../wire/status.js';
+import { loadServiceDefinition } from '../../../proto/definitions.js';
+import { truncateMessage } from '../../wire/status.js';
 
 /** The library has the file. Its code is not loaded: it would bring another copy of protobufjs. */
 export const healthFile = join(
@@ -47,7 +47,7 @@ export class Health {
   private readonly watchers = new Set<WatchCall>();
 
   addTo(server: Server): void {
-    server.addService(serviceIn(healthFile, 'grpc.health.v1.Health'), {
+    server.addService(loadServiceDefinition(healthFile, 'grpc.health.v1.Health'), {
       Check: (
         { request }: ServerUnaryCall<HealthRequest, HealthReply>,
         callback: sendUnaryData<HealthReply>,
@@ -55,7 +55,7 @@ export class Health {
         const found = this.statuses.get(request.service);
         if (found !== undefined) callback(null, { status: found });
         else {
-          const details = shortMessage(`unknown service '${request.service}'`);
+          const details = truncateMessage(`unknown service '${request.service}'`);
           callback({ code: status.NOT_FOUND, details });
         }
       },

@@ -27,7 +27,7 @@ import { ReplyFlow } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
 import { streamsRequests } from './stream-methods.js';
 import { RequestParts } from './request-parts.js';
-import { grpcStatusOf, toKvError } from '../../wire/status.js';
+import { toGrpcStatus, toKvError } from '../../wire/status.js';
 import { Entrance } from './entrance.js';
 import type { Origin } from './grpc-endpoint.js';
 import type { RelayedRequestOptions } from './relayed-request.js';
@@ -40,7 +40,7 @@ import {
   type Answers,
 } from './unary-call.js';
 import type { UnaryMethod } from '../../router/unary.js';
-import { copyOf } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 import { withSharedReads } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
@@ -198,7 +198,7 @@ export class LeanListener implements OpenPort {
     error: KvError,
     ended: (code: string) => void,
   ): StreamConsumer {
-    ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    ended(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
     const send = (): void => {
       stream.end(refusalBlock(error));
     };
@@ -290,7 +290,7 @@ class UnaryStream implements StreamConsumer, Answers {
     this.bytes += this.parts.keep(bytes.length);
     const isLast = this.stream.remoteEnded;
     if (this.parts.isOver) this.call.fail(overloaded(this.parts));
-    else this.call.onData(isLast ? bytes : copyOf(bytes), isLast);
+    else this.call.onData(isLast ? bytes : copyBytes(bytes), isLast);
   }
 
   onEnd(): void {
@@ -318,7 +318,7 @@ class UnaryStream implements StreamConsumer, Answers {
   }
 
   refuse(error: KvError): void {
-    this.ended(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    this.ended(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
     this.release();
     this.stream.end(refusalBlock(error));
   }

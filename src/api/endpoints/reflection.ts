@@ -5,7 +5,7 @@
 import type { MethodDefinition, Server, ServerDuplexStream } from '@grpc/grpc-js';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { protoFiles, protoFolder } from '../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../proto/definitions.js';
 import { healthFile } from './health.js';
 import { readRequests } from './read-requests.js';
 
@@ -53,7 +53,7 @@ async function loadAnswer(): Promise<Answer> {
   const { loadSync } = await import('@grpc/proto-loader');
   const { ReflectionV1Implementation } =
     await import('@grpc/reflection/build/src/implementations/reflection-v1.js');
-  const files = loadSync(describedFiles(), { includeDirs: [protoFolder], keepCase: true });
+  const files = loadSync(describedFiles(), { includeDirs: [protoDirectory], keepCase: true });
   const { FileDescriptorProto } = (await import('protobufjs/ext/descriptor.js')).default;
   // The definitions of all types share one list of files.
   for (const encoded of new Set(Object.values(files).map((each) => each.fileDescriptorProtos))) {

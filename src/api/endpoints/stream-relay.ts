@@ -7,7 +7,7 @@ import { encodeBlock } from '../http2/hpack-encoder.js';
 import { ErrorCode } from '../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../http2/server-stream.js';
 import { type RequestParts } from './request-parts.js';
-import { copyOf } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 import type { KvError } from '../../errors.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
@@ -69,7 +69,7 @@ export class StreamRelay implements StreamConsumer {
     this.kept += cost;
     const { length } = bytes;
     const waitsAsScrap = this.inner.writableLength > 0 && length < scrapBytesMax;
-    this.inner.write(waitsAsScrap ? copyOf(bytes) : bytes, () => {
+    this.inner.write(waitsAsScrap ? copyBytes(bytes) : bytes, () => {
       this.giveBack(cost);
       this.stream.consumed(length);
     });

@@ -10,13 +10,13 @@ import { acceptedEncodings, decompress } from './compression.js';
 import {
   encodeGrpcMessage,
   framePrefixBytes,
-  messageIn,
+  parseUnaryBody,
   parseTimeoutMs,
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { FlowingCall, ReplyFlow } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
-import { statusTrailers, toKvError } from '../../wire/status.js';
+import { toStatusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
 
 export const replyContentType = 'application/grpc+proto';
@@ -56,7 +56,7 @@ export function refusalFields(error: KvError): Readonly<Record<string, string>> 
 
 /** The trailers of a call that ends with an error. */
 export function statusFields(error: KvError): Readonly<Record<string, string>> {
-  const { code, message, details } = statusTrailers(error);
+  const { code, message, details } = toStatusTrailers(error);
   return {
     'grpc-status': String(code),
     'grpc-message': encodeGrpcMessage(message),
@@ -175,7 +175,7 @@ export class UnaryCall implements CallContext, Expiring, FlowingCall, Evictable 
     const body = this.rest === undefined ? first : Buffer.concat([first, ...this.rest]);
     this.dropPieces();
     try {
-      const { bytes, isCompressed } = messageIn(body);
+      const { bytes, isCompressed } = parseUnaryBody(body);
       if (!isCompressed) this.start(bytes);
       else {
         const { encoding, bytesMax } = this;

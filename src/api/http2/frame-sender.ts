@@ -16,7 +16,7 @@ import {
 } from './frames.js';
 import { noTable } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
-import { copyOf } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 
 /** Bytes that one stream sends before the next one has its turn. */
 const turnBytesMax = 64 * 1024;
@@ -160,7 +160,7 @@ export class FrameSender {
     const isSlow = socket.writableLength > 0;
     for (const { length } of pieces) this.writtenBytes += length;
     if (pieces.length > 1) socket.cork();
-    for (const piece of pieces) socket.write(isSlow ? copyOf(piece) : piece);
+    for (const piece of pieces) socket.write(isSlow ? copyBytes(piece) : piece);
     if (pieces.length > 1) socket.uncork();
   }
 

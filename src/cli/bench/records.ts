@@ -5,7 +5,7 @@
 import { z } from 'zod';
 import type { OperationMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 
 const digits = 12;
 const recordName = /^user\d{12}$/;
@@ -77,7 +77,7 @@ export class Records {
         .filter(({ key }) => recordName.test(Buffer.from(key.subarray(begin)).toString('latin1')))
         .map(({ key }): OperationMessage => ({ delete: { key } }));
       for (const { error } of await this.client.batch(operations))
-        if (error) throw errorOfDetail(error);
+        if (error) throw detailToError(error);
       removed += operations.length;
     }
     await this.client.delete({ key: this.marker });

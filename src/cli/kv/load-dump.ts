@@ -25,7 +25,7 @@ import { JsonFields, parseJson, textOf } from './json-input.js';
 import { formatCount, textOrBase64, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { onInterrupt, startBar, visible } from '../terminal.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 import type { Item, Part } from '../../backup/dump-item.js';
 
 const batchLength = 100;
@@ -232,7 +232,7 @@ class Writer {
     for (const [at, result] of results.entries()) {
       if (!result.error) continue;
       const put = puts[at];
-      const error = errorOfDetail(result.error);
+      const error = detailToError(result.error);
       if (put === undefined || error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID')
         throw error;
       // A put of the same value may be repeated whatever became of the first one.

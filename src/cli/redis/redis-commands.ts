@@ -1,7 +1,7 @@
 /** `quorate redis ...`: moves data in from servers that speak the protocol of Redis. */
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
-import { filesIn } from '../../client/tls.js';
+import { readTlsFiles } from '../../client/tls.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
   accessOf,
@@ -105,7 +105,7 @@ function targetOf(flags: ImportFlags, timeoutMs: number): Server {
   return {
     ...addressOf(flags),
     ...{ database: 0, timeoutMs, isEncrypted: tls !== undefined },
-    ...(typeof tls === 'string' && { tls: { ...filesIn(tls), servername: tlsName } }),
+    ...(typeof tls === 'string' && { tls: { ...readTlsFiles(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),
   };
 }

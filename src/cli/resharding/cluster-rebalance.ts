@@ -6,7 +6,7 @@ import type {
   SlotFigures,
 } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
-import { countSlots, joinSpans } from '../../slots/slot-spans.js';
+import { countSlots, mergeSpans } from '../../slots/slot-spans.js';
 import { carryOut } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import { parseInteger, parseNumber, type ClientFlags } from '../options.js';
@@ -43,7 +43,7 @@ export async function rebalance(client: QuorateClient, flags: RebalanceFlags): P
   const { leftOff } = plan;
   // What is 0 in a message is no field of its own, and would be missing in the command.
   const moves = plan.moves.map(({ slots, source, target }) => ({
-    slots: joinSpans(slots),
+    slots: mergeSpans(slots),
     source,
     target,
   }));

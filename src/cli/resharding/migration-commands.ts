@@ -2,7 +2,7 @@
 import { Command } from 'commander';
 import type { ExportFigures, MigrationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { countSlots, joinSpans, partsOf, type SlotSpan } from '../../slots/slot-spans.js';
+import { countSlots, mergeSpans, intersectRanges, type SlotSpan } from '../../slots/slot-spans.js';
 import { shardIn, topologyOf } from '../cluster/cluster-overview.js';
 import { carryOut, change } from '../cluster/metadata-change.js';
 import {
@@ -128,7 +128,7 @@ function movesByOwner(
     shardId,
     epoch,
   }));
-  const parts = partsOf([...map, ...pinned], slots);
+  const parts = intersectRanges([...map, ...pinned], slots);
   if (countSlots(parts) < countSlots(slots))
     throw new UsageError(
       '--slots: not all of these slots exist. Hash slots are 0 to 16383; the pins above them are listed by ' +
@@ -138,7 +138,7 @@ function movesByOwner(
   return sources
     .filter((source) => source !== target)
     .map((source) => ({
-      slots: joinSpans(parts.filter(({ shardId }) => shardId === source)),
+      slots: mergeSpans(parts.filter(({ shardId }) => shardId === source)),
       source,
       target,
     }));

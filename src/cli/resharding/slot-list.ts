@@ -1,5 +1,5 @@
 /** Slots as people write them on a command line and read them in a table. */
-import { joinSpans, problemOfSpans, textOfSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { mergeSpans, validateSpans, formatSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { UsageError } from '../output.js';
 
 /** Ranges that a table shows. */
@@ -13,14 +13,14 @@ export function parseSlots(name: string, text: string): readonly SlotSpan[] {
       throw new UsageError(`${name}: '${part}' is not a slot or a range: write e.g. 0-99,200`);
     return { first: Number(first), last: Number(last) };
   });
-  const problem = problemOfSpans(spans);
+  const problem = validateSpans(spans);
   if (problem !== undefined) throw new UsageError(`${name}: ${problem}`);
-  return joinSpans(spans);
+  return mergeSpans(spans);
 }
 
 /** '0-99, 200 and 12 ranges more'. */
 export function briefSlots(spans: readonly SlotSpan[]): string {
-  const shown = textOfSpans(spans.slice(0, shownMax));
+  const shown = formatSpans(spans.slice(0, shownMax));
   const more = spans.length - shownMax;
   if (more <= 0) return shown;
   return `${shown} and ${more} more ${more === 1 ? 'range' : 'ranges'}`;

@@ -11,13 +11,13 @@ import type { BatchReply, OperationResultMessage } from '../../../proto/messages
 import { KvError } from '../../errors.js';
 import { attemptMsMax } from '../attempts.js';
 import { closedError } from '../connections.js';
-import { ownedResult, type Operation } from './operation.js';
+import { detachResult, type Operation } from './operation.js';
 import type { Slot } from '../../slots/slot.js';
 import type { Routes } from '../routing/routes.js';
 import type { Sender } from './senders.js';
 import { SlotWindows } from './slot-windows.js';
-import { errorOfDetail } from '../../wire/status.js';
-import { resultOf } from '../../wire/operations.js';
+import { detailToError } from '../../wire/status.js';
+import { unwrapResult } from '../../wire/operations.js';
 
 /** The server's default limit is 10,000 operations, but smaller batches pipeline better. */
 const batchLengthMax = 1000;
@@ -41,8 +41,8 @@ const valuesMin = 32;
  * largest recent one.
  */
 const valueGrowth = 8;
-const liveMax = 200_000;
-const liveBytesMax = 256 * 1024 * 1024;
+const pendingMax = 200_000;
+const pendingBytesMax = 256 * 1024 * 1024;
 
 interface Lane {
   readonly endpoint: string;
@@ -53,25 +53,25 @@ interface Lane {
   operations: Operation[];
 }
 
-type Refused = readonly [Operation, KvError];
+type FailedOperation = readonly [Operation, KvError];
 
 export interface BatcherOptions {
   readonly routes: Routes;
-  readonly together: Sender;
+  readonly batchSender: Sender;
   /** Sends the operations that must not share a batch. */
-  readonly alone: Sender;
+  readonly unarySender: Sender;
   readonly onReply: (reply: BatchReply) => void;
 }
 
 export class Batcher {
   private readonly options: BatcherOptions;
-  private readonly live = new Set<Operation>();
-  private liveBytes = 0;
+  private readonly pending = new Set<Operation>();
+  private pendingBytes = 0;
   /** Operations that were submitted, or became due for a retry, in this event-loop tick. */
-  private fresh: Operation[] = [];
+  private unrouted: Operation[] = [];
   private readonly lanes = new Map<string, Lane>();
   /** The size of the largest recent value, decayed with each reply. */
-  private valueBytes = replyBytesMax / valuesMin / valueGrowth;
+  private recentValueBytes = replyBytesMax / valuesMin / valueGrowth;
   private readonly windows = new SlotWindows((operation) => {
     this.enqueue(operation);
   });
@@ -86,16 +86,16 @@ export class Batcher {
       operation.fail(closedError('notApplied'));
       return;
     }
-    if (this.live.size >= liveMax || this.liveBytes + operation.bytes > liveBytesMax) {
-      operation.fail(fullError());
+    if (this.pending.size >= pendingMax || this.pendingBytes + operation.bytes > pendingBytesMax) {
+      operation.fail(queueFullError());
       return;
     }
-    this.live.add(operation);
-    this.liveBytes += operation.bytes;
-    const window = operation.isWrite ? operation.home : undefined;
+    this.pending.add(operation);
+    this.pendingBytes += operation.bytes;
+    const window = operation.isWrite ? operation.hashSlot : undefined;
     operation.onSettled = () => {
-      this.live.delete(operation);
-      this.liveBytes -= operation.bytes;
+      this.pending.delete(operation);
+      this.pendingBytes -= operation.bytes;
       if (window !== undefined) this.windows.leave(window, operation);
     };
     if (window === undefined) this.enqueue(operation);
@@ -104,39 +104,41 @@ export class Batcher {
 
   close(): void {
     this.closed = true;
-    for (const operation of this.live) {
-      operation.fail(closedError(operation.flying ? 'unknown' : 'notApplied'));
+    for (const operation of this.pending) {
+      operation.fail(closedError(operation.inFlight ? 'unknown' : 'notApplied'));
     }
-    this.fresh = [];
+    this.unrouted = [];
     this.lanes.clear();
-    this.options.together.close();
-    this.options.alone.close();
+    this.options.batchSender.close();
+    this.options.unarySender.close();
   }
 
   private enqueue(operation: Operation): void {
     // Flushing in a microtask would miss the operations that callers start in response to this
     // tick's replies.
-    if (this.fresh.length === 0) setImmediate(this.flush);
-    this.fresh.push(operation);
+    if (this.unrouted.length === 0) setImmediate(this.flush);
+    this.unrouted.push(operation);
   }
 
   private readonly flush = (): void => {
-    const { fresh } = this;
-    this.fresh = [];
-    for (const operation of fresh) {
-      if (!operation.settled) this.laneOf(operation).operations.push(operation);
+    const { unrouted } = this;
+    this.unrouted = [];
+    for (const operation of unrouted) {
+      if (!operation.settled) this.selectLane(operation).operations.push(operation);
     }
-    this.pump();
+    this.sendReadyBatches();
   };
 
-  private laneOf(operation: Operation): Lane {
-    const { alone, bytes, attempts, anyReplica } = operation;
-    const { routes, together, alone: unary } = this.options;
-    const slot = this.slotOf(operation);
-    const endpoint = anyReplica ? routes.nextEndpoint(slot) : routes.endpointOf(slot);
+  private selectLane(operation: Operation): Lane {
+    const { sendAlone: alone, bytes, attempts, anyReplica } = operation;
+    const { routes, batchSender: together, unarySender: unary } = this.options;
+    const slot = this.findSlot(operation);
+    const endpoint = anyReplica
+      ? routes.pickReplicaEndpoint(slot)
+      : routes.pickLeaderEndpoint(slot);
     const redirect = attempts.redirect && slot !== undefined && !anyReplica;
     const single = alone || bytes > batchBytesMax;
-    const shard = slot === undefined ? undefined : routes.shardOf(slot);
+    const shard = slot === undefined ? undefined : routes.findShard(slot);
     const name = `${endpoint} ${redirect ? 'redirect' : 'forward'} ${single ? 'alone' : (shard ?? '')}`;
     let lane = this.lanes.get(name);
     if (lane === undefined) {
@@ -148,35 +150,35 @@ export class Batcher {
     return lane;
   }
 
-  private slotOf({ hint, key }: Operation): Slot | undefined {
-    return hint ?? (key && this.options.routes.slotOf(key));
+  private findSlot({ slotHint: hint, key }: Operation): Slot | undefined {
+    return hint ?? (key && this.options.routes.findSlot(key));
   }
 
   /**
    * Sends batches from the lanes in round-robin order, until the lanes are empty or their senders
    * are full.
    */
-  private pump(): void {
+  private sendReadyBatches(): void {
     for (let sent = true; sent;) {
       sent = false;
       for (const [name, lane] of this.lanes) {
         if (lane.operations.length === 0) this.lanes.delete(name);
-        else if (lane.sender.hasRoom(lane.endpoint)) {
-          this.sendFrom(lane);
+        else if (lane.sender.hasCapacity(lane.endpoint)) {
+          this.sendBatch(lane);
           sent = true;
         }
       }
     }
   }
 
-  private sendFrom(lane: Lane): void {
-    const batch = this.cut(lane);
+  private sendBatch(lane: Lane): void {
+    const batch = this.dequeueBatch(lane);
     const [first] = batch;
     if (first === undefined) return;
     const { routes } = this.options;
     let deadline = first.deadline;
     for (const operation of batch) {
-      operation.flying = true;
+      operation.inFlight = true;
       operation.endpoint = lane.endpoint;
       deadline = Math.max(deadline, operation.deadline);
     }
@@ -186,10 +188,10 @@ export class Batcher {
       timeoutMs: Math.max(1, Math.min(attemptMsMax, deadline - Date.now())),
     };
     lane.sender.send({ endpoint: lane.endpoint, request, deadline }, (error, reply) => {
-      for (const operation of batch) operation.flying = false;
-      if (reply !== undefined) this.take(lane.endpoint, batch, reply);
-      else if (error !== undefined) this.takeFailure(lane.endpoint, batch, error);
-      this.pump();
+      for (const operation of batch) operation.inFlight = false;
+      if (reply !== undefined) this.handleReply(lane.endpoint, batch, reply);
+      else if (error !== undefined) this.handleBatchFailure(lane.endpoint, batch, error);
+      this.sendReadyBatches();
     });
   }
 
@@ -197,8 +199,8 @@ export class Batcher {
    * Removes the next batch from a lane. Operations that settled while queued are dropped, so the
    * batch may be empty.
    */
-  private cut(lane: Lane): Operation[] {
-    const valuesMax = Math.max(valuesMin, replyBytesMax / (this.valueBytes * valueGrowth));
+  private dequeueBatch(lane: Lane): Operation[] {
+    const valuesMax = Math.max(valuesMin, replyBytesMax / (this.recentValueBytes * valueGrowth));
     const batch: Operation[] = [];
     let bytes = 0;
     let values = 0;
@@ -219,28 +221,28 @@ export class Batcher {
     return batch;
   }
 
-  private take(endpoint: string, batch: readonly Operation[], reply: BatchReply): void {
-    this.options.routes.reached(endpoint, reply.header?.mapVersion);
+  private handleReply(endpoint: string, batch: readonly Operation[], reply: BatchReply): void {
+    this.options.routes.onSuccess(endpoint, reply.header?.mapVersion);
     this.options.onReply(reply);
-    const refused: Refused[] = [];
-    this.valueBytes = Math.max(16, this.valueBytes * 0.95);
+    const failures: FailedOperation[] = [];
+    this.recentValueBytes = Math.max(16, this.recentValueBytes * 0.95);
     for (const [at, operation] of batch.entries()) {
       const result: OperationResultMessage = reply.results?.[at] ?? {};
-      const error = errorOfResult(result, endpoint);
-      if (error !== undefined) refused.push([operation, error]);
+      const error = findResultError(result, endpoint);
+      if (error !== undefined) failures.push([operation, error]);
       else {
-        this.valueBytes = Math.max(this.valueBytes, ownedResult(result, reply));
+        this.recentValueBytes = Math.max(this.recentValueBytes, detachResult(result, reply));
         operation.resolve(result);
       }
     }
-    this.takeRefused(endpoint, refused, batch.length);
+    this.retryOrFail(endpoint, failures, batch.length);
   }
 
   /**
    * Handles the failure of a whole batch. If the node is unreachable, operations queued for it are
    * routed again.
    */
-  private takeFailure(endpoint: string, batch: readonly Operation[], error: KvError): void {
+  private handleBatchFailure(endpoint: string, batch: readonly Operation[], error: KvError): void {
     if (error.fields.unreachable === true) {
       // Mark the node as unreachable first, so that the requeued operations do not choose it again.
       this.options.routes.onFailure(undefined, endpoint, error);
@@ -251,17 +253,21 @@ export class Batcher {
         for (const operation of operations) this.enqueue(operation);
       }
     }
-    const refused = batch.map((operation): Refused => [operation, error]);
-    this.takeRefused(endpoint, refused, batch.length);
+    const failures = batch.map((operation): FailedOperation => [operation, error]);
+    this.retryOrFail(endpoint, failures, batch.length);
   }
 
   /**
    * Retries or fails each rejected operation of a batch. Operations with the same retry delay share
    * one timer.
    */
-  private takeRefused(endpoint: string, refused: readonly Refused[], length: number): void {
+  private retryOrFail(
+    endpoint: string,
+    failures: readonly FailedOperation[],
+    length: number,
+  ): void {
     const waiting = new Map<number, Operation[]>();
-    for (const [operation, error] of refused) {
+    for (const [operation, error] of failures) {
       if (operation.settled) continue;
       const waitMs = this.waitMs(endpoint, operation, error, length);
       const others = waitMs === undefined ? undefined : waiting.get(waitMs);
@@ -270,10 +276,10 @@ export class Batcher {
       else others.push(operation);
     }
     for (const [waitMs, operations] of waiting) {
-      if (waitMs === 0) this.resume(operations);
+      if (waitMs === 0) this.requeue(operations);
       // This timer is unreferenced because each operation's deadline timer already keeps the
       // process alive.
-      else setTimeout(this.resume, waitMs, operations).unref();
+      else setTimeout(this.requeue, waitMs, operations).unref();
     }
   }
 
@@ -287,38 +293,38 @@ export class Batcher {
     error: KvError,
     length: number,
   ): number | undefined {
-    const waitMs = operation.attempts.next(endpoint, error, operation.deadline);
+    const waitMs = operation.attempts.recordFailure(endpoint, error, operation.deadline);
     // One bad operation makes a whole batch, or a whole stream, fail with the same error. Resending
     // the operations one by one isolates it.
-    const wrong = error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID';
-    if (wrong && !operation.alone && (length > 1 || error.outcome === 'unknown')) {
-      operation.alone = true;
+    const isBadRequest = error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID';
+    if (isBadRequest && !operation.sendAlone && (length > 1 || error.outcome === 'unknown')) {
+      operation.sendAlone = true;
       return 0;
     }
     const { routes } = this.options;
-    routes.onFailure(this.slotOf(operation), endpoint, error);
-    operation.hint = operation.key && routes.hinted(operation.key, error);
+    routes.onFailure(this.findSlot(operation), endpoint, error);
+    operation.slotHint = operation.key && routes.findSlotHint(operation.key, error);
     return waitMs;
   }
 
-  private readonly resume = (operations: readonly Operation[]): void => {
+  private readonly requeue = (operations: readonly Operation[]): void => {
     for (const operation of operations) if (!operation.settled) this.enqueue(operation);
   };
 }
 
 /** Returns the error of an operation's result, or undefined if the operation succeeded. */
-function errorOfResult(result: OperationResultMessage, endpoint: string): KvError | undefined {
-  if (result.error) return errorOfDetail(result.error);
-  if (resultOf(result) !== undefined) return undefined;
+function findResultError(result: OperationResultMessage, endpoint: string): KvError | undefined {
+  if (result.error) return detailToError(result.error);
+  if (unwrapResult(result) !== undefined) return undefined;
   return new KvError(`${endpoint}: the reply has no result for this operation`, {
     code: 'KV_INTERNAL',
     outcome: 'unknown',
   });
 }
 
-function fullError(): KvError {
+function queueFullError(): KvError {
   return new KvError(
-    `more than ${liveMax} operations or ${liveBytesMax} bytes are waiting in this client: ` +
+    `more than ${pendingMax} operations or ${pendingBytesMax} bytes are waiting in this client: ` +
       'await some before you start others',
     { code: 'KV_OVERLOADED', outcome: 'notApplied' },
   );

@@ -10,11 +10,11 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { stopWatching, watchAbort } from '../abort-watch.js';
+import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { Attempts } from '../attempts.js';
 import { isForAnyReplica } from '../requests.js';
 import { cancelledError } from '../unary-call.js';
-import { bodyOf, isWrite, recordOf, resultOf } from '../../wire/operations.js';
+import { unwrapOperation, isWrite, getResultRecord, unwrapResult } from '../../wire/operations.js';
 
 /**
  * The estimated encoded size of an operation apart from its key and value: the session, field tags
@@ -42,9 +42,9 @@ export class Operation {
    * The hash slot of the key, ignoring pins. The client limits its unacknowledged writes per hash
    * slot.
    */
-  readonly home: Slot | undefined;
+  readonly hashSlot: Slot | undefined;
   /** The slot that the last error named for this key. The next attempt is routed by it. */
-  hint: Slot | undefined;
+  slotHint: Slot | undefined;
   /** True for a read that followers may answer. */
   readonly anyReplica: boolean;
   /** The approximate encoded size of the operation. */
@@ -53,14 +53,14 @@ export class Operation {
   /** True if the result may contain a value. */
   readonly returnsValue: boolean;
   /** True while the operation has been sent and its reply has not arrived. */
-  flying = false;
+  inFlight = false;
   /** The endpoint of the most recent attempt. */
   endpoint = '';
   /**
    * True if the operation must be sent by itself, because a batch that contained it was rejected as
    * a whole.
    */
-  alone = false;
+  sendAlone = false;
   settled = false;
   /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;
@@ -69,7 +69,7 @@ export class Operation {
 
   constructor(spec: OperationSpec) {
     const { message, deadline, signal } = spec;
-    const body = bodyOf(message);
+    const body = unwrapOperation(message);
     const key = body?.request.key;
     this.spec = spec;
     this.message = message;
@@ -78,9 +78,9 @@ export class Operation {
     this.attempts = new Attempts(!this.isWrite);
     this.anyReplica = isForAnyReplica(message.get?.level);
     this.key = key instanceof Uint8Array ? key : undefined;
-    this.home = this.key && slotOf(this.key);
+    this.hashSlot = this.key && slotOf(this.key);
     this.bytes = (key?.byteLength ?? 0) + (message.put?.value.byteLength ?? 0) + overheadBytes;
-    this.returnsValue = !this.isWrite || isConditional(message);
+    this.returnsValue = !this.isWrite || mayReturnPrevious(message);
     this.timer = setTimeout(this.expire, deadline - Date.now());
     watchAbort(signal, this.abort);
   }
@@ -91,19 +91,19 @@ export class Operation {
 
   /** Rejects the operation, given the error of its last attempt. */
   fail(error: KvError): void {
-    if (this.settle()) this.spec.done(this.attempts.conclude(error), undefined);
+    if (this.settle()) this.spec.done(this.attempts.toFinalError(error), undefined);
   }
 
   private get outcome(): KvError['outcome'] {
-    return this.flying ? 'unknown' : this.attempts.outcome;
+    return this.inFlight ? 'unknown' : this.attempts.outcome;
   }
 
   private readonly expire = (): void => {
-    const text = this.flying
+    const text = this.inFlight
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
     const { last } = this.attempts;
-    const where = this.flying ? `${this.endpoint}: ` : '';
+    const where = this.inFlight ? `${this.endpoint}: ` : '';
     const message = `${where}${text}${last === undefined ? '' : `; before that: ${last.message}`}`;
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
@@ -116,7 +116,7 @@ export class Operation {
     if (this.settled) return false;
     this.settled = true;
     clearTimeout(this.timer);
-    stopWatching(this.spec.signal, this.abort);
+    unwatchAbort(this.spec.signal, this.abort);
     this.onSettled();
     return true;
   }
@@ -126,7 +126,7 @@ export class Operation {
  * Returns whether a write's reply may contain the previous value: on request, or because a
  * condition failed.
  */
-function isConditional({ put, delete: del }: OperationMessage): boolean {
+function mayReturnPrevious({ put, delete: del }: OperationMessage): boolean {
   return (
     put?.ifAbsent === true ||
     put?.returnPrevious === true ||
@@ -140,15 +140,15 @@ function isConditional({ put, delete: del }: OperationMessage): boolean {
  * Gives a result its own header and buffers, so that it looks like a unary reply and retains
  * nothing of the batch. Returns the size of its value.
  */
-export function ownedResult(result: OperationResultMessage, batch: BatchReply): number {
+export function detachResult(result: OperationResultMessage, batch: BatchReply): number {
   const header: ReplyHeader | undefined = batch.header ?? undefined;
-  const body = resultOf(result);
+  const body = unwrapResult(result);
   if (body === undefined) return 0;
   const { reply } = body;
   const token = reply.header?.token ?? new Uint8Array();
   if (header !== undefined)
     reply.header = token.byteLength > 0 ? { ...header, token: Buffer.from(token) } : header;
-  const kv = recordOf(body);
+  const kv = getResultRecord(body);
   if (!kv) return 0;
   // Decoded bytes are views of the whole reply, so without a copy a short value could keep
   // megabytes alive.

@@ -10,7 +10,7 @@ import { KvError, type ErrorCode } from '../../errors.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Connections } from '../connections.js';
-import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from '../unary-call.js';
+import { asKvError, callEndToError, graceMs, noReplyError, encodeRequest } from '../unary-call.js';
 import { fillDefaults } from '../../wire/own-fields.js';
 import { rpc } from '../../wire/rpc.js';
 
@@ -25,9 +25,9 @@ const idleMs = 5000;
 
 export type BatchDone = (error: KvError | undefined, reply: BatchReply | undefined) => void;
 
-interface Flying {
+interface InFlightBatch {
   readonly bytes: number;
-  readonly stopSilence: () => void;
+  readonly cancelTimeout: () => void;
   readonly done: BatchDone;
 }
 
@@ -40,7 +40,7 @@ export class Pipeline {
   private readonly endpoint: string;
   private readonly connections: Connections;
   private stream: Stream | undefined;
-  private readonly flying = new Map<number, Flying>();
+  private readonly inFlight = new Map<number, InFlightBatch>();
   private bytes = 0;
   private nextId = 1;
   private idleTimer: NodeJS.Timeout | undefined;
@@ -50,8 +50,8 @@ export class Pipeline {
     this.connections = connections;
   }
 
-  get hasRoom(): boolean {
-    return this.flying.size < batchesMax && this.bytes < bytesMax;
+  get hasCapacity(): boolean {
+    return this.inFlight.size < batchesMax && this.bytes < bytesMax;
   }
 
   /** Sends a batch. Calls `done` exactly once, and never synchronously. */
@@ -69,10 +69,10 @@ export class Pipeline {
       return;
     }
     clearTimeout(this.idleTimer);
-    const stopSilence = stream.connection.onSilence(request.timeoutMs + graceMs, () => {
-      this.fail(stream, silentError(this.endpoint, { unreachable: true }));
+    const cancelTimeout = stream.connection.onSilence(request.timeoutMs + graceMs, () => {
+      this.fail(stream, noReplyError(this.endpoint, { unreachable: true }));
     });
-    this.flying.set(id, { bytes: encoded.byteLength, stopSilence, done });
+    this.inFlight.set(id, { bytes: encoded.byteLength, cancelTimeout, done });
     this.bytes += encoded.byteLength;
     // Stream backpressure is ignored here, because `hasCapacity` already bounds the bytes in
     // flight.
@@ -83,11 +83,11 @@ export class Pipeline {
     clearTimeout(this.idleTimer);
     const { stream } = this;
     if (stream === undefined) return;
-    this.fail(stream, brokenError(this.endpoint, 'the client was closed'));
+    this.fail(stream, brokenStreamError(this.endpoint, 'the client was closed'));
   }
 
   private open(): Stream {
-    const connection = this.connections.to(this.endpoint);
+    const connection = this.connections.getConnection(this.endpoint);
     const { path, reply: codec } = rpc.pipeline;
     const call = new GrpcCall(
       connection,
@@ -100,14 +100,14 @@ export class Pipeline {
           } catch (error) {
             this.fail(
               stream,
-              brokenError(this.endpoint, `a reply cannot be read (${String(error)})`),
+              brokenStreamError(this.endpoint, `a reply cannot be read (${String(error)})`),
             );
             return;
           }
-          this.take(stream, reply);
+          this.handleReply(stream, reply);
         },
         onEnd: (end) => {
-          this.fail(stream, errorOfStream(end, this.endpoint));
+          this.fail(stream, toBatchError(end, this.endpoint));
         },
       },
     );
@@ -115,21 +115,22 @@ export class Pipeline {
     return stream;
   }
 
-  private take(stream: Stream, reply: BatchReply): void {
+  private handleReply(stream: Stream, reply: BatchReply): void {
     if (stream !== this.stream) return;
-    const flying = this.flying.get(reply.id ?? 0);
-    if (flying === undefined) return;
-    this.flying.delete(reply.id ?? 0);
-    this.bytes -= flying.bytes;
-    flying.stopSilence();
+    const inFlight = this.inFlight.get(reply.id ?? 0);
+    if (inFlight === undefined) return;
+    this.inFlight.delete(reply.id ?? 0);
+    this.bytes -= inFlight.bytes;
+    inFlight.cancelTimeout();
     // After GOAWAY, the next batch must use a new connection.
-    if (!stream.connection.takesCalls) this.endIdle();
-    else if (this.flying.size === 0) this.idleTimer = setTimeout(this.endIdle, idleMs).unref();
-    flying.done(undefined, reply);
+    if (!stream.connection.acceptsCalls) this.closeIfIdle();
+    else if (this.inFlight.size === 0)
+      this.idleTimer = setTimeout(this.closeIfIdle, idleMs).unref();
+    inFlight.done(undefined, reply);
   }
 
-  private readonly endIdle = (): void => {
-    if (this.flying.size > 0) return;
+  private readonly closeIfIdle = (): void => {
+    if (this.inFlight.size > 0) return;
     const { stream } = this;
     this.stream = undefined;
     stream?.call.finish();
@@ -140,17 +141,17 @@ export class Pipeline {
     if (stream !== this.stream) return;
     this.stream = undefined;
     stream.call.cancel();
-    const lost = [...this.flying.values()];
-    this.flying.clear();
+    const lost = [...this.inFlight.values()];
+    this.inFlight.clear();
     this.bytes = 0;
-    for (const { stopSilence, done } of lost) {
-      stopSilence();
+    for (const { cancelTimeout, done } of lost) {
+      cancelTimeout();
       done(error, undefined);
     }
   }
 }
 
-function brokenError(endpoint: string, text: string, cause?: unknown): KvError {
+function brokenStreamError(endpoint: string, text: string, cause?: unknown): KvError {
   return new KvError(`${endpoint}: ${text} while a request was under way`, {
     code: 'KV_UNKNOWN_OUTCOME',
     outcome: 'unknown',
@@ -160,7 +161,7 @@ function brokenError(endpoint: string, text: string, cause?: unknown): KvError {
 }
 
 /** A stream error with one of these codes also applies to each batch on the stream. */
-const ofStream: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const streamWideCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_TOO_LARGE',
   'KV_UNIMPLEMENTED',
   'KV_WRONG_CLUSTER',
@@ -171,10 +172,10 @@ const ofStream: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
  * Returns the error for the batches of a stream that ended. Most stream errors reveal only that a
  * batch got no reply, so its outcome is unknown.
  */
-function errorOfStream(end: CallEnd, endpoint: string): KvError {
+function toBatchError(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'status' && end.status['grpc-status'] === '0')
-    return brokenError(endpoint, 'the node ended the stream');
-  const known = errorOfEnd(end, endpoint);
-  if (ofStream.has(known.code) || known.fields.unreachable === true) return known;
-  return brokenError(endpoint, `the stream broke (${known.message})`, known);
+    return brokenStreamError(endpoint, 'the node ended the stream');
+  const known = callEndToError(end, endpoint);
+  if (streamWideCodes.has(known.code) || known.fields.unreachable === true) return known;
+  return brokenStreamError(endpoint, `the stream broke (${known.message})`, known);
 }

@@ -15,7 +15,7 @@ export interface OutgoingBatch {
 
 export interface Sender {
   /** Returns whether another batch may be sent to this endpoint now. */
-  hasRoom(endpoint: string): boolean;
+  hasCapacity(endpoint: string): boolean;
   /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(batch: OutgoingBatch, done: BatchDone): void;
   close(): void;
@@ -36,8 +36,8 @@ export class PipelineSender implements Sender {
     this.connections = connections;
   }
 
-  hasRoom(endpoint: string): boolean {
-    return this.pipelines.get(endpoint)?.hasRoom ?? true;
+  hasCapacity(endpoint: string): boolean {
+    return this.pipelines.get(endpoint)?.hasCapacity ?? true;
   }
 
   send({ endpoint, request }: OutgoingBatch, done: BatchDone): void {
@@ -64,20 +64,20 @@ export class UnarySender implements Sender {
     this.connections = connections;
   }
 
-  hasRoom(endpoint: string): boolean {
+  hasCapacity(endpoint: string): boolean {
     return (this.calls.get(endpoint) ?? 0) < callsMax;
   }
 
   send({ endpoint, request, deadline }: OutgoingBatch, done: BatchDone): void {
     const options = { endpoint, deadline, attemptMs: request.timeoutMs };
-    this.count(endpoint, 1);
+    this.adjustCallCount(endpoint, 1);
     callUnary(this.connections, rpc.batch, request, options).then(
       (reply: BatchReply) => {
-        this.count(endpoint, -1);
+        this.adjustCallCount(endpoint, -1);
         done(undefined, reply);
       },
       (error: unknown) => {
-        this.count(endpoint, -1);
+        this.adjustCallCount(endpoint, -1);
         done(asKvError(error), undefined);
       },
     );
@@ -87,9 +87,9 @@ export class UnarySender implements Sender {
     // There is nothing to release: closing the connections ends the RPCs in flight.
   }
 
-  private count(endpoint: string, change: number): void {
-    const count = (this.calls.get(endpoint) ?? 0) + change;
-    if (count === 0) this.calls.delete(endpoint);
-    else this.calls.set(endpoint, count);
+  private adjustCallCount(endpoint: string, change: number): void {
+    const adjustCallCount = (this.calls.get(endpoint) ?? 0) + change;
+    if (adjustCallCount === 0) this.calls.delete(endpoint);
+    else this.calls.set(endpoint, adjustCallCount);
   }
 }

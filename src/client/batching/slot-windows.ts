@@ -9,15 +9,15 @@
 import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
 
-const spanMax = 500;
+const windowLength = 500;
 
 interface Window {
   /** The position that the next write gets, counting from 0. */
-  next: number;
+  nextPosition: number;
   /** All writes below this position have finished. */
-  lowest: number;
-  readonly open: Map<Operation, number>;
-  readonly places: Set<number>;
+  lowestOpenPosition: number;
+  readonly positionByOperation: Map<Operation, number>;
+  readonly openPositions: Set<number>;
   /** Writes that wait for space in the window, oldest first. */
   readonly waiting: Set<Operation>;
 }
@@ -34,7 +34,13 @@ export class SlotWindows {
   enter(slot: Slot, operation: Operation): void {
     let window = this.windows.get(slot);
     if (window === undefined) {
-      window = { next: 0, lowest: 0, open: new Map(), places: new Set(), waiting: new Set() };
+      window = {
+        nextPosition: 0,
+        lowestOpenPosition: 0,
+        positionByOperation: new Map(),
+        openPositions: new Set(),
+        waiting: new Set(),
+      };
       this.windows.set(slot, window);
     }
     window.waiting.add(operation);
@@ -46,23 +52,28 @@ export class SlotWindows {
     const window = this.windows.get(slot);
     if (window === undefined) return;
     window.waiting.delete(operation);
-    const place = window.open.get(operation);
-    if (place === undefined) return;
-    window.open.delete(operation);
-    window.places.delete(place);
-    while (window.lowest < window.next && !window.places.has(window.lowest)) window.lowest += 1;
+    const position = window.positionByOperation.get(operation);
+    if (position === undefined) return;
+    window.positionByOperation.delete(operation);
+    window.openPositions.delete(position);
+    while (
+      window.lowestOpenPosition < window.nextPosition &&
+      !window.openPositions.has(window.lowestOpenPosition)
+    )
+      window.lowestOpenPosition += 1;
     this.advance(slot, window);
   }
 
   private advance(slot: Slot, window: Window): void {
     for (const operation of window.waiting) {
-      if (window.next - window.lowest >= spanMax) return;
+      if (window.nextPosition - window.lowestOpenPosition >= windowLength) return;
       window.waiting.delete(operation);
-      const place = window.next++;
-      window.open.set(operation, place);
-      window.places.add(place);
+      const position = window.nextPosition++;
+      window.positionByOperation.set(operation, position);
+      window.openPositions.add(position);
       this.admit(operation);
     }
-    if (window.open.size === 0 && window.waiting.size === 0) this.windows.delete(slot);
+    if (window.positionByOperation.size === 0 && window.waiting.size === 0)
+      this.windows.delete(slot);
   }
 }

@@ -6,7 +6,7 @@ import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
 import type { QuorateClient } from '../quorate-client.js';
 
 /** The location of a store's keys: they all start with `prefix`, and are all in `slot`. */
-export interface Place {
+export interface SpaceLocation {
   readonly client: QuorateClient;
   readonly prefix: Uint8Array;
   readonly slot: number;
@@ -65,22 +65,22 @@ export function isAbove(key: Uint8Array, upper: Bound | undefined): boolean {
  * but the whole range is not.
  */
 export class AscendingEntries implements EntrySource {
-  private readonly place: Place;
+  private readonly location: SpaceLocation;
   private readonly range: Range;
   private readonly keysOnly: boolean;
   /** The scan cursor, which is undefined before the first page. */
   private cursor: Uint8Array | undefined;
   private ended = false;
 
-  constructor(place: Place, range: Range, options: { readonly keysOnly: boolean }) {
-    this.place = place;
+  constructor(location: SpaceLocation, range: Range, options: { readonly keysOnly: boolean }) {
+    this.location = location;
     this.range = range;
     this.keysOnly = options.keysOnly;
   }
 
   async next(lengthMax: number): Promise<Entry[]> {
     while (!this.ended) {
-      const entries = this.within(await this.page(lengthMax));
+      const entries = this.filterToRange(await this.fetchPage(lengthMax));
       if (entries.length > 0) return entries;
     }
     return [];
@@ -90,14 +90,14 @@ export class AscendingEntries implements EntrySource {
    * Fetches one page. A page may be empty before the end of the range, because expired keys count
    * toward its limit.
    */
-  private async page(limit: number): Promise<readonly KeyValueMessage[]> {
-    const { client, prefix, slot } = this.place;
+  private async fetchPage(limit: number): Promise<readonly KeyValueMessage[]> {
+    const { client, prefix, slot } = this.location;
     const request: ScanRequest = {
-      prefix: join(prefix, sharedPrefix(this.range)),
+      prefix: concatBytes(prefix, sharedPrefix(this.range)),
       slot,
       limit,
       keysOnly: this.keysOnly,
-      ...this.start(),
+      ...this.getStartPosition(),
     };
     for await (const { kvs, cursor } of client.scan(request)) {
       // A scan that stops at its limit returns a cursor; one that runs out of keys does not.
@@ -109,22 +109,22 @@ export class AscendingEntries implements EntrySource {
     return [];
   }
 
-  private start(): { cursor?: Uint8Array; afterKey?: Uint8Array } {
+  private getStartPosition(): { cursor?: Uint8Array; afterKey?: Uint8Array } {
     if (this.cursor !== undefined) return { cursor: this.cursor };
     const { lower } = this.range;
     if (lower === undefined) return {};
-    if (!lower.inclusive) return { afterKey: join(this.place.prefix, lower.key) };
+    if (!lower.inclusive) return { afterKey: concatBytes(this.location.prefix, lower.key) };
     // No key is smaller than the empty key, so the scan starts at the beginning.
     if (lower.key.byteLength === 0) return {};
-    return { afterKey: join(this.place.prefix, justBefore(lower.key)) };
+    return { afterKey: concatBytes(this.location.prefix, keyJustBefore(lower.key)) };
   }
 
-  private within(kvs: readonly KeyValueMessage[]): Entry[] {
+  private filterToRange(kvs: readonly KeyValueMessage[]): Entry[] {
     const entries: Entry[] = [];
     for (const kv of kvs) {
       // Copy the key and value: decoded bytes alias the received frame, and abstract-level expects
       // plain Uint8Arrays.
-      const key = new Uint8Array(kv.key.subarray(this.place.prefix.byteLength));
+      const key = new Uint8Array(kv.key.subarray(this.location.prefix.byteLength));
       if (isBelow(key, this.range.lower)) continue;
       if (isAbove(key, this.range.upper)) {
         this.ended = true;
@@ -144,42 +144,46 @@ export class DescendingEntries implements EntrySource {
   private readonly ascending: AscendingEntries;
   private readonly keep: number;
   private readonly bytesMax: number;
-  private readonly refuse: () => Error;
+  private readonly createOverflowError: () => Error;
   /**
    * The buffered entries in ascending order, which are returned from the end. Undefined before the
    * first read.
    */
-  private held: Entry[] | undefined;
+  private buffered: Entry[] | undefined;
 
   constructor(
     ascending: AscendingEntries,
-    options: { readonly keep: number; readonly bytesMax: number; readonly refuse: () => Error },
+    options: {
+      readonly keep: number;
+      readonly bytesMax: number;
+      readonly createOverflowError: () => Error;
+    },
   ) {
     this.ascending = ascending;
     this.keep = options.keep;
     this.bytesMax = options.bytesMax;
-    this.refuse = options.refuse;
+    this.createOverflowError = options.createOverflowError;
   }
 
   async next(lengthMax: number): Promise<Entry[]> {
-    this.held ??= await this.readAll();
-    return this.held.splice(-lengthMax).reverse();
+    this.buffered ??= await this.readAll();
+    return this.buffered.splice(-lengthMax).reverse();
   }
 
   private async readAll(): Promise<Entry[]> {
-    let held: Entry[] = [];
+    let buffered: Entry[] = [];
     let bytes = 0;
     for (;;) {
       const page = await this.ascending.next(pageLengthMax);
-      if (page.length === 0) return held;
-      held.push(...page);
-      bytes += bytesOf(page);
-      const surplus = held.length - this.keep;
+      if (page.length === 0) return buffered;
+      buffered.push(...page);
+      bytes += countBytes(page);
+      const surplus = buffered.length - this.keep;
       if (surplus > 0) {
-        bytes -= bytesOf(held.slice(0, surplus));
-        held = held.slice(surplus);
+        bytes -= countBytes(buffered.slice(0, surplus));
+        buffered = buffered.slice(surplus);
       }
-      if (bytes > this.bytesMax) throw this.refuse();
+      if (bytes > this.bytesMax) throw this.createOverflowError();
     }
   }
 }
@@ -187,7 +191,7 @@ export class DescendingEntries implements EntrySource {
 /** The maximum number of keys in a page. The server also ends a page at 256 KiB. */
 export const pageLengthMax = 1000;
 
-function bytesOf(entries: readonly Entry[]): number {
+function countBytes(entries: readonly Entry[]): number {
   return entries.reduce((sum, [key, value]) => sum + key.byteLength + value.byteLength, 0);
 }
 
@@ -204,14 +208,14 @@ function sharedPrefix({ lower, upper }: Range): Uint8Array {
  * Returns a key slightly smaller than the non-empty `key`. An inclusive bound needs this, because a
  * scan starts after a key and not at it.
  */
-function justBefore(key: Uint8Array): Uint8Array {
+function keyJustBefore(key: Uint8Array): Uint8Array {
   const head = key.subarray(0, -1);
   const last = key.at(-1) ?? 0;
   if (last === 0) return head;
   const padding = key.byteLength < paddedBytesMax ? paddingBytes : 0;
-  return join(head, Uint8Array.from([last - 1]), new Uint8Array(padding).fill(0xff));
+  return concatBytes(head, Uint8Array.from([last - 1]), new Uint8Array(padding).fill(0xff));
 }
 
-export function join(...parts: readonly Uint8Array[]): Uint8Array {
+export function concatBytes(...parts: readonly Uint8Array[]): Uint8Array {
   return new Uint8Array(Buffer.concat(parts));
 }

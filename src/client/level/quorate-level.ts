@@ -17,16 +17,16 @@ import {
   DescendingEntries,
   isAbove,
   isBelow,
-  join,
+  concatBytes,
   pageLengthMax,
   type Bound,
   type Entry,
   type EntrySource,
-  type Place,
+  type SpaceLocation,
   type Range,
 } from './level-range.js';
 import type { QuorateClient } from '../quorate-client.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 
 const spaceBytesMax = 256;
 /**
@@ -76,7 +76,7 @@ interface LevelWrite {
  * KV_TOO_LARGE.
  */
 export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Array, K, V> {
-  private readonly place: Place;
+  private readonly location: SpaceLocation;
   private readonly reverseBytesMax: number;
 
   constructor(client: QuorateClient, options: QuorateLevelOptions<K, V>) {
@@ -94,13 +94,13 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
       },
       level,
     );
-    const prefix = prefixOf(space);
-    this.place = { client, prefix, slot: slotOf(prefix) };
+    const prefix = encodeSpacePrefix(space);
+    this.location = { client, prefix, slot: slotOf(prefix) };
     this.reverseBytesMax = reverseBytesMax;
   }
 
   async _get(key: Uint8Array): Promise<Uint8Array | undefined> {
-    const { found, kv } = await this.place.client.get({ key: this.keyOf(key) });
+    const { found, kv } = await this.location.client.get({ key: this.addPrefix(key) });
     return found && kv ? new Uint8Array(kv.value) : undefined;
   }
 
@@ -113,9 +113,9 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     for (let from = 0; from < keys.length; from += readsPerCall) {
       const reads = keys
         .slice(from, from + readsPerCall)
-        .map((key): OperationMessage => ({ get: { key: this.keyOf(key) } }));
-      for (const { get, error } of await this.place.client.batch(reads)) {
-        if (error) throw errorOfDetail(error);
+        .map((key): OperationMessage => ({ get: { key: this.addPrefix(key) } }));
+      for (const { get, error } of await this.location.client.batch(reads)) {
+        if (error) throw detailToError(error);
         values.push(get?.found === true && get.kv ? new Uint8Array(get.kv.value) : undefined);
       }
     }
@@ -131,21 +131,21 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 
   async _put(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.place.client.put({ key: this.keyOf(key), value });
+    await this.location.client.put({ key: this.addPrefix(key), value });
   }
 
   async _del(key: Uint8Array): Promise<void> {
-    await this.place.client.delete({ key: this.keyOf(key) });
+    await this.location.client.delete({ key: this.addPrefix(key) });
   }
 
   /** Applies the writes as one transaction, which stays atomic and exactly-once across retries. */
   async _batch(writes: readonly LevelWrite[]): Promise<void> {
     const then = writes.map(({ type, key, value }): OperationMessage => {
-      if (type === 'del') return { delete: { key: this.keyOf(key) } };
-      return { put: { key: this.keyOf(key), value: value ?? new Uint8Array() } };
+      if (type === 'del') return { delete: { key: this.addPrefix(key) } };
+      return { put: { key: this.addPrefix(key), value: value ?? new Uint8Array() } };
     });
     try {
-      await this.place.client.txn({ then });
+      await this.location.client.txn({ then });
     } catch (error) {
       // This error means that an earlier attempt succeeded and its results were too large to store.
       // A batch does not need them.
@@ -158,21 +158,25 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 
   async _clear(options: AbstractClearOptions<K>): Promise<void> {
-    let left = limitOf(options.limit);
+    let remaining = parseLimit(options.limit);
     // Without a limit the direction does not matter, and a forward scan needs no buffer.
-    const reverse = options.reverse === true && left !== Infinity;
-    const source = this.entries(rangeOf(options), { reverse, keep: left, keysOnly: true });
-    while (left > 0) {
-      const entries = await source.next(Math.min(left, pageLengthMax));
-      if (entries.length === 0) return;
-      await this._batch(entries.map(([key]): LevelWrite => ({ type: 'del', key })));
-      left -= entries.length;
+    const reverse = options.reverse === true && remaining !== Infinity;
+    const source = this.createEntrySource(parseRange(options), {
+      reverse,
+      keep: remaining,
+      keysOnly: true,
+    });
+    while (remaining > 0) {
+      const createEntrySource = await source.next(Math.min(remaining, pageLengthMax));
+      if (createEntrySource.length === 0) return;
+      await this._batch(createEntrySource.map(([key]): LevelWrite => ({ type: 'del', key })));
+      remaining -= createEntrySource.length;
     }
   }
 
   _iterator(options: AbstractIteratorOptions<K, V>): QuorateIterator<K, V> {
     return new QuorateIterator(this, options, (range, keep) =>
-      this.entries(range, {
+      this.createEntrySource(range, {
         reverse: options.reverse === true,
         keep,
         keysOnly: options.values === false,
@@ -180,26 +184,26 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     );
   }
 
-  private entries(
+  private createEntrySource(
     range: Range,
     options: { readonly reverse: boolean; readonly keep: number; readonly keysOnly: boolean },
   ): EntrySource {
-    const ascending = new AscendingEntries(this.place, range, options);
+    const ascending = new AscendingEntries(this.location, range, options);
     if (!options.reverse) return ascending;
     const bytesMax = this.reverseBytesMax;
     return new DescendingEntries(ascending, {
       keep: options.keep,
       bytesMax,
-      refuse: () =>
-        notSupported(
+      createOverflowError: () =>
+        notSupportedError(
           `a backward read would hold more than ${bytesMax} bytes: ` +
             'give it a lower bound or a limit, read forwards, or raise reverseBytesMax',
         ),
     });
   }
 
-  private keyOf(key: Uint8Array): Uint8Array {
-    return join(this.place.prefix, key);
+  private addPrefix(key: Uint8Array): Uint8Array {
+    return concatBytes(this.location.prefix, key);
   }
 }
 
@@ -221,7 +225,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
     open: (range: Range, keep: number) => EntrySource,
   ) {
     super(db, options);
-    this.range = rangeOf(options);
+    this.range = parseRange(options);
     this.reverse = options.reverse === true;
     this.open = open;
   }
@@ -233,9 +237,9 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   async _nextv(size: number): Promise<Entry[]> {
     if (this.used === this.page.length) {
       // The remaining count is at least 1, because abstract-level never reads past the limit.
-      const left = this.limit - this.count;
-      this.source ??= this.open(this.range, left);
-      this.page = await this.source.next(Math.min(left, pageLengthMax));
+      const remaining = this.limit - this.count;
+      this.source ??= this.open(this.range, remaining);
+      this.page = await this.source.next(Math.min(remaining, pageLengthMax));
       this.used = 0;
     }
     const entries = this.page.slice(this.used, this.used + size);
@@ -257,7 +261,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   }
 }
 
-function prefixOf(space: string): Uint8Array {
+function encodeSpacePrefix(space: string): Uint8Array {
   const length = Buffer.byteLength(space, 'utf8');
   if (length === 0 || length > spaceBytesMax || /[{}]/.test(space)) {
     throw new RangeError(
@@ -271,27 +275,27 @@ function prefixOf(space: string): Uint8Array {
  * Extracts the range from iterator options, whose bounds abstract-level has already encoded as
  * bytes.
  */
-function rangeOf(options: {
+function parseRange(options: {
   readonly gt?: unknown;
   readonly gte?: unknown;
   readonly lt?: unknown;
   readonly lte?: unknown;
 }): Range {
   return {
-    lower: boundOf(options.gte, true) ?? boundOf(options.gt, false),
-    upper: boundOf(options.lte, true) ?? boundOf(options.lt, false),
+    lower: parseBound(options.gte, true) ?? parseBound(options.gt, false),
+    upper: parseBound(options.lte, true) ?? parseBound(options.lt, false),
   };
 }
 
-function boundOf(key: unknown, inclusive: boolean): Bound | undefined {
+function parseBound(key: unknown, inclusive: boolean): Bound | undefined {
   return key instanceof Uint8Array ? { key, inclusive } : undefined;
 }
 
-function limitOf(limit: number | undefined): number {
+function parseLimit(limit: number | undefined): number {
   return limit === undefined || limit < 0 ? Infinity : limit;
 }
 
 /** Creates an error with a `code` property, as abstract-level's own errors have. */
-function notSupported(message: string): Error {
+function notSupportedError(message: string): Error {
   return Object.assign(new Error(message), { code: 'LEVEL_NOT_SUPPORTED' });
 }

@@ -13,8 +13,8 @@ import type {
 } from '../../../proto/messages.js';
 import type { ErrorCode, KvError } from '../../errors.js';
 import { isPin, Pins } from '../../slots/pins.js';
-import { anySlot, slotNamed, slotOf, type Slot } from '../../slots/slot.js';
-import { namesAnother } from '../attempts.js';
+import { toSlotOrPin, pinSlotOr, slotOf, type Slot } from '../../slots/slot.js';
+import { isRedirect } from '../attempts.js';
 import { SlotRanges } from './slot-ranges.js';
 
 /**
@@ -30,7 +30,7 @@ const avoidedMax = 256;
  * After these errors the client tries a different node, which may be better informed or better
  * connected.
  */
-const elsewhere: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const tryOtherNodeCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_NOT_LEADER',
   'KV_WRONG_SHARD',
   'KV_UNAVAILABLE',
@@ -46,11 +46,11 @@ interface Owner {
 
 export class Routes {
   /** Called when an endpoint reports a newer slot map version than the client has. */
-  onBehind: (endpoint: string, version: number) => void = () => undefined;
+  onNewerMapVersion: (endpoint: string, version: number) => void = () => undefined;
   /**
    * The identity of the first cluster that the client reached. Empty until a node has reported one.
    */
-  cluster = '';
+  clusterIdentity = '';
   private readonly seeds: readonly string[];
   private readonly nowMs: () => number;
   /**
@@ -58,8 +58,8 @@ export class Routes {
    * cluster.
    */
   private endpoints: readonly string[];
-  private current = 0;
-  private turn = 0;
+  private defaultEndpointIndex = 0;
+  private roundRobinCounter = 0;
   private readonly avoided = new Map<string, { readonly untilMs: number; readonly ms: number }>();
   /**
    * Leader addresses by shard id. Until the slot map is known, the keys are slots instead (at most
@@ -79,7 +79,7 @@ export class Routes {
   /** The addresses of each shard's replicas, with the preferred leader first. */
   private readonly replicas = new Map<number, readonly string[]>();
   /** Slot owners that nodes reported with a higher epoch than the slot map has (D31). */
-  private readonly ahead = new Map<Slot, Owner>();
+  private readonly ownerHints = new Map<Slot, Owner>();
 
   /** `nowMs` must be a monotonic clock. */
   constructor(seeds: readonly string[], nowMs: () => number = () => performance.now()) {
@@ -97,101 +97,107 @@ export class Routes {
    * Returns the presumed leader of the slot's shard. Falls back to any reachable node if there is
    * no slot or no known leader.
    */
-  endpointOf(slot: Slot | undefined): string {
-    const expected = slot === undefined ? undefined : this.leaderOf(slot);
+  pickLeaderEndpoint(slot: Slot | undefined): string {
+    const expected = slot === undefined ? undefined : this.findLeader(slot);
     if (expected !== undefined) return expected;
     for (let n = 0; n < this.endpoints.length; n++) {
-      const endpoint = this.endpoints[(this.current + n) % this.endpoints.length] ?? '';
-      if (!this.avoids(endpoint)) return endpoint;
+      const endpoint =
+        this.endpoints[(this.defaultEndpointIndex + n) % this.endpoints.length] ?? '';
+      if (!this.isAvoided(endpoint)) return endpoint;
     }
-    return this.endpoints[this.current % this.endpoints.length] ?? '';
+    return this.endpoints[this.defaultEndpointIndex % this.endpoints.length] ?? '';
   }
 
   /**
    * Picks a node for a read that any replica may answer, in round-robin order over the shard's
    * replicas. Falls back to all nodes if the replicas are unknown or unreachable.
    */
-  nextEndpoint(slot: Slot | undefined = undefined): string {
-    const shard = slot === undefined ? undefined : this.shardOf(slot);
+  pickReplicaEndpoint(slot: Slot | undefined = undefined): string {
+    const shard = slot === undefined ? undefined : this.findShard(slot);
     const replicas = shard === undefined ? [] : (this.replicas.get(shard) ?? []);
-    return this.nextOf(replicas) ?? this.nextOf(this.endpoints) ?? this.endpointOf(undefined);
+    return (
+      this.pickRoundRobin(replicas) ??
+      this.pickRoundRobin(this.endpoints) ??
+      this.pickLeaderEndpoint(undefined)
+    );
   }
 
   /** Returns the shard that owns a slot, or undefined while the slot map is unknown. */
-  shardOf(slot: Slot): number | undefined {
-    return (this.ahead.get(slot) ?? this.ownerOf(slot))?.shardId;
+  findShard(slot: Slot): number | undefined {
+    return (this.ownerHints.get(slot) ?? this.findOwner(slot))?.shardId;
   }
 
   /** Returns the pin that contains a key according to the slot map, or else the key's hash slot. */
-  slotOf(key: Uint8Array): Slot {
-    return this.pins.slotOf(key);
+  findSlot(key: Uint8Array): Slot {
+    return this.pins.findSlot(key);
   }
 
   /**
    * Returns the slot that an error names for a key, or undefined if it names none. This corrects
    * the route when the slot map lacks a new pin or still has a removed one.
    */
-  hinted(key: Uint8Array, { code, fields }: KvError): Slot | undefined {
+  findSlotHint(key: Uint8Array, { code, fields }: KvError): Slot | undefined {
     if ((fields.shardId ?? 0) === 0) return undefined;
-    return slotNamed(fields.pinSlot, code === 'KV_WRONG_SHARD' ? slotOf(key) : undefined);
+    return pinSlotOr(fields.pinSlot, code === 'KV_WRONG_SHARD' ? slotOf(key) : undefined);
   }
 
   /**
    * Updates the routes after a failed attempt. `routedSlot` is undefined if the request could have
    * gone to any node.
    */
-  onFailure(asked: Slot | undefined, endpoint: string, error: KvError): void {
+  onFailure(routedSlot: Slot | undefined, endpoint: string, error: KvError): void {
     const { code, fields } = error;
     const { pinSlot = 0, shardId = 0 } = fields;
     // A hint about a pin does not apply to its hash slot, and vice versa.
-    const isOther = asked !== undefined && shardId > 0 && pinSlot !== (isPin(asked) ? asked : 0);
-    const slot = isOther ? slotNamed(pinSlot, undefined) : asked;
+    const isAboutOtherSlot =
+      routedSlot !== undefined && shardId > 0 && pinSlot !== (isPin(routedSlot) ? routedSlot : 0);
+    const slot = isAboutOtherSlot ? pinSlotOr(pinSlot, undefined) : routedSlot;
     const { leaderAddress = '', unreachable = false } = fields;
-    this.meet(endpoint, fields.mapVersion);
-    const isOld = slot !== undefined && !this.takeOwner(slot, fields);
-    const place = slot === undefined ? undefined : (this.shardOf(slot) ?? slot);
+    this.checkMapVersion(endpoint, fields.mapVersion);
+    const isStale = slot !== undefined && !this.recordOwnerHint(slot, fields);
+    const shardOrSlot = slot === undefined ? undefined : (this.findShard(slot) ?? slot);
     if (unreachable || code === 'KV_WRONG_CLUSTER') this.avoid(endpoint);
-    else if (namesAnother(error) && place !== undefined && !isOld) {
+    else if (isRedirect(error) && shardOrSlot !== undefined && !isStale) {
       // Ignore a leader address that recently failed. Other nodes forward the requests in the
       // meantime.
-      if (!this.avoids(leaderAddress)) this.leaders.set(place, leaderAddress);
-    } else if (elsewhere.has(code)) {
-      if (place !== undefined) this.putLast(place, endpoint);
-      this.passBy(endpoint);
+      if (!this.isAvoided(leaderAddress)) this.leaders.set(shardOrSlot, leaderAddress);
+    } else if (tryOtherNodeCodes.has(code)) {
+      if (shardOrSlot !== undefined) this.demoteReplica(shardOrSlot, endpoint);
+      this.advanceDefaultEndpoint(endpoint);
     }
   }
 
   /** Records a successful reply from a node, and the slot map version that it reported. */
-  reached(endpoint: string, mapVersion: number | undefined): void {
+  onSuccess(endpoint: string, mapVersion: number | undefined): void {
     if (this.avoided.size > 0) this.avoided.delete(endpoint);
-    this.meet(endpoint, mapVersion);
+    this.checkMapVersion(endpoint, mapVersion);
   }
 
   /** Replaces the topology with a newer one of the same cluster. Ignores any other topology. */
-  useTopology(topology: TopologyReply): void {
+  applyTopology(topology: TopologyReply): void {
     const { clusterId, version, nodes, shards, slots } = topology;
     if (version <= this.mapVersion) return;
     if (this.topology === undefined) this.leaders.clear();
-    else if (this.topology.clusterId !== clusterId || !this.isSame(topology)) return;
+    else if (this.topology.clusterId !== clusterId || !this.isSameCluster(topology)) return;
     // The pins come first because a malformed pin throws, and a topology must not be applied in
     // part.
-    this.usePins(topology.pins);
+    this.applyPins(topology.pins);
     this.ranges = new SlotRanges(slots);
     this.nodes.clear();
     this.shards.clear();
     this.replicas.clear();
-    this.useNodes(nodes, []);
-    for (const shard of shards) this.useShard(shard);
-    this.useHead(topology);
+    this.applyNodes(nodes, []);
+    for (const shard of shards) this.applyShard(shard);
+    this.applyVersion(topology);
   }
 
   /**
    * Applies an incremental topology change. Throws, without changing anything, if the change is
    * based on a different topology.
    */
-  useChange(change: TopologyChange): void {
+  applyChange(change: TopologyChange): void {
     const { fromVersion, changed, removedNodes, removedShards, removedPins } = change;
-    if (!changed || changed.clusterId !== this.topology?.clusterId || !this.isSame(changed))
+    if (!changed || changed.clusterId !== this.topology?.clusterId || !this.isSameCluster(changed))
       throw new Error('the change is not for the topology of this cluster');
     if (fromVersion !== this.mapVersion || changed.version <= fromVersion)
       throw new Error(
@@ -200,44 +206,45 @@ export class Routes {
     const stalePins = new Set([...removedPins, ...changed.pins.map(({ slot }) => slot)]);
     if (stalePins.size > 0) {
       const kept = [...this.pinOwners.values()].filter(({ slot }) => !stalePins.has(slot));
-      this.usePins([...kept, ...changed.pins]);
+      this.applyPins([...kept, ...changed.pins]);
     }
     this.ranges.replace(changed.slots);
-    if (changed.nodes.length + removedNodes.length > 0) this.useNodes(changed.nodes, removedNodes);
+    if (changed.nodes.length + removedNodes.length > 0)
+      this.applyNodes(changed.nodes, removedNodes);
     for (const shard of removedShards) {
       this.shards.delete(shard);
       this.replicas.delete(shard);
     }
-    for (const shard of changed.shards) this.useShard(shard);
-    this.useHead(changed);
+    for (const shard of changed.shards) this.applyShard(shard);
+    this.applyVersion(changed);
   }
 
   /** Records the version of the new slot map, and drops the owner hints that the map supersedes. */
-  private useHead({ clusterId, version, identity = '' }: TopologyReply): void {
+  private applyVersion({ clusterId, version, identity = '' }: TopologyReply): void {
     this.topology = { clusterId, version };
-    this.cluster ||= identity;
-    for (const [slot, { epoch }] of this.ahead) {
+    this.clusterIdentity ||= identity;
+    for (const [slot, { epoch }] of this.ownerHints) {
       const isGone = isPin(slot) && !this.pinOwners.has(slot);
-      if (isGone || (this.ownerOf(slot)?.epoch ?? 0) >= epoch) this.ahead.delete(slot);
+      if (isGone || (this.findOwner(slot)?.epoch ?? 0) >= epoch) this.ownerHints.delete(slot);
     }
   }
 
-  private useNodes(changed: readonly NodeInfo[], removed: readonly number[]): void {
+  private applyNodes(changed: readonly NodeInfo[], removed: readonly number[]): void {
     for (const node of removed) this.nodes.delete(node);
     for (const node of changed) this.nodes.set(node.nodeId, node);
     const nodes = [...this.nodes.values()];
     const present = nodes.filter(({ state }) => state !== 'removed');
     const before = this.addresses;
     this.addresses = new Map(present.map((node) => [node.nodeId, node.clientAddress]));
-    this.follow(nodes);
+    this.updateEndpoints(nodes);
     const named = [...removed, ...changed.map(({ nodeId }) => nodeId)];
     const moved = new Set(named.filter((node) => before.get(node) !== this.addresses.get(node)));
     if (moved.size === 0) return;
     for (const shard of this.shards.values())
-      if (shard.nodes.some((node) => moved.has(node))) this.useShard(shard);
+      if (shard.nodes.some((node) => moved.has(node))) this.applyShard(shard);
   }
 
-  private useShard(shard: ShardInfo): void {
+  private applyShard(shard: ShardInfo): void {
     const addresses = shard.nodes.map((node) => this.addresses.get(node));
     this.shards.set(shard.shardId, shard);
     this.replicas.set(
@@ -250,58 +257,58 @@ export class Routes {
    * Returns whether a topology belongs to this client's cluster. During a rolling upgrade, older
    * nodes report no identity.
    */
-  private isSame({ identity = '' }: TopologyReply): boolean {
-    return identity === '' || this.cluster === '' || identity === this.cluster;
+  private isSameCluster({ identity = '' }: TopologyReply): boolean {
+    return identity === '' || this.clusterIdentity === '' || identity === this.clusterIdentity;
   }
 
-  private usePins(pins: readonly PinInfo[]): void {
+  private applyPins(pins: readonly PinInfo[]): void {
     this.pins = new Pins(
-      pins.map(({ slot, key, prefix }) => ({ slot: anySlot(slot), key, isPrefix: prefix })),
+      pins.map(({ slot, key, prefix }) => ({ slot: toSlotOrPin(slot), key, isPrefix: prefix })),
     );
-    this.pinOwners = new Map(pins.map((pin) => [anySlot(pin.slot), pin]));
+    this.pinOwners = new Map(pins.map((pin) => [toSlotOrPin(pin.slot), pin]));
   }
 
-  private ownerOf(slot: Slot): Owner | undefined {
-    return isPin(slot) ? this.pinOwners.get(slot) : this.ranges.of(slot);
+  private findOwner(slot: Slot): Owner | undefined {
+    return isPin(slot) ? this.pinOwners.get(slot) : this.ranges.find(slot);
   }
 
   /**
    * Records the shard leaders that a node reported. A leader with a higher term replaces one with a
    * lower term.
    */
-  useLeaders(leaders: readonly ShardLeader[]): void {
+  applyLeaders(leaders: readonly ShardLeader[]): void {
     for (const { shardId, nodeId, term } of leaders) {
       const address = this.addresses.get(nodeId);
       const known = this.leaders.has(shardId) ? (this.terms.get(shardId) ?? 0) : -1;
-      if (address === undefined || term <= known || this.avoids(address)) continue;
+      if (address === undefined || term <= known || this.isAvoided(address)) continue;
       this.terms.set(shardId, term);
       this.leaders.set(shardId, address);
     }
   }
 
   /** Returns the known leader of the slot's shard, or else its preferred leader. */
-  private leaderOf(slot: Slot): string | undefined {
-    const shard = this.shardOf(slot);
+  private findLeader(slot: Slot): string | undefined {
+    const shard = this.findShard(slot);
     const leader = this.leaders.get(shard ?? slot);
     if (leader !== undefined || shard === undefined) return leader;
-    return this.replicas.get(shard)?.find((address) => !this.avoids(address));
+    return this.replicas.get(shard)?.find((address) => !this.isAvoided(address));
   }
 
   /**
    * Moves a replica that failed to the end of the shard's list. It may be partitioned, so the
    * others are tried first until a leader is known.
    */
-  private putLast(place: number, endpoint: string): void {
-    if (this.leaders.get(place) === endpoint) this.leaders.delete(place);
-    const replicas = this.replicas.get(place) ?? [];
+  private demoteReplica(shardOrSlot: number, endpoint: string): void {
+    if (this.leaders.get(shardOrSlot) === endpoint) this.leaders.delete(shardOrSlot);
+    const replicas = this.replicas.get(shardOrSlot) ?? [];
     if (!replicas.includes(endpoint)) return;
-    this.replicas.set(place, [...replicas.filter((each) => each !== endpoint), endpoint]);
+    this.replicas.set(shardOrSlot, [...replicas.filter((each) => each !== endpoint), endpoint]);
   }
 
-  private nextOf(addresses: readonly string[]): string | undefined {
+  private pickRoundRobin(addresses: readonly string[]): string | undefined {
     for (let n = 0; n < addresses.length; n++) {
-      const address = addresses[this.turn++ % addresses.length] ?? '';
-      if (!this.avoids(address)) return address;
+      const address = addresses[this.roundRobinCounter++ % addresses.length] ?? '';
+      if (!this.isAvoided(address)) return address;
     }
     return undefined;
   }
@@ -310,51 +317,57 @@ export class Routes {
    * Records the slot owner that an error names. Returns false if the hint has an older epoch than
    * the known owner, in which case the whole error is stale.
    */
-  private takeOwner(slot: Slot, { shardId = 0, slotEpoch = 0 }: KvError['fields']): boolean {
+  private recordOwnerHint(slot: Slot, { shardId = 0, slotEpoch = 0 }: KvError['fields']): boolean {
     const isNew = isPin(slot) && shardId > 0 ? { shardId: 0, epoch: 0 } : undefined;
-    const known = this.ahead.get(slot) ?? this.ownerOf(slot) ?? isNew;
+    const known = this.ownerHints.get(slot) ?? this.findOwner(slot) ?? isNew;
     if (known === undefined || shardId === 0) return true;
-    if (slotEpoch > known.epoch) this.ahead.set(slot, { shardId, epoch: slotEpoch });
+    if (slotEpoch > known.epoch) this.ownerHints.set(slot, { shardId, epoch: slotEpoch });
     return slotEpoch >= known.epoch;
   }
 
-  private meet(endpoint: string, version: number | undefined): void {
-    if (version !== undefined && version > this.mapVersion) this.onBehind(endpoint, version);
+  private checkMapVersion(endpoint: string, version: number | undefined): void {
+    if (version !== undefined && version > this.mapVersion)
+      this.onNewerMapVersion(endpoint, version);
   }
 
   /** Adds new nodes to the endpoints, and drops removed nodes even if they still respond. */
-  private follow(nodes: readonly NodeInfo[]): void {
+  private updateEndpoints(nodes: readonly NodeInfo[]): void {
     const present = new Set(this.addresses.values());
-    const gone = new Set(nodes.map((node) => node.clientAddress).filter((a) => !present.has(a)));
-    const now = this.endpoints[this.current % this.endpoints.length] ?? '';
-    const known = [...new Set([...this.seeds, ...present])].filter((each) => !gone.has(each));
+    const removedAddresses = new Set(
+      nodes.map((node) => node.clientAddress).filter((a) => !present.has(a)),
+    );
+    const defaultEndpoint = this.endpoints[this.defaultEndpointIndex % this.endpoints.length] ?? '';
+    const known = [...new Set([...this.seeds, ...present])].filter(
+      (each) => !removedAddresses.has(each),
+    );
     this.endpoints = known.length === 0 ? this.seeds : known;
-    this.current = Math.max(0, this.endpoints.indexOf(now));
-    for (const [place, address] of this.leaders) if (gone.has(address)) this.leaders.delete(place);
+    this.defaultEndpointIndex = Math.max(0, this.endpoints.indexOf(defaultEndpoint));
+    for (const [shardOrSlot, address] of this.leaders)
+      if (removedAddresses.has(address)) this.leaders.delete(shardOrSlot);
   }
 
   private avoid(endpoint: string): void {
-    if (!this.avoids(endpoint)) {
+    if (!this.isAvoided(endpoint)) {
       const ms = Math.min(avoidMsMax, (this.avoided.get(endpoint)?.ms ?? avoidMsMin / 2) * 2);
       if (this.avoided.size >= avoidedMax) this.avoided.clear();
       this.avoided.set(endpoint, { untilMs: this.nowMs() + ms, ms });
     }
-    for (const [place, address] of this.leaders)
-      if (address === endpoint) this.leaders.delete(place);
-    this.passBy(endpoint);
+    for (const [shardOrSlot, address] of this.leaders)
+      if (address === endpoint) this.leaders.delete(shardOrSlot);
+    this.advanceDefaultEndpoint(endpoint);
   }
 
   /**
    * Moves on to the next default endpoint. Concurrent failures at the same endpoint advance it only
    * once.
    */
-  private passBy(endpoint: string): void {
+  private advanceDefaultEndpoint(endpoint: string): void {
     const { length } = this.endpoints;
-    if (this.endpoints[this.current % length] === endpoint)
-      this.current = (this.current + 1) % length;
+    if (this.endpoints[this.defaultEndpointIndex % length] === endpoint)
+      this.defaultEndpointIndex = (this.defaultEndpointIndex + 1) % length;
   }
 
-  private avoids(address: string): boolean {
+  private isAvoided(address: string): boolean {
     const untilMs = this.avoided.get(address)?.untilMs;
     return untilMs !== undefined && this.nowMs() < untilMs;
   }

@@ -9,7 +9,7 @@ export class SlotRanges {
     this.ranges = [...ranges];
   }
 
-  of(slot: number): SlotRangeInfo | undefined {
+  find(slot: number): SlotRangeInfo | undefined {
     return this.ranges[Math.max(0, this.countUpTo(slot) - 1)];
   }
 

@@ -11,8 +11,8 @@ import type { Routes } from './routes.js';
  * The delay before the watch tries the next node. It doubles after each failure, until a node sends
  * an event.
  */
-const againMsMin = 100;
-const againMsMax = 10_000;
+const retryDelayMsMin = 100;
+const retryDelayMsMax = 10_000;
 /**
  * When a reply reveals a newer topology version, the watch has this long to deliver it before it is
  * moved to that node.
@@ -22,8 +22,8 @@ const graceMs = 200;
  * The minimum interval between such moves of the watch. It doubles after each move that brings no
  * newer topology.
  */
-const moveMsMin = 1000;
-const moveMsMax = 60_000;
+const moveIntervalMsMin = 1000;
+const moveIntervalMsMax = 60_000;
 
 export class TopologyCache {
   private readonly routes: Routes;
@@ -36,8 +36,8 @@ export class TopologyCache {
   private digest = 0;
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<NodeJS.Timeout>();
-  private againMs = againMsMin;
-  private moveMs = moveMsMin;
+  private retryDelayMs = retryDelayMsMin;
+  private moveIntervalMs = moveIntervalMsMin;
   private nextMoveMs = 0;
   private moving = false;
   private closed = false;
@@ -45,8 +45,8 @@ export class TopologyCache {
   constructor(routes: Routes, connections: Connections) {
     this.routes = routes;
     this.connections = connections;
-    routes.onBehind = (endpoint, version) => {
-      this.onBehind(endpoint, version);
+    routes.onNewerMapVersion = (endpoint, version) => {
+      this.onNewerMapVersion(endpoint, version);
     };
   }
 
@@ -55,7 +55,8 @@ export class TopologyCache {
    * connection.
    */
   open(): void {
-    if (this.stopWatch === undefined && !this.closed) this.watch(this.routes.endpointOf(undefined));
+    if (this.stopWatch === undefined && !this.closed)
+      this.watch(this.routes.pickLeaderEndpoint(undefined));
   }
 
   close(): void {
@@ -70,14 +71,14 @@ export class TopologyCache {
    * that version soon. Backoff limits the moves to one a minute if the reported version does not
    * exist.
    */
-  private onBehind(endpoint: string, version: number): void {
+  private onNewerMapVersion(endpoint: string, version: number): void {
     if (this.closed || this.moving || performance.now() < this.nextMoveMs) return;
     this.moving = true;
-    this.after(graceMs, () => {
+    this.startTimer(graceMs, () => {
       this.moving = false;
       if (this.routes.mapVersion >= version) return;
-      this.nextMoveMs = performance.now() + this.moveMs;
-      this.moveMs = Math.min(moveMsMax, this.moveMs * 2);
+      this.nextMoveMs = performance.now() + this.moveIntervalMs;
+      this.moveIntervalMs = Math.min(moveIntervalMsMax, this.moveIntervalMs * 2);
       this.watch(endpoint);
     });
   }
@@ -91,38 +92,38 @@ export class TopologyCache {
       request: { fromVersion: routes.mapVersion, fromDigest: this.digest, withChanges: true },
       headers: this.connections.headers,
       dial: this.connections.dial,
-      after: (ms, fire) => this.after(ms, fire),
-      holdsProcess: false,
+      startTimer: (ms, fire) => this.startTimer(ms, fire),
+      keepsProcessAlive: false,
       onEvent: (event) => {
-        this.take(event);
+        this.applyEvent(event);
       },
       onEnd: () => {
-        this.after(this.againMs, () => {
-          if (this.endpoint === endpoint) this.watch(routes.nextEndpoint());
+        this.startTimer(this.retryDelayMs, () => {
+          if (this.endpoint === endpoint) this.watch(routes.pickReplicaEndpoint());
         });
-        this.againMs = Math.min(againMsMax, this.againMs * 2);
+        this.retryDelayMs = Math.min(retryDelayMsMax, this.retryDelayMs * 2);
       },
     });
   }
 
-  private take({ topology, changes = [], digest = 0, leaders = [] }: WatchEvent): void {
+  private applyEvent({ topology, changes = [], digest = 0, leaders = [] }: WatchEvent): void {
     const { routes } = this;
     const before = routes.mapVersion;
-    if (topology) routes.useTopology(topology);
+    if (topology) routes.applyTopology(topology);
     // A change that does not apply throws and ends the watch. With the digest reset, the next watch
     // fetches the whole topology.
     if (changes.length > 0) this.digest = 0;
-    for (const change of changes) routes.useChange(change);
+    for (const change of changes) routes.applyChange(change);
     if (routes.mapVersion > before) {
       this.digest = digest;
-      this.moveMs = moveMsMin;
+      this.moveIntervalMs = moveIntervalMsMin;
       this.nextMoveMs = 0;
     }
-    routes.useLeaders(leaders);
-    this.againMs = againMsMin;
+    routes.applyLeaders(leaders);
+    this.retryDelayMs = retryDelayMsMin;
   }
 
-  private after(ms: number, fire: () => void): () => void {
+  private startTimer(ms: number, fire: () => void): () => void {
     const timer = setTimeout(() => {
       this.timers.delete(timer);
       fire();

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { GetReply, KeyValueMessage } from '../../../proto/messages.js';
 import { invalid, KvError } from '../../errors.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 import { bytesCodec, createJsonCodec, decodeKey } from './codecs.js';
 import {
   checkArgument,
@@ -116,7 +116,7 @@ export class KvStore<V> {
     return requested.map((key, index) => {
       const { get, error } = results[index] ?? {};
       if (!error) return get?.kv ? this.decodeEntry(key, get.kv).value : undefined;
-      const { message, fields } = errorOfDetail(error);
+      const { message, fields } = detailToError(error);
       throw new KvError(`key '${scope.prefix}${key}': ${message}`, { ...fields, isRead: true });
     });
   }

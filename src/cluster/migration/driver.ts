@@ -9,7 +9,7 @@
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands.js';
-import { slotsOf, spansOf } from '../../slots/slot-spans.js';
+import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
@@ -87,7 +87,7 @@ export class MigrationDriver {
     const { bytes, records, stallReason } = this;
     const freezes = this.freezes.completedMs;
     const { shard, id, spec } = this.options;
-    const left = [...slotsOf(spec()?.slots ?? [])]
+    const left = [...iterateSlots(spec()?.slots ?? [])]
       .map((slot) => shard.slotState(slot))
       .filter((state) => isServing(state) && state.ended < id);
     const lag = this.copy.lag(this.slotsIn(SlotOwnership.exporting, SlotOwnership.frozen));
@@ -235,7 +235,7 @@ export class MigrationDriver {
     const batch: Slot[] = [];
     let bytes = 0;
     let leftAtSource: Slot | undefined;
-    for (const slot of slotsOf(spec.slots)) {
+    for (const slot of iterateSlots(spec.slots)) {
       const state = shard.slotState(slot);
       if (state.ownership !== SlotOwnership.owned) continue;
       if (state.ended >= id) leftAtSource ??= slot;
@@ -446,7 +446,7 @@ export class MigrationDriver {
     const nowMs = Math.floor(clock.wallMs());
     const report = {
       id,
-      slots: spansOf(slots),
+      slots: slotsToSpans(slots),
       keys,
       bytes,
       freezeMs: this.freezes.unreportedMs,
@@ -473,7 +473,7 @@ export class MigrationDriver {
   /** First the source, whose log decides; then what the target has of it goes (R73). */
   private async abort(spec: MigrationSpec): Promise<boolean> {
     const { shard, id, clock } = this.options;
-    const here = [...slotsOf(spec.slots)];
+    const here = [...iterateSlots(spec.slots)];
     const unfinished = here.filter((slot) => {
       const { ownership, ended } = shard.slotState(slot);
       return ended < id && ownership !== SlotOwnership.absent;

@@ -7,7 +7,7 @@ import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { Address } from '../../config/address.js';
 import type { Clock } from '../../observe/clock.js';
 import type { ShardRecord } from '../../meta/topology.js';
-import { joinSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 
 /** Another node, as the connection to it tells. */
@@ -87,7 +87,7 @@ export class ClusterTopology {
       if (others === undefined) spans.set(server, [range]);
       else others.push(range);
     }
-    return nodes.map((each) => ({ ...each, slots: joinSpans(spans.get(each.node) ?? []) }));
+    return nodes.map((each) => ({ ...each, slots: mergeSpans(spans.get(each.node) ?? []) }));
   }
 
   /** The hash slots that clients find at this node. */

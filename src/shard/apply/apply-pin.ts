@@ -7,7 +7,7 @@
  * twice (R76).
  */
 import { KeyKind } from '../../../storage/index.js';
-import { overlap } from '../../slots/pins.js';
+import { pinsOverlap } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { sessionDue } from './expiry-index.js';
 import type { Carry, CarriedRecord, PinStep } from '../migration/pin-step.js';
@@ -51,7 +51,7 @@ function begin(state: WorkingState, step: Extract<PinStep, { kind: 'pin' }>): vo
   const home = slotOf(key);
   const before = state.slot(home);
   if (before.ownership !== SlotOwnership.owned || slot <= before.lastPin) return;
-  if (before.pins.some((each) => overlap(each, { slot, key, isPrefix }))) return;
+  if (before.pins.some((each) => pinsOverlap(each, { slot, key, isPrefix }))) return;
   const change = state.nextChange(home);
   const hash = state.edit(home);
   const pin = { slot, key, isPrefix, epoch: hash.epoch, change };

@@ -135,7 +135,7 @@ export class WritesEncoder {
     try {
       for (const write of writes) this.add(write);
     } catch (error) {
-      this.writer.rewind(before);
+      this.writer.truncate(before);
       throw error;
     }
     this.count += writes.length;
@@ -143,7 +143,7 @@ export class WritesEncoder {
 
   /** Takes the last of them back. */
   rewind({ count, size }: Pick<WritesEncoder, 'count' | 'size'>): void {
-    this.writer.rewind(size);
+    this.writer.truncate(size);
     this.count = count;
   }
 
@@ -157,7 +157,7 @@ export class WritesEncoder {
   take(logTimeMs: number): Uint8Array {
     this.writer.patchU64(logTimeAt, logTimeMs);
     this.writer.patchU32(countAt, this.count);
-    return this.writer.take();
+    return this.writer.finish();
   }
 }
 
@@ -169,39 +169,39 @@ export function encodeExpire(due: readonly Due[], logTimeMs: number): Uint8Array
     writer.u64(each.dueMs);
     writer.u8(dueKinds[each.kind]);
     writer.u64(each.revision);
-    writer.sized(each.key);
+    writer.lengthPrefixed(each.key);
   }
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodeTime(logTimeMs: number): Uint8Array {
-  return begin(commandKind.time, logTimeMs).take();
+  return begin(commandKind.time, logTimeMs).finish();
 }
 
 export function encodeJournal(logTimeMs: number): Uint8Array {
-  return begin(commandKind.journal, logTimeMs).take();
+  return begin(commandKind.journal, logTimeMs).finish();
 }
 
 export function encodeFound(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
   const writer = begin(commandKind.found, logTimeMs);
   encodeSpans(writer, slots);
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodeHash(logTimeMs: number): Uint8Array {
-  return begin(commandKind.hash, logTimeMs).take();
+  return begin(commandKind.hash, logTimeMs).finish();
 }
 
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = begin(commandKind.step, logTimeMs);
   encodeStep(writer, step);
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodePinCommand(step: PinStep, logTimeMs: number): Uint8Array {
   const writer = begin(commandKind.pin, logTimeMs);
   encodePinStep(writer, step);
-  return writer.take();
+  return writer.finish();
 }
 
 /** `runs`: as `encodeRun` gives them. */
@@ -209,7 +209,7 @@ export function encodeRunsCommand(runs: readonly Uint8Array[], logTimeMs: number
   const writer = begin(commandKind.runs, logTimeMs);
   writer.u32(runs.length);
   for (const run of runs) writer.raw(run);
-  return writer.take();
+  return writer.finish();
 }
 
 /** Without decoding the rest. */
@@ -244,7 +244,7 @@ export function decodeCommand(bytes: Uint8Array): Command {
     );
   const kind = reader.u8();
   const command = decodeBody(reader, kind, reader.u64());
-  reader.end('command');
+  reader.expectEnd('command');
   return command;
 }
 
@@ -291,7 +291,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
   return {
     session,
     operation,
-    operationBytes: session === undefined ? noBytes : reader.since(from),
+    operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
 }
 
@@ -308,7 +308,7 @@ function decodeDue(reader: ByteReader): Due {
   const slot = reader.u16();
   const dueMs = reader.u64();
   const kind = decodeDueKind(reader.u8());
-  return { slot, dueMs, kind, revision: reader.u64(), key: reader.sized() };
+  return { slot, dueMs, kind, revision: reader.u64(), key: reader.lengthPrefixed() };
 }
 
 export function decodeDueKind(code: number): Due['kind'] {
@@ -322,24 +322,24 @@ function encodeOperation(writer: ByteWriter, operation: Operation | Transaction)
   writer.u8(operationKind[operation.kind]);
   switch (operation.kind) {
     case 'put':
-      writer.sized(operation.key);
-      writer.sized(operation.value);
+      writer.lengthPrefixed(operation.key);
+      writer.lengthPrefixed(operation.value);
       writer.u64(operation.ttlMs);
       encodeCondition(writer, operation.condition);
       writer.u8(operation.returnPrevious ? 1 : 0);
       break;
     case 'delete':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       encodeCondition(writer, operation.condition);
       writer.u8(operation.returnPrevious ? 1 : 0);
       break;
     case 'increment':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       writer.f64(operation.delta);
       writer.u64(operation.ttlMs);
       break;
     case 'get':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       break;
     case 'transaction':
       encodeTransaction(writer, operation);
@@ -363,10 +363,10 @@ function encodeCondition(writer: ByteWriter, condition: Condition): void {
 
 function encodeCompare(writer: ByteWriter, compare: Compare): void {
   writer.u8(compareKind[compare.kind]);
-  writer.sized(compare.key);
+  writer.lengthPrefixed(compare.key);
   if (compare.kind === 'exists') writer.u8(compare.exists ? 1 : 0);
   else if (compare.kind === 'revision') writer.u64(compare.revision);
-  else writer.sized(compare.value);
+  else writer.lengthPrefixed(compare.value);
 }
 
 function decodeOperation(
@@ -382,8 +382,8 @@ function decodeSimple(reader: ByteReader, kind: number): Operation {
     case operationKind.put: {
       return {
         kind: 'put',
-        key: reader.sized(),
-        value: reader.sized(),
+        key: reader.lengthPrefixed(),
+        value: reader.lengthPrefixed(),
         ttlMs: reader.u64(),
         condition: decodeCondition(reader),
         returnPrevious: reader.bool(),
@@ -392,14 +392,19 @@ function decodeSimple(reader: ByteReader, kind: number): Operation {
     case operationKind.delete:
       return {
         kind: 'delete',
-        key: reader.sized(),
+        key: reader.lengthPrefixed(),
         condition: decodeCondition(reader),
         returnPrevious: reader.bool(),
       };
     case operationKind.increment:
-      return { kind: 'increment', key: reader.sized(), delta: reader.f64(), ttlMs: reader.u64() };
+      return {
+        kind: 'increment',
+        key: reader.lengthPrefixed(),
+        delta: reader.f64(),
+        ttlMs: reader.u64(),
+      };
     case operationKind.get:
-      return { kind: 'get', key: reader.sized() };
+      return { kind: 'get', key: reader.lengthPrefixed() };
     default:
       throw new UnknownCommand(`operation kind ${kind}: use a newer program`);
   }
@@ -426,9 +431,9 @@ function decodeCondition(reader: ByteReader): Condition {
 
 function decodeCompare(reader: ByteReader): Compare {
   const kind = reader.u8();
-  const key = reader.sized();
+  const key = reader.lengthPrefixed();
   if (kind === compareKind.exists) return { kind: 'exists', key, exists: reader.bool() };
   if (kind === compareKind.revision) return { kind: 'revision', key, revision: reader.u64() };
-  if (kind === compareKind.value) return { kind: 'value', key, value: reader.sized() };
+  if (kind === compareKind.value) return { kind: 'value', key, value: reader.lengthPrefixed() };
   throw new UnknownCommand(`compare kind ${kind}: use a newer program`);
 }

@@ -16,7 +16,7 @@ import type { Slot } from '../../slots/slot.js';
 import { decodeDueKind, dueKinds, type Due } from './command-codec.js';
 import type { Garbage } from '../values/element-codec.js';
 import type { StoredValue } from './value-codec.js';
-import { u64At } from '../../bytes.js';
+import { readU64 } from '../../bytes.js';
 
 const headBytes = 17;
 
@@ -38,7 +38,7 @@ function decodeExpiryKey(key: Uint8Array): Due {
     slot,
     dueMs: name.readUInt32BE(0) * 2 ** 32 + name.readUInt32BE(4),
     kind: decodeDueKind(name[8] ?? 0),
-    revision: u64At(name, 9),
+    revision: readU64(name, 9),
     key: name.subarray(headBytes),
   };
 }

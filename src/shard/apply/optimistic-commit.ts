@@ -52,29 +52,29 @@ export function encodeRun({ read, effects }: Run): Uint8Array {
   const writer = new ByteWriter();
   writer.u32(read.length);
   for (const { key, revision } of read) {
-    writer.sized(key);
+    writer.lengthPrefixed(key);
     writer.u64(revision);
   }
   writer.u32(effects.length);
   for (const effect of effects) encodeEffect(writer, effect);
-  return writer.take();
+  return writer.finish();
 }
 
 function encodeEffect(writer: ByteWriter, effect: Effect): void {
   writer.u8(effectKind[effect.kind]);
-  writer.sized(effect.key);
+  writer.lengthPrefixed(effect.key);
   switch (effect.kind) {
     case 'store':
       writer.u8(codeOfType(effect.type) + (effect.isExpanded === true ? expandedFlag : 0));
       writer.u64(readable(effect.expiresAtMs));
-      writer.sized(effect.value);
+      writer.lengthPrefixed(effect.value);
       break;
     case 'expiry':
       writer.u64(readable(effect.expiresAtMs));
       break;
     case 'put':
       writer.u8(codeOfType(effect.type));
-      writer.sized(effect.content);
+      writer.lengthPrefixed(effect.content);
       break;
     case 'remove':
     case 'take':
@@ -88,14 +88,14 @@ function readable(expiresAtMs: number): number {
 
 export function decodeRuns(reader: ByteReader): readonly Run[] {
   return reader.list(() => ({
-    read: reader.list(() => ({ key: reader.sized(), revision: reader.u64() })),
+    read: reader.list(() => ({ key: reader.lengthPrefixed(), revision: reader.u64() })),
     effects: reader.list(() => decodeEffect(reader)),
   }));
 }
 
 function decodeEffect(reader: ByteReader): Effect {
   const kind = reader.u8();
-  const key = reader.sized();
+  const key = reader.lengthPrefixed();
   switch (kind) {
     case effectKind.store: {
       const code = reader.u8();
@@ -103,7 +103,7 @@ function decodeEffect(reader: ByteReader): Effect {
       const type = typeOfCode(isExpanded ? code - expandedFlag : code);
       return {
         ...{ kind: 'store', key, type, isExpanded },
-        ...{ expiresAtMs: reader.u64(), value: reader.sized() },
+        ...{ expiresAtMs: reader.u64(), value: reader.lengthPrefixed() },
       };
     }
     case effectKind.expiry:
@@ -113,7 +113,7 @@ function decodeEffect(reader: ByteReader): Effect {
     case effectKind.put: {
       const type = typeOfCode(reader.u8());
       if (type === undefined) throw new RangeError('an element of a string');
-      return { kind: 'put', key, type, content: reader.sized() };
+      return { kind: 'put', key, type, content: reader.lengthPrefixed() };
     }
     case effectKind.take:
       return { kind: 'take', key };

@@ -20,7 +20,7 @@ const refusals: readonly Refusal[] = [
 export function encodeResult(result: WriteResult): Uint8Array {
   const writer = new ByteWriter();
   write(writer, result);
-  return writer.take();
+  return writer.finish();
 }
 
 function write(writer: ByteWriter, result: WriteResult): void {
@@ -61,8 +61,8 @@ function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
   // 0: none, 1: a string, then the codes of collections.
   writer.u8(kv === undefined ? 0 : codeOfType(kv.type ? collectionType(kv.type) : undefined));
   if (kv === undefined) return;
-  writer.sized(kv.key);
-  writer.sized(kv.value);
+  writer.lengthPrefixed(kv.key);
+  writer.lengthPrefixed(kv.value);
   writer.u64(kv.revision);
   writer.u64(kv.expiresAtMs);
 }
@@ -70,7 +70,7 @@ function writeKv(writer: ByteWriter, kv: KeyValue | undefined): void {
 export function decodeResult(bytes: Uint8Array): WriteResult {
   const reader = new ByteReader(bytes);
   const result = read(reader);
-  reader.end('result');
+  reader.expectEnd('result');
   return result;
 }
 
@@ -125,8 +125,8 @@ function readKv(reader: ByteReader): KeyValue | undefined {
   const type = typeOfCode(code);
   return {
     ...(type === undefined ? {} : { type }),
-    key: reader.sized(),
-    value: reader.sized(),
+    key: reader.lengthPrefixed(),
+    value: reader.lengthPrefixed(),
     revision: reader.u64(),
     expiresAtMs: reader.u64(),
   };

@@ -330,7 +330,7 @@ function encodeSummary({ logTimeMs, keys, isNew, hasJournal }: Visible): Uint8Ar
   writer.u8(summaryVersions[hasJournal ? 2 : isNew ? 1 : 0]);
   writer.u64(logTimeMs);
   writer.u64(keys);
-  return writer.take();
+  return writer.finish();
 }
 
 function decodeSummary(stored: Uint8Array): Visible {
@@ -351,7 +351,7 @@ function encodeFounding(slots: readonly SlotSpan[]): Uint8Array {
   const writer = new ByteWriter();
   writer.u8(foundingVersion);
   encodeSpans(writer, slots);
-  return writer.take();
+  return writer.finish();
 }
 
 function decodeFounding(stored: Uint8Array): readonly SlotSpan[] {

@@ -15,7 +15,7 @@ import {
   type EngineBatch,
 } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
-import { anySlot, type Slot } from '../../slots/slot.js';
+import { toSlotOrPin, type Slot } from '../../slots/slot.js';
 import type { SlotStates } from '../migration/slot-lookup.js';
 import {
   decodeSlotState,
@@ -71,7 +71,7 @@ export class SlotJournal {
   async load(engine: Engine, nextTurn: () => Promise<void>): Promise<ReadonlyMap<Slot, SlotState>> {
     const states = new Map<Slot, SlotState>();
     await readNumbered(engine, stateMachineKey(this.prefix, ownName), nextTurn, (slot, stored) => {
-      states.set(anySlot(slot), decodeSlotState(stored));
+      states.set(toSlotOrPin(slot), decodeSlotState(stored));
     });
     await readNumbered(
       engine,
@@ -148,7 +148,7 @@ function encodeStates(slots: readonly Slot[], end: CommandEnd): Uint8Array {
     writer.u16(slot);
     writeSlotState(writer, end.slotState(slot));
   }
-  return writer.take();
+  return writer.finish();
 }
 
 /** Puts the states of a journal record into `states`, and returns their slots. */
@@ -158,8 +158,8 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
   if (found !== version)
     throw new RangeError(`slot journal of version ${found}, this program knows ${version}`);
   const slots: Slot[] = [];
-  while (reader.left > 0) {
-    const slot = anySlot(reader.u16());
+  while (reader.remaining > 0) {
+    const slot = toSlotOrPin(reader.u16());
     slots.push(slot);
     states.set(slot, readSlotState(reader));
   }

@@ -10,7 +10,7 @@
  *             bytes)
  */
 import { allocateScratch } from '../../../storage/index.js';
-import { asBuffer, ByteReader, ByteWriter, u64At } from '../../bytes.js';
+import { asBuffer, ByteReader, ByteWriter, readU64 } from '../../bytes.js';
 import { codeOfType, typeOfCode, type CollectionType } from '../values/collection-type.js';
 import { birthBytes } from '../values/element-codec.js';
 
@@ -62,9 +62,9 @@ export function decodeValue(stored: Uint8Array): StoredValue {
   if (bytes.length < valueHeadBytes)
     throw new RangeError(`value of ${bytes.length} bytes, its head has ${valueHeadBytes}`);
   const value = {
-    revision: u64At(bytes, 6),
+    revision: readU64(bytes, 6),
     ordinal: bytes.readUInt16BE(14),
-    expiresAtMs: u64At(bytes, expiryAt),
+    expiresAtMs: readU64(bytes, expiryAt),
     bytes: bytes.subarray(valueHeadBytes),
   };
   const type = typeOfCode(bytes[1] ?? 0);
@@ -120,9 +120,9 @@ export function encodeSessionRecord(record: SessionRecord): Uint8Array {
     writer.u32(entry.hash);
     writer.u32(entry.length);
     writer.u64(entry.notAfterMs);
-    writer.sized(entry.result);
+    writer.lengthPrefixed(entry.result);
   }
-  return writer.take();
+  return writer.finish();
 }
 
 export function decodeSessionRecord(stored: Uint8Array): SessionRecord {
@@ -137,9 +137,9 @@ export function decodeSessionRecord(stored: Uint8Array): SessionRecord {
       hash: reader.u32(),
       length: reader.u32(),
       notAfterMs: reader.u64(),
-      result: reader.sized(),
+      result: reader.lengthPrefixed(),
     });
   }
-  reader.end('session record');
+  reader.expectEnd('session record');
   return { change, floor, lastNotAfterMs, entries };
 }

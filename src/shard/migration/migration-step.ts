@@ -190,8 +190,8 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
   writer.u16(slot);
   if (progress.kind === 'scan') {
     writer.u8(1);
-    writer.sized(progress.after);
-    writer.sized(progress.next);
+    writer.lengthPrefixed(progress.after);
+    writer.lengthPrefixed(progress.next);
     writer.bool(progress.end);
   } else {
     writer.u8(2);
@@ -206,8 +206,8 @@ function encodePart(writer: ByteWriter, { slot, progress, records }: ChunkPart):
 export function encodeRecord(writer: ByteWriter, { kind, key, change, stored }: MovedRecord): void {
   writer.u8(stored === undefined ? kind + removedFlag : kind);
   writer.u64(change);
-  writer.sized(key);
-  if (stored !== undefined) writer.sized(stored);
+  writer.lengthPrefixed(key);
+  if (stored !== undefined) writer.lengthPrefixed(stored);
 }
 
 function decodePart(reader: ByteReader): ChunkPart {
@@ -224,8 +224,8 @@ function decodeProgress(reader: ByteReader): ChunkPart['progress'] {
   if (kind === 1) {
     return {
       kind: 'scan',
-      after: reader.sized(),
-      next: reader.sized(),
+      after: reader.lengthPrefixed(),
+      next: reader.lengthPrefixed(),
       end: reader.bool(),
     };
   }
@@ -238,6 +238,6 @@ export function decodeRecord(reader: ByteReader): MovedRecord {
   const code = reader.u8();
   const removed = code >= removedFlag;
   const kind = recordKind(removed ? code - removedFlag : code);
-  const [change, key] = [reader.u64(), reader.sized()];
-  return { kind, change, key, stored: removed ? undefined : reader.sized() };
+  const [change, key] = [reader.u64(), reader.lengthPrefixed()];
+  return { kind, change, key, stored: removed ? undefined : reader.lengthPrefixed() };
 }

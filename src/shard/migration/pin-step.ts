@@ -62,7 +62,7 @@ export function encodePinStep(writer: ByteWriter, step: PinStep): void {
     case 'pin':
       writer.u64(step.id);
       writer.bool(step.isPrefix);
-      writer.sized(step.key);
+      writer.lengthPrefixed(step.key);
       break;
     case 'pinned':
       writer.u64(step.id);
@@ -80,13 +80,13 @@ function encodeCarry(writer: ByteWriter, step: Carry): void {
   writer.u16(step.home);
   writer.bool(step.isBack);
   writer.u64(step.instance);
-  writer.sized(step.after);
-  writer.sized(step.next);
+  writer.lengthPrefixed(step.after);
+  writer.lengthPrefixed(step.next);
   writer.bool(step.end);
   writer.u32(step.records.length);
   for (const { kind, key } of step.records) {
     writer.u8(kind);
-    writer.sized(key);
+    writer.lengthPrefixed(key);
   }
 }
 
@@ -101,7 +101,7 @@ export function decodePinStep(reader: ByteReader): PinStep {
         pin,
         id: reader.u64(),
         isPrefix: reader.bool(),
-        key: Buffer.from(reader.sized()),
+        key: Buffer.from(reader.lengthPrefixed()),
       };
     case codes.pinned:
       return { kind: 'pinned', pin, id: reader.u64() };
@@ -123,9 +123,9 @@ function decodeCarry(reader: ByteReader, pin: Slot): Carry {
     home: reader.u16() as Slot,
     isBack: reader.bool(),
     instance: reader.u64(),
-    after: Buffer.from(reader.sized()),
-    next: Buffer.from(reader.sized()),
+    after: Buffer.from(reader.lengthPrefixed()),
+    next: Buffer.from(reader.lengthPrefixed()),
     end: reader.bool(),
-    records: reader.list(() => ({ kind: recordKind(reader.u8()), key: reader.sized() })),
+    records: reader.list(() => ({ kind: recordKind(reader.u8()), key: reader.lengthPrefixed() })),
   };
 }

@@ -3,7 +3,7 @@
  * is served, its state says so, and nothing else counts. Where it is not, a pin that is served here has its
  * keys for certain; of other keys the answer only says where to ask.
  */
-import { covers, segmentAt, type PinRule, type Segment } from '../../slots/pins.js';
+import { pinCoversKey, findSegment, type PinRule, type Segment } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { goneTo, isServing, SlotOwnership, type SlotState } from './slot-state.js';
 
@@ -18,12 +18,12 @@ const nothing: readonly PinRule[] = [];
 export function slotOfKey(states: SlotStates, key: Uint8Array): Slot {
   const home = slotOf(key);
   const rules = rulesOf(states, home);
-  return rules.length === 0 ? home : (rules.find((rule) => covers(rule, key))?.slot ?? home);
+  return rules.length === 0 ? home : (rules.find((rule) => pinCoversKey(rule, key))?.slot ?? home);
 }
 
 /** The segment of a hash slot that holds the key `from`, or would. */
 export function segmentOf(states: SlotStates, home: Slot, from: Uint8Array): Segment {
-  return segmentAt(home, rulesOf(states, home), from);
+  return findSegment(home, rulesOf(states, home), from);
 }
 
 function rulesOf(states: SlotStates, home: Slot): readonly PinRule[] {

@@ -198,7 +198,7 @@ const ownerships = new Set<number>(Object.values(SlotOwnership));
 export function encodeSlotState(state: SlotState): Uint8Array {
   const writer = new ByteWriter();
   writeSlotState(writer, state);
-  return writer.take();
+  return writer.finish();
 }
 
 export function writeSlotState(writer: ByteWriter, state: SlotState): void {
@@ -229,7 +229,7 @@ function encodeMigration(writer: ByteWriter, migration: SlotMigration): void {
   writer.bool(migration.copied);
   writer.u64(migration.through);
   writer.bool(migration.buried);
-  writer.sized(migration.cursor);
+  writer.lengthPrefixed(migration.cursor);
 }
 
 export function encodePins(writer: ByteWriter, pins: readonly SlotPin[]): void {
@@ -239,7 +239,7 @@ export function encodePins(writer: ByteWriter, pins: readonly SlotPin[]): void {
     writer.bool(isPrefix);
     writer.u64(epoch);
     writer.u64(change);
-    writer.sized(key);
+    writer.lengthPrefixed(key);
   }
 }
 
@@ -250,7 +250,7 @@ export function decodePins(reader: ByteReader): readonly SlotPin[] {
     epoch: reader.u64(),
     change: reader.u64(),
     // What it is read from may be a page of the engine, or a request: longer than the state lives.
-    key: Buffer.from(reader.sized()),
+    key: Buffer.from(reader.lengthPrefixed()),
   }));
 }
 
@@ -258,7 +258,7 @@ export function decodePins(reader: ByteReader): readonly SlotPin[] {
 export function decodeSlotState(stored: Uint8Array): SlotState {
   const reader = new ByteReader(stored);
   const state = readSlotState(reader);
-  reader.end('slot state');
+  reader.expectEnd('slot state');
   return state;
 }
 
@@ -294,6 +294,6 @@ function decodeMigration(reader: ByteReader): SlotMigration {
     copied: reader.bool(),
     through: reader.u64(),
     buried: reader.bool(),
-    cursor: reader.sized(),
+    cursor: reader.lengthPrefixed(),
   };
 }

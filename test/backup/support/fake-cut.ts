@@ -38,7 +38,7 @@ export function madeCut(slots: readonly MadeSlot[], clusterId = 'made'): Cut {
 export function bytesOf(records: readonly MovedRecord[]): Buffer {
   const writer = new ByteWriter();
   for (const record of records) encodeRecord(writer, record);
-  return writer.take();
+  return writer.finish();
 }
 
 export function text(key: string, value: string | Uint8Array, change = 1): MovedRecord {

@@ -10,7 +10,7 @@ import {
   type sendUnaryData,
   type UntypedServiceImplementation,
 } from '@grpc/grpc-js';
-import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
+import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
 import type {
   BatchReply,
   BatchRequest,
@@ -58,8 +58,8 @@ export interface Unary {
   readonly request: object;
 }
 
-const detailCodec = codecOf<ErrorDetail>('quorate.v1.ErrorDetail');
-const statusCodec = codecOf<object>('google.rpc.Status');
+const detailCodec = createCodec<ErrorDetail>('quorate.v1.ErrorDetail');
+const statusCodec = createCodec<object>('google.rpc.Status');
 
 /** Store that the nodes of a test share, so that a write through one is visible on all. */
 export class FakeStore {

@@ -9,7 +9,7 @@ import { Attempts, attemptMsMax } from '../../../src/client/attempts.js';
 import { Connections } from '../../../src/client/connections.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { PipelineSender, UnarySender, type Sender } from '../../../src/client/batching/senders.js';
-import { silentError } from '../../../src/client/unary-call.js';
+import { noReplyError } from '../../../src/client/unary-call.js';
 import { rpc } from '../../../src/wire/rpc.js';
 import { errorOf } from '../../client/support/fake-cluster.js';
 import { isInstalled, RealRedis } from '../../resp/support/real-redis.js';
@@ -59,8 +59,8 @@ describe('a client of three nodes', function () {
     for (const endpoint of cluster.endpoints) {
       const error = await errorOf(client.at(endpoint, rpc.put, request, {}));
       const attempts = new Attempts(false);
-      attempts.next(endpoint, silentError(endpoint), Infinity);
-      expect(attempts.conclude(error).fields).to.include({
+      attempts.recordFailure(endpoint, noReplyError(endpoint), Infinity);
+      expect(attempts.toFinalError(error).fields).to.include({
         ...{ code: 'KV_SESSION_FORGOTTEN', outcome: 'notApplied', limit: 0 },
         ...{ succeeded: false, revision },
       });

@@ -1,6 +1,6 @@
 import { Client, credentials } from '@grpc/grpc-js';
 import { expect } from 'chai';
-import { codecOf } from '../../../proto/definitions.js';
+import { createCodec } from '../../../proto/definitions.js';
 import type { GetReply, GetRequest, PutReply, PutRequest } from '../../../proto/messages.js';
 import { bytes, withCluster } from '../support/fixture.js';
 
@@ -35,8 +35,8 @@ class PlainClient {
     return new Promise((resolve, reject) => {
       this.client.makeUnaryRequest(
         `/quorate.v1.KV/${method}`,
-        (message: Q) => Buffer.from(codecOf<Q>(`quorate.v1.${asked}`).encode(message)),
-        (reply) => codecOf<R>(`quorate.v1.${answered}`).decode(reply),
+        (message: Q) => Buffer.from(createCodec<Q>(`quorate.v1.${asked}`).encode(message)),
+        (reply) => createCodec<R>(`quorate.v1.${answered}`).decode(reply),
         request,
         { deadline: Date.now() + 30_000 },
         (error, reply) => {

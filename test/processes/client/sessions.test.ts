@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { spawn } from 'node:child_process';
 import { join } from 'node:path';
-import { codecOf } from '../../../proto/definitions.js';
+import { createCodec } from '../../../proto/definitions.js';
 import {
   ReadLevel,
   type BatchReply,
@@ -22,7 +22,7 @@ import {
   type Fixture,
 } from '../support/fixture.js';
 
-const codec = codecOf<SessionTokenMessage>('quorate.v1.SessionToken');
+const codec = createCodec<SessionTokenMessage>('quorate.v1.SessionToken');
 const extension = import.meta.filename.endsWith('.ts') ? 'ts' : 'js';
 const quorate = join(import.meta.dirname, `../../../src/cli/quorate.${extension}`);
 const key = bytes('k');

@@ -1,6 +1,6 @@
 import { connect } from 'node:tls';
 import { expect } from 'chai';
-import { codecOf } from '../../../proto/definitions.js';
+import { createCodec } from '../../../proto/definitions.js';
 import type { JoinRequest } from '../../../proto/messages.js';
 import { Forwarder } from '../../../src/router/forwarder.js';
 import { NodeLink } from '../../../src/router/node-link.js';
@@ -59,7 +59,7 @@ describe('the level of a cluster', function () {
     }));
 
   it('lets nodes ignore unknown fields in messages of newer programs', () => {
-    const codec = codecOf<JoinRequest>('quorate.v1.JoinRequest');
+    const codec = createCodec<JoinRequest>('quorate.v1.JoinRequest');
     const known = codec.encode({ clusterId: 'c', weight: 3 } as JoinRequest);
     // Field 1000, a number: 42.
     const newer = Buffer.concat([known, Buffer.from([0xc0, 0x3e, 42])]);

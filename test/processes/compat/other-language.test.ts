@@ -4,7 +4,7 @@ import { existsSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFiles, protoFolder } from '../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../proto/definitions.js';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { withCluster } from '../support/fixture.js';
 import { buildGo, hasGo } from '../support/go-program.js';
@@ -66,7 +66,7 @@ describe('a client in Python', function () {
         const generated = join(directory, 'generated');
         mkdirSync(generated);
         const files = [...protoFiles, 'google/rpc/status.proto'];
-        await run('protoc', [`-I${protoFolder}`, `--python_out=${generated}`, ...files]);
+        await run('protoc', [`-I${protoDirectory}`, `--python_out=${generated}`, ...files]);
         const client = join(projectRoot, 'test/processes/compat/other-language.py');
         const { stdout } = await run(python, [client, generated, cluster.endpoints[0] ?? '']);
         expect(stdout).to.equal('all well\n');

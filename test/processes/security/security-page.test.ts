@@ -5,7 +5,7 @@ import { mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFiles, protoFolder } from '../../../proto/definitions.js';
+import { protoFiles, protoDirectory } from '../../../proto/definitions.js';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { buildGo, hasGo } from '../support/go-program.js';
 import { freePortPrefix } from '../support/page-ports.js';
@@ -37,7 +37,7 @@ describe('the steps of docs/security.md', function () {
       .replace('scrape_interval: 15s', 'scrape_interval: 1s')
       .replace('nodes="1 2 3 4 5"', 'nodes="1 2 3"')
       .replace('quorate=node_modules/.bin/quorate', 'quorate="node quorate.js"')
-      .replace('node_modules/quorate/proto', protoFolder);
+      .replace('node_modules/quorate/proto', protoDirectory);
     symlinkSync(quorate, join(directory, 'quorate.js'));
     const blocks = [...page.matchAll(/^```(sh|js|python|go|yaml)\n(.*?)^```/gms)];
     for (const [, , text = ''] of blocks) {
@@ -49,7 +49,7 @@ describe('the steps of docs/security.md', function () {
     const clients = ['node get.mjs'];
     if (hasPython()) {
       const files = [...protoFiles, 'google/rpc/status.proto'];
-      execFileSync('protoc', [`-I${protoFolder}`, `--python_out=${directory}`, ...files]);
+      execFileSync('protoc', [`-I${protoDirectory}`, `--python_out=${directory}`, ...files]);
       clients.push(`${python} get.py`);
     }
     if (await hasGo()) {

@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { existsSync, mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFolder } from '../../../proto/definitions.js';
+import { protoDirectory } from '../../../proto/definitions.js';
 
 const run = promisify(execFile);
 
@@ -33,7 +33,7 @@ export async function buildGo(workspace: string, source: string, path: string): 
   mkdirSync(generated, { recursive: true });
   const files = ['quorate/v1/kv.proto', 'quorate/v1/errors.proto'];
   await run('protoc', [
-    `-I${protoFolder}`,
+    `-I${protoDirectory}`,
     `--go_out=${generated}`,
     `--go-grpc_out=${generated}`,
     ...files,

@@ -16,7 +16,7 @@ import { Listening } from '../../../src/resp/pubsub/subscriptions.js';
 import { Messages } from '../../../src/resp/pubsub/broker.js';
 import { ScanCursors } from '../../../src/resp/commands/generic/scan-cursors.js';
 import { Transaction } from '../../../src/resp/connection/transaction.js';
-import { anySlot } from '../../../src/slots/slot.js';
+import { toSlotOrPin } from '../../../src/slots/slot.js';
 import { ManualClock } from '../../support/manual-clock.js';
 
 const shard = (id: number, nodes: readonly number[]): ShardRecord => {
@@ -25,7 +25,7 @@ const shard = (id: number, nodes: readonly number[]): ShardRecord => {
 };
 
 const pinned: PinRecord = {
-  slot: anySlot(16_384),
+  slot: toSlotOrPin(16_384),
   key: Buffer.from('{b}hot').toString('base64'),
   isPrefix: false,
   state: 'pinned',

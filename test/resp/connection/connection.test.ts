@@ -12,7 +12,7 @@ import {
 import type { Store, WorkParts } from '../../../src/resp/execution/store.js';
 import type { WriteOperation } from '../../../src/shard/apply/command.js';
 import { Keyspace } from '../../../src/shard/values/keyspace.js';
-import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { waitUntil } from '../../api/client-port.js';
 
@@ -205,7 +205,7 @@ describe('the connection of a Redis client', () => {
     const release = holdFirst();
     const first = client.ask('SET a 1');
     await waitUntil('the first write', () => store.begun === 1);
-    store.slotOf = () => anySlot(16_384);
+    store.slotOf = () => toSlotOrPin(16_384);
     const later = client.askAll(['SET a 2', 'SET b 1']);
     await waitUntil('the last write', () => store.values.has('b'));
     release();

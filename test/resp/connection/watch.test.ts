@@ -3,7 +3,7 @@ import { removalsMax } from '../../../src/shard/apply/recent-removals.js';
 import type { ShardMachine } from '../../../src/shard/apply/shard-machine.js';
 import { openHistory } from '../../../src/shard/executor/slot-history.js';
 import type { SlotHistory } from '../../../src/shard/values/keyspace.js';
-import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, remove, write } from '../../shard/command-texts.js';
 import { pinAt, unpinAt } from '../../shard/pinning.js';
 import { Replica } from '../../shard/replica.js';
@@ -149,7 +149,7 @@ describe('the history of a slot', function () {
 
   it('D67: misses no key that came and went in a pin', async () => {
     const replica = Replica.fresh();
-    const pin = { slot: anySlot(16_384), key: bytes(lock), isPrefix: false };
+    const pin = { slot: toSlotOrPin(16_384), key: bytes(lock), isPrefix: false };
     const before = historyOf(replica).position();
     await pinAt(replica, pin, 1);
     await replica.write(comeAndGo(lock));

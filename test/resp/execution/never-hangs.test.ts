@@ -7,7 +7,7 @@ import { workRequest } from '../../../src/resp/execution/slot-job.js';
 import { isPassing } from '../../../src/router/dispatch.js';
 import type { Work } from '../../../src/shard/shard.js';
 import { noTerms, type SlotStepKind } from '../../../src/shard/migration/migration-step.js';
-import { anySlot, slotOf } from '../../../src/slots/slot.js';
+import { toSlotOrPin, slotOf } from '../../../src/slots/slot.js';
 import { bytes, put, write } from '../../shard/command-texts.js';
 import { pinAt, unpinAt } from '../../shard/pinning.js';
 import { Call, ServedShard } from '../../shard/served-shard.js';
@@ -16,7 +16,7 @@ import { reportOf } from '../../shard/two-shards.js';
 const keys = ['{t}a', '{t}b', '{t}c'];
 /** Other clients write it all the time: work that has read it is planned again. */
 const busyKey = '{t}busy';
-const pin = { slot: anySlot(16_384), key: bytes('{t}a'), isPrefix: false };
+const pin = { slot: toSlotOrPin(16_384), key: bytes('{t}a'), isPrefix: false };
 
 class EndingCall extends Call<unknown> {
   ended = false;

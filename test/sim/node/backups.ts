@@ -179,11 +179,11 @@ async function keysOf({ sources }: Cut): Promise<ReadonlySet<string>> {
   for (const source of sources)
     for await (const piece of source.pieces()) {
       const reader = new ByteReader(piece);
-      while (reader.left > 0) {
+      while (reader.remaining > 0) {
         const kind = reader.u8();
         reader.u64();
-        const key = reader.sized().toString();
-        reader.sized();
+        const key = reader.lengthPrefixed().toString();
+        reader.lengthPrefixed();
         if (kind !== KeyKind.value) continue;
         if (keys.has(key)) throw new Error(`a backup has ${key} twice`);
         keys.add(key);

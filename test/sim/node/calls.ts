@@ -4,7 +4,7 @@
  * mended, or until its connection breaks; a call to a process that dies breaks.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
-import { codecOf, serviceDefinition } from '../../../proto/definitions.js';
+import { createCodec, serviceDefinition } from '../../../proto/definitions.js';
 import type { TopologyWatchOptions } from '../../../proto/topology-watch.js';
 import type { Deadlines, Expiring } from '../../../src/router/deadlines.js';
 import type { ForwardRequest, NodeCalls } from '../../../src/router/forwarder.js';
@@ -20,7 +20,7 @@ import type { Life } from './process-lifetime.js';
 import { retransmitMs, type Links } from './links.js';
 
 const admin = { ...serviceDefinition('Admin'), ...serviceDefinition('Backup') };
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /** A process that answers at an address. */
 interface Endpoint {
@@ -272,7 +272,7 @@ class Watch {
 
   private expectWithin(ms: number): void {
     this.stopSilence();
-    this.stopSilence = this.options.after(ms, () => {
+    this.stopSilence = this.options.startTimer(ms, () => {
       this.end(`nothing was heard for ${ms} ms`);
     });
   }

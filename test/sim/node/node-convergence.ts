@@ -16,7 +16,7 @@ import {
   findSlotOwner,
 } from '../../../src/meta/pins.js';
 import { isPin } from '../../../src/slots/pins.js';
-import { anySlot, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
+import { toSlotOrPin, slotCount, slotOf, type Slot } from '../../../src/slots/slot.js';
 import type { HostedGroup } from '../../../src/group/host.js';
 import { decodeSlotKey, replicaPrefix, slotRange } from '../../../storage/index.js';
 import type { NodeOperator } from './node-operator.js';
@@ -177,7 +177,7 @@ function openWork({ migrations, operations, pins }: Topology): string | undefine
 
 /** Lists the slots of the tags, and all pins that ever existed. */
 function slotsInUse({ next }: Topology, tags: readonly string[]): readonly Slot[] {
-  const pins = Array.from({ length: next.pin - slotCount }, (_, n) => anySlot(slotCount + n));
+  const pins = Array.from({ length: next.pin - slotCount }, (_, n) => toSlotOrPin(slotCount + n));
   return [...tags.map((tag) => slotOf(Buffer.from(`{${tag}}`))), ...pins];
 }
 
@@ -198,7 +198,7 @@ async function requireNoOrphans(node: SimNode, { id, replica }: HostedGroup): Pr
   const iterator = node.engine.iterate({ ...range, pageBytesMax: 1e9 });
   for (const { key } of await iterator.next()) {
     const { slot: number, instance } = decodeSlotKey(key);
-    const slot = anySlot(number);
+    const slot = toSlotOrPin(number);
     const state = shard.slotState(slot);
     if (state.ownership !== SlotOwnership.owned || state.instance !== instance)
       throw new Error(

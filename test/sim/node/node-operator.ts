@@ -2,7 +2,7 @@
  * What operators do to a running cluster, by the admin calls of any node. They look at the newest
  * topology that some node has, which may be old; much of what they ask for is refused.
  */
-import { codecOf } from '../../../proto/definitions.js';
+import { createCodec } from '../../../proto/definitions.js';
 import type {
   ChangeClusterReply,
   ChangeClusterRequest,
@@ -25,11 +25,11 @@ const place = 900;
 const timeoutMs = 3000;
 /** Splits end there. */
 const shardsMax = 5;
-const changeRequest = codecOf<ChangeClusterRequest>('quorate.v1.ChangeClusterRequest');
-const changeReply = codecOf<ChangeClusterReply>('quorate.v1.ChangeClusterReply');
-const initRequest = codecOf<InitClusterRequest>('quorate.v1.InitClusterRequest');
-const transferRequest = codecOf<TransferLeaderRequest>('quorate.v1.TransferLeaderRequest');
-const hashRequest = codecOf<TakeHashRequest>('quorate.v1.TakeHashRequest');
+const changeRequest = createCodec<ChangeClusterRequest>('quorate.v1.ChangeClusterRequest');
+const changeReply = createCodec<ChangeClusterReply>('quorate.v1.ChangeClusterReply');
+const initRequest = createCodec<InitClusterRequest>('quorate.v1.InitClusterRequest');
+const transferRequest = createCodec<TransferLeaderRequest>('quorate.v1.TransferLeaderRequest');
+const hashRequest = createCodec<TakeHashRequest>('quorate.v1.TakeHashRequest');
 
 export class NodeOperator {
   private readonly world: NodeWorld;

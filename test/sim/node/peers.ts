@@ -263,7 +263,7 @@ class SimTransport implements PeerTransport {
     new FrameParser().push(frame, ({ body: rest }) => {
       const reader = new ByteReader(rest);
       const messages: GroupMessage[] = [];
-      while (reader.left > 0) messages.push(decodeMessage(reader));
+      while (reader.remaining > 0) messages.push(decodeMessage(reader));
       this.receiver?.onMessages(from, messages);
     });
   }

@@ -7,7 +7,7 @@
 import { createHash } from 'node:crypto';
 import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
 import { slot, slotCount, type Slot } from '../../../slots/slot.js';
-import { countSlots, textOfSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import { countSlots, formatSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 
 const hashBits = 38;
 const hashRange = 2 ** hashBits;
@@ -45,7 +45,7 @@ export function slotOfCursor(cursor: number): Slot | undefined {
 
 /** Returns the function that numbers the positions in a scan of these slots. It never gives 0, which ends a scan. */
 export function cursorNumbers(slots: readonly SlotSpan[]): (position: ScanPosition) => number {
-  const salt = countSlots(slots) === slotCount ? '' : sha1(textOfSpans(slots));
+  const salt = countSlots(slots) === slotCount ? '' : sha1(formatSpans(slots));
   return (position) => {
     const hash = sha1(salt, position.from).readUIntBE(0, 5) % hashRange;
     return position.slot * hashRange + Math.max(1, hash);

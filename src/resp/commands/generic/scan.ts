@@ -1,7 +1,7 @@
 /** SCAN and KEYS: the keys of all shards, slot by slot. */
 import { randomInt } from 'node:crypto';
 import { decodeCursor, encodeCursor } from '../../../shard/scan-cursor.js';
-import { behindKey } from '../../../slots/pins.js';
+import { keySuccessor } from '../../../slots/pins.js';
 import { slot as toSlot, slotCount } from '../../../slots/slot.js';
 import { CommandError, type CommandContext, type NodeCommand } from '../../command.js';
 import { array, bulk, nil, type Reply } from '../../protocol/reply.js';
@@ -59,7 +59,7 @@ async function placeOf(
   for (let cursor: Uint8Array | undefined = beginning; cursor !== undefined;) {
     const page = await store.scan({ prefix, slot, cursor, lengthMax: countMax });
     const found = page.kvs
-      .map(({ key }) => ({ slot, from: behindKey(key) }))
+      .map(({ key }) => ({ slot, from: keySuccessor(key) }))
       .find((position) => numberOf(position) === number);
     if (found !== undefined) return { cursor: encodeCursor(found), slots };
     cursor = page.done ? undefined : page.cursor;

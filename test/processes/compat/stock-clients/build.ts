@@ -3,7 +3,7 @@ import { execFile } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { protoFolder } from '../../../../proto/definitions.js';
+import { protoDirectory } from '../../../../proto/definitions.js';
 import { projectRoot } from '../../../../scripts/project-root.js';
 
 export type Command = readonly [program: string, ...args: string[]];
@@ -27,7 +27,7 @@ const quickStart = ['-XX:TieredStopAtLevel=1', '-XX:+UseSerialGC'];
 async function generate(language: string, folder: string): Promise<void> {
   const outputs = [`--${language}_out=${folder}`, `--grpc_out=${folder}`];
   const plugin = `--plugin=protoc-gen-grpc=${pluginOf(language)}`;
-  await run(protoc, [`-I${protoFolder}`, plugin, ...outputs, 'kv.proto', 'errors.proto']);
+  await run(protoc, [`-I${protoDirectory}`, plugin, ...outputs, 'kv.proto', 'errors.proto']);
 }
 
 export const builds: Readonly<Record<string, Build>> = {
@@ -56,6 +56,6 @@ export const builds: Readonly<Record<string, Build>> = {
     Promise.resolve([
       process.execPath,
       join(import.meta.dirname, 'node-client.js'),
-      join(protoFolder, 'kv.proto'),
+      join(protoDirectory, 'kv.proto'),
     ]),
 };

@@ -9,26 +9,26 @@ import type {
 } from '../../../../proto/messages.js';
 import { Attempts, attemptMsMax } from '../../../../src/client/attempts.js';
 import { Routes } from '../../../../src/client/routing/routes.js';
-import type { Call } from '../../../../proto/definitions.js';
+import type { RpcMethod } from '../../../../proto/definitions.js';
 import { rpc } from '../../../../src/wire/rpc.js';
 import type { OperationKind, ReplyOf, RequestOf } from '../../../../src/wire/operations.js';
 import { KvError } from '../../../../src/errors.js';
 import { isPin } from '../../../../src/slots/pins.js';
-import { anySlot, type Slot } from '../../../../src/slots/slot.js';
+import { toSlotOrPin, type Slot } from '../../../../src/slots/slot.js';
 import type { SimRandom } from '../../random.js';
 import { Life } from '../process-lifetime.js';
 import { addressOf, type NodeWorld } from '../sim-node.js';
-import { errorOfDetail } from '../../../../src/wire/status.js';
+import { detailToError } from '../../../../src/wire/status.js';
 
 /** A call that may be part of a batch. */
-export interface KeyCall<Q extends object, R extends object> extends Call<Q, R> {
+export interface KeyCall<Q extends object, R extends object> extends RpcMethod<Q, R> {
   readonly wrap: (request: Q) => OperationMessage;
   readonly unwrap: (result: OperationResultMessage) => R | null | undefined;
 }
 
 const keyCall = <K extends OperationKind>(
   kind: K,
-  call: Call<RequestOf<K>, ReplyOf<K>>,
+  call: RpcMethod<RequestOf<K>, ReplyOf<K>>,
 ): KeyCall<RequestOf<K>, ReplyOf<K>> => ({
   ...call,
   wrap: (request) => ({ [kind]: request }),
@@ -64,14 +64,14 @@ export class ClientCalls {
     const seeds = Array.from({ length: plan.nodes }, (_, n) => addressOf(n + 1));
     this.routes = new Routes(random.shuffled(seeds), () => timeline.now);
     this.followsMap = random.chance(0.7);
-    this.routes.onBehind = (endpoint) => {
+    this.routes.onNewerMapVersion = (endpoint) => {
       if (this.followsMap) void this.learnMap(endpoint);
     };
   }
 
   /** As the SDK's `RetriedCalls`. */
   call<Q extends object, R extends object>(
-    called: Call<Q, R>,
+    called: RpcMethod<Q, R>,
     request: Q,
     options: CallOptions,
   ): Promise<R> {
@@ -89,7 +89,7 @@ export class ClientCalls {
       endpoint: together.endpoint,
       ask: async () => {
         const result = await together.add(called.wrap(request));
-        if (result.error) throw errorOfDetail(result.error);
+        if (result.error) throw detailToError(result.error);
         const reply = called.unwrap(result);
         if (reply === null || reply === undefined)
           throw new Error(`the reply to a batch has no answer to ${called.path}`);
@@ -105,7 +105,7 @@ export class ClientCalls {
     withinMs: number,
     waitMs: number,
   ): Promise<readonly string[]> {
-    const endpoint = this.routes.endpointOf(this.routes.slotOf(key));
+    const endpoint = this.routes.pickLeaderEndpoint(this.routes.findSlot(key));
     const commands = argvs.map((argv) => ({ words: argv.map((word) => Buffer.from(word)) }));
     const bytes = rpc.command.request.encode({ commands, protocol: 2, waitMs });
     const reply = await this.attempt(endpoint, rpc.command.path, bytes, withinMs);
@@ -115,7 +115,7 @@ export class ClientCalls {
 
   /** A batch of so many operations, to wherever the key should be. */
   batch(length: number, key: Uint8Array): Together {
-    const endpoint = this.routes.endpointOf(this.routes.slotOf(key));
+    const endpoint = this.routes.pickLeaderEndpoint(this.routes.findSlot(key));
     return new Together(endpoint, length, async (operations) => {
       const header = { mapVersion: this.routes.mapVersion, redirect: false };
       const bytes = rpc.batch.request.encode({ header, operations: [...operations] });
@@ -131,7 +131,7 @@ export class ClientCalls {
   }
 
   private async retried<Q extends object, R extends object>(
-    called: Call<Q, R>,
+    called: RpcMethod<Q, R>,
     request: Q,
     { key, slot: given, isRead, withinMs, wantLogTime = false }: CallOptions,
     first?: { readonly endpoint: string; readonly ask: () => Promise<R> },
@@ -142,10 +142,10 @@ export class ClientCalls {
     let hint = given;
     for (let attempt = 0; ; attempt++) {
       if (attempt > 0 && !isRead) world.coverage.count('write tried again');
-      const slot = hint ?? (key && routes.slotOf(key));
+      const slot = hint ?? (key && routes.findSlot(key));
       if (slot !== undefined && isPin(slot)) world.coverage.count('asked a pin');
       const together = attempt === 0 ? first : undefined;
-      const endpoint = together?.endpoint ?? routes.endpointOf(slot);
+      const endpoint = together?.endpoint ?? routes.pickLeaderEndpoint(slot);
       try {
         if (together !== undefined) return await together.ask();
         const redirect = attempts.redirect && slot !== undefined;
@@ -157,16 +157,16 @@ export class ClientCalls {
           Buffer.from(await this.attempt(endpoint, called.path, bytes, left)),
         );
         const { header: answered }: { header?: ReplyHeader | null | undefined } = reply;
-        routes.reached(endpoint, answered?.mapVersion);
+        routes.onSuccess(endpoint, answered?.mapVersion);
         return reply;
       } catch (reason) {
         if (!(reason instanceof KvError)) throw reason;
-        const waitMs = attempts.next(endpoint, reason, deadline);
+        const waitMs = attempts.recordFailure(endpoint, reason, deadline);
         routes.onFailure(slot, endpoint, reason);
-        hint = (key === undefined ? pinOf(reason) : routes.hinted(key, reason)) ?? given;
+        hint = (key === undefined ? pinOf(reason) : routes.findSlotHint(key, reason)) ?? given;
         if (hint !== undefined && isPin(hint)) world.coverage.count('pin named by an error');
         if (together !== undefined) world.coverage.count('left its batch to try again');
-        if (waitMs === undefined) throw attempts.conclude(reason);
+        if (waitMs === undefined) throw attempts.toFinalError(reason);
         if (waitMs > 0) await this.pause(waitMs);
       }
     }
@@ -199,7 +199,7 @@ export class ClientCalls {
       const bytes = rpc.getTopology.request.encode({});
       const reply = await this.attempt(endpoint, rpc.getTopology.path, bytes, attemptMsMax);
       const topology = rpc.getTopology.reply.decode(Buffer.from(reply));
-      if (topology.version > 0) this.routes.useTopology(topology);
+      if (topology.version > 0) this.routes.applyTopology(topology);
     } catch (error) {
       // It will be named again.
       if (!(error instanceof KvError)) this.world.fail(error);
@@ -239,5 +239,5 @@ export class Together {
 
 /** Finds the pin that has the first keys of a scan's page, if they are pinned. */
 function pinOf({ fields: { pinSlot = 0, shardId = 0 } }: KvError): Slot | undefined {
-  return pinSlot > 0 && shardId > 0 ? anySlot(pinSlot) : undefined;
+  return pinSlot > 0 && shardId > 0 ? toSlotOrPin(pinSlot) : undefined;
 }

@@ -6,9 +6,9 @@ import {
   type ReplyHeader,
   type ScanRequest,
 } from '../../../../proto/messages.js';
-import { SessionBook } from '../../../../src/client/session-tracker.js';
+import { SessionTracker } from '../../../../src/client/session-tracker.js';
 import { KvError } from '../../../../src/errors.js';
-import { anySlot, slotOf, type Slot } from '../../../../src/slots/slot.js';
+import { toSlotOrPin, slotOf, type Slot } from '../../../../src/slots/slot.js';
 import type { SimRandom } from '../../random.js';
 import {
   ClientCalls,
@@ -44,7 +44,7 @@ export class NodeClient {
   private readonly random: SimRandom;
   private readonly calls: ClientCalls;
   private readonly redis: RedisWorkload;
-  private book: SessionBook;
+  private book: SessionTracker;
   private begun = 0;
   private written = 0;
 
@@ -59,10 +59,10 @@ export class NodeClient {
   }
 
   /** As a new client would. */
-  private newSessions(): SessionBook {
+  private newSessions(): SessionTracker {
     const clientId = Buffer.alloc(16, this.place);
     clientId.writeUInt32BE(this.begun++);
-    return new SessionBook(clientId, () => this.world.timeline.now);
+    return new SessionTracker(clientId, () => this.world.timeline.now);
   }
 
   /** One operation after the other, as long as the storm lasts. */
@@ -228,7 +228,7 @@ export class NodeClient {
       if (page.done === true) return found;
       coverage.count('scan over several pages');
       request = { ...request, cursor: page.cursor ?? new Uint8Array() };
-      place = anySlot(page.nextSlot ?? slot);
+      place = toSlotOrPin(page.nextSlot ?? slot);
     }
   }
 
@@ -247,14 +247,14 @@ export class NodeClient {
   ): Promise<R | undefined> {
     const { coverage, timeline } = this.world;
     const untilMs = timeline.now + bounds.withinMs;
-    let session: ReturnType<SessionBook['begin']> | undefined;
+    let session: ReturnType<SessionTracker['begin']> | undefined;
     try {
       while (!this.book.knowsLogTime) await this.askTime(request.key, untilMs - timeline.now);
       session = this.book.begin();
       const withinMs = untilMs - timeline.now;
       const sent = { ...request, session };
       const reply = await this.call(called, sent, false, { ...bounds, withinMs });
-      this.book.learn(reply.header?.logTimeMs);
+      this.book.recordLogTime(reply.header?.logTimeMs);
       const isDone = reply.applied !== false && reply.existed !== false;
       coverage.count(isDone ? 'write ok' : 'condition not met');
       this.record.end(operation, isDone ? 'ok' : 'refused', isDone ? reply.revision : 0);
@@ -275,7 +275,7 @@ export class NodeClient {
   private async askTime(key: Uint8Array, withinMs: number): Promise<void> {
     const options = { key, isRead: true, withinMs, wantLogTime: true };
     const { header } = await this.calls.call(get, { key }, options);
-    this.book.learn(header?.logTimeMs);
+    this.book.recordLogTime(header?.logTimeMs);
   }
 
   private call<Q extends { readonly key: Uint8Array }, R extends object>(
