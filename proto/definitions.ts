@@ -7,19 +7,15 @@ import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import protobuf from 'protobufjs';
 import type { MethodDefinition, ServiceDefinition } from '@grpc/grpc-js';
+import type { Codec, RpcMethod } from './rpc-method.js';
+
+export type { Codec, RpcMethod };
 
 // Decode 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects
 // and 8 us without. Terms, indexes and times are safe integers (at a million increments a second,
 // 2^53 lasts 285 years). This setting affects only our copy of protobufjs; grpc-js has its own.
 Reflect.set(protobuf.util, 'Long', undefined);
 protobuf.configure();
-
-/** Encodes and decodes the protobuf messages of one type. */
-export interface Codec<T> {
-  encode(message: T): Uint8Array;
-  /** Throws on malformed bytes. Byte fields of the result alias `bytes`. */
-  decode(bytes: Uint8Array): T;
-}
 
 function findProtoDirectory(directory: string): string {
   const candidate = join(directory, 'proto');
@@ -113,14 +109,6 @@ function createCodecForType<T extends object>(type: protobuf.Type): Codec<T> {
     // The cast is safe because protobufjs fills exactly the fields that the .proto file declares.
     decode: (bytes) => type.decode(bytes) as unknown as T,
   };
-}
-
-/** Describes a gRPC method: its path and the codecs of its request and reply. */
-export interface RpcMethod<Request extends object, Reply extends object> {
-  /** The HTTP/2 path, such as "/quorate.v1.KV/Put". */
-  readonly path: string;
-  readonly request: Codec<Request>;
-  readonly reply: Codec<Reply>;
 }
 
 /**

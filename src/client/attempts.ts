@@ -39,7 +39,7 @@ export class Attempts {
   private readonly history: FailedAttempt[] = [];
   private count = 0;
   private redirects = 0;
-  private hasUnknownOutcome = false;
+  private maybeApplied = false;
   /**
    * True while every attempt has failed in TLS. One node with an expired certificate says nothing
    * about the other nodes.
@@ -58,7 +58,7 @@ export class Attempts {
 
   /** The combined outcome of all finished attempts. */
   get outcome(): Outcome {
-    return this.hasUnknownOutcome ? 'unknown' : 'notApplied';
+    return this.maybeApplied ? 'unknown' : 'notApplied';
   }
 
   get last(): FailedAttempt | undefined {
@@ -86,7 +86,7 @@ export class Attempts {
     const isPermanent =
       (error.code === 'KV_WRONG_CLUSTER' || this.tlsFailed) &&
       this.history.some((each) => each.endpoint === endpoint && each.message === error.message);
-    this.hasUnknownOutcome ||= error.outcome === 'unknown' && !this.isRead;
+    this.maybeApplied ||= error.outcome === 'unknown' && !this.isRead;
     this.history.push({ endpoint, code: error.code, message: error.message });
     if (this.history.length > historyLengthMax) this.history.shift();
     const waitMs = this.waitMs(error);
@@ -101,8 +101,8 @@ export class Attempts {
    */
   toFinalError(error: KvError): KvError {
     // An error that comes from the session record states the outcome of all attempts.
-    if (error.fields.succeeded !== undefined) this.hasUnknownOutcome = false;
-    const outcome = this.isRead ? 'notApplied' : this.hasUnknownOutcome ? 'unknown' : error.outcome;
+    if (error.fields.succeeded !== undefined) this.maybeApplied = false;
+    const outcome = this.isRead ? 'notApplied' : this.maybeApplied ? 'unknown' : error.outcome;
     // A later rejection does not undo what an earlier attempt may have done.
     const hint =
       outcome === 'unknown' && error.outcome === 'notApplied'

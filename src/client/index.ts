@@ -13,7 +13,8 @@ export type {
 } from './store/options.js';
 export type { RedisArgument, RedisReply } from './store/redis.js';
 export type { CommitResult, KvTransaction } from './store/transaction.js';
-export { QuorateClient, type ClientOptions, type OperationOptions } from './quorate-client.js';
+export { QuorateClient } from './quorate-client.js';
+export type { ClientOptions, CommandOptions, OperationOptions } from './client-options.js';
 export { QuorateLevel, type QuorateLevelOptions } from './level/quorate-level.js';
 export { SessionToken } from './session-token.js';
 export { KvError, type ErrorCode, type FailedAttempt, type Outcome } from '../errors.js';

@@ -39,8 +39,14 @@ import type {
 } from '../../proto/messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
+import {
+  timeoutMsMax,
+  type ClientOptions,
+  type CommandOptions,
+  type OperationOptions,
+} from './client-options.js';
 import { Batcher } from './batching/batcher.js';
-import { checkAuthToken, closedError, Connections, type AuthOptions } from './connections.js';
+import { checkAuthToken, closedError, Connections } from './connections.js';
 import { LogTimeFetcher, type RequestContext } from './log-time.js';
 import { Operation } from './batching/operation.js';
 import {
@@ -63,58 +69,13 @@ import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
 import { SessionTracker } from './session-tracker.js';
-import type { SessionToken } from './session-token.js';
 import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
-import type { RpcMethod } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
 import { rpc } from '../wire/rpc.js';
 import { unwrapResult } from '../wire/operations.js';
 import { toErrorDetail } from '../wire/status.js';
-
-/**
- * The longest timeout is below the 50 s lifetime of a write's session record, so the server
- * recognizes every retry.
- */
-export const timeoutMsMax = 45_000;
-
-export interface ClientOptions extends AuthOptions {
-  /** The authentication token from `quorate auth token add`. */
-  readonly authToken?: string;
-  /**
-   * The `host:port` client addresses of one or more nodes. The client discovers the other nodes
-   * through them.
-   */
-  readonly endpoints: readonly string[];
-  /** The timeout of an operation including its retries. Defaults to 10 s, and is capped at 45 s. */
-  readonly timeoutMs?: number;
-  /**
-   * Whether operations that start in the same event-loop tick are batched over one stream per node.
-   * Defaults to true. If false, each operation is a separate RPC.
-   */
-  readonly batching?: boolean;
-}
-
-export interface OperationOptions {
-  readonly timeoutMs?: number;
-  /**
-   * Cancels the operation. A write that was already sent may still be applied, so check the error's
-   * `outcome`.
-   */
-  readonly signal?: AbortSignal;
-  /**
-   * Provides read-your-writes consistency: the token is sent with the request and updated from the
-   * reply. A read with a token defaults to the level AT_LEAST, which any replica can answer.
-   */
-  readonly sessionToken?: SessionToken;
-  /** An alias of `sessionToken`. */
-  readonly token?: SessionToken;
-}
-
-export interface CommandOptions extends OperationOptions {
-  /** The version of RESP, the Redis protocol, in which replies are encoded. Defaults to 2. */
-  readonly protocol?: 2 | 3;
-}
 
 type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;

@@ -1,6 +1,7 @@
 /** `connect()`, the high-level client API. docs/client.md is its guide. */
 import { invalid, messageOf } from '../../errors.js';
-import { QuorateClient, type ClientOptions } from '../quorate-client.js';
+import type { ClientOptions } from '../client-options.js';
+import { QuorateClient } from '../quorate-client.js';
 import type { SessionToken } from '../session-token.js';
 import type { TlsFiles } from '../tls.js';
 import { textCodec } from './codecs.js';

@@ -4,7 +4,7 @@
  */
 import { ReadLevel } from '../../../proto/messages.js';
 import { invalid } from '../../errors.js';
-import { timeoutMsMax } from '../quorate-client.js';
+import { timeoutMsMax } from '../client-options.js';
 import { describeValue } from '../requests.js';
 import { SessionToken } from '../session-token.js';
 

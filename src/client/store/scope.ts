@@ -1,6 +1,7 @@
 /** The state that a store shares with its transactions: the client, the key prefix and the value codec. */
 import { invalid, KvError } from '../../errors.js';
-import type { OperationOptions, QuorateClient } from '../quorate-client.js';
+import type { OperationOptions } from '../client-options.js';
+import type { QuorateClient } from '../quorate-client.js';
 import type { SessionToken } from '../session-token.js';
 import { encodeText, type ValueCodec } from './codecs.js';
 import {
