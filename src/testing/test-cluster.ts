@@ -2,7 +2,7 @@
 import { z } from 'zod';
 import type { TopologyReply } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
-import { covers } from '../slots/pins.js';
+import { pinCoversKey } from '../slots/pins.js';
 import { slotOf, type Slot } from '../slots/slot.js';
 import { parseArgument } from './arguments.js';
 import { findConfirmedLeaders, HealthCheck, listReplicas, type Reachability } from './health.js';
@@ -237,7 +237,7 @@ function findOwnerShard({ slots, pins }: TopologyReply, key: Uint8Array): number
   const pin = pins.find(
     (each) =>
       each.hashSlot === slot &&
-      covers({ slot: each.slot as Slot, key: each.key, isPrefix: each.prefix }, key),
+      pinCoversKey({ slot: each.slot as Slot, key: each.key, isPrefix: each.prefix }, key),
   );
   return (pin ?? slots.find(({ first, last }) => first <= slot && slot <= last))?.shardId;
 }

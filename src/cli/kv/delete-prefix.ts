@@ -1,6 +1,6 @@
 /** Implements `quorate del --prefix`: scans the matching keys and deletes them page by page. The deletion is not atomic. */
 import type { QuorateClient, SessionToken } from '../../client/index.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 
 export interface DeletePrefixOptions {
   /** A session token that is advanced past every deletion. */
@@ -24,6 +24,6 @@ export async function deletePrefix(
     deleted += results.filter((result) => result.delete?.existed === true).length;
     onProgress(deleted);
     const failure = results.find(({ error }) => error)?.error;
-    if (failure) throw errorOfDetail(failure);
+    if (failure) throw detailToError(failure);
   }
 }
