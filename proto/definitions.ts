@@ -1,39 +1,35 @@
 /**
- * The .proto files at run time: codecs for messages, and service definitions for grpc-js. The only
- * place that loads them; it finds the folder by walking up, so that it works from the source and
- * from the compiled tree.
+ * Loads the .proto files at run time, and provides message codecs and grpc-js service definitions.
+ * The module searches its parent directories for the files, so it works from both the source tree
+ * and the compiled tree.
  */
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import protobuf from 'protobufjs';
 import type { MethodDefinition, ServiceDefinition } from '@grpc/grpc-js';
+import type { Codec, RpcMethod } from './rpc-method.js';
 
-// 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects and 8 us
-// without. Terms, indexes and times are safe integers (2^53 at a million a second lasts 285 years).
-// This is our own copy of protobufjs; grpc-js carries another, which is not affected.
+export type { Codec, RpcMethod };
+
+// Decode 64-bit fields as plain numbers: decoding a 64-entry append took 37 us with Long objects
+// and 8 us without. Terms, indexes and times are safe integers (at a million increments a second,
+// 2^53 lasts 285 years). This setting affects only our copy of protobufjs; grpc-js has its own.
 Reflect.set(protobuf.util, 'Long', undefined);
 protobuf.configure();
 
-/** Messages of one type to bytes and back. */
-export interface Codec<T> {
-  encode(message: T): Uint8Array;
-  /** Throws on malformed bytes. Byte fields of the result alias `bytes`. */
-  decode(bytes: Uint8Array): T;
-}
-
-function findProtoFolder(folder: string): string {
-  const candidate = join(folder, 'proto');
+function findProtoDirectory(directory: string): string {
+  const candidate = join(directory, 'proto');
   if (existsSync(join(candidate, 'quorate/v1/kv.proto'))) return candidate;
-  const parent = dirname(folder);
-  if (parent === folder)
+  const parent = dirname(directory);
+  if (parent === directory)
     throw new Error(`proto/quorate/v1/kv.proto not found above ${import.meta.dirname}`);
-  return findProtoFolder(parent);
+  return findProtoDirectory(parent);
 }
 
-/** The folder that holds the .proto files. */
-export const protoFolder = findProtoFolder(import.meta.dirname);
+/** The directory that contains the .proto files. */
+export const protoDirectory = findProtoDirectory(import.meta.dirname);
 
-/** The files themselves, relative to `protoFolder`. */
+/** The paths of the .proto files, relative to `protoDirectory`. */
 export const protoFiles = [
   'quorate/v1/kv.proto',
   'quorate/v1/admin.proto',
@@ -45,24 +41,25 @@ export const protoFiles = [
 
 const noBytes = Buffer.alloc(0);
 
-function load(): protobuf.Root {
+function loadProtoFiles(): protobuf.Root {
   const root = new protobuf.Root();
   root.resolvePath = (_origin, target) =>
-    target.startsWith('google/protobuf/') || target.startsWith(protoFolder)
+    target.startsWith('google/protobuf/') || target.startsWith(protoDirectory)
       ? target
-      : join(protoFolder, target);
+      : join(protoDirectory, target);
   root.loadSync([...protoFiles, 'google/rpc/status.proto']);
   root.resolveAll();
-  giveDefaults(root);
+  setFieldDefaults(root);
   return root;
 }
 
 /**
- * What a field that was not sent reads as. protobufjs gives an empty *array* for bytes, and for a
- * member of a oneof the default of its type, which cannot be told from one that was sent: here bytes
- * are bytes, and what has presence is null.
+ * Sets the values that absent fields decode to: an empty Buffer for bytes, and null for oneof
+ * members and optional fields. By default protobufjs uses an empty array for bytes, and gives an
+ * absent oneof member the default of its type, which is indistinguishable from a value that was
+ * sent.
  */
-function giveDefaults(namespace: protobuf.NamespaceBase): void {
+function setFieldDefaults(namespace: protobuf.NamespaceBase): void {
   for (const nested of namespace.nestedArray) {
     if (nested instanceof protobuf.Type) {
       for (const field of nested.fieldsArray) {
@@ -71,100 +68,101 @@ function giveDefaults(namespace: protobuf.NamespaceBase): void {
         Object.defineProperty(nested.ctor.prototype, field.name, { value, writable: true });
       }
     }
-    if (nested instanceof protobuf.Namespace) giveDefaults(nested);
+    if (nested instanceof protobuf.Namespace) setFieldDefaults(nested);
   }
 }
 
-const root = load();
+const root = loadProtoFiles();
 
-/** The reflected type, e.g. for a test that compares field lists. `name` is the full name. */
-export function typeOf(name: string): protobuf.Type {
+/** Returns the protobufjs reflection object of a message type, given its fully qualified name. */
+export function lookupMessageType(name: string): protobuf.Type {
   return root.lookupType(name);
 }
 
-/** The codec of a message type. `T` is the caller's claim (messages.ts); a test checks it. */
-export function codecOf<T extends object>(name: string): Codec<T> {
-  return codecFor(root.lookupType(name));
+/**
+ * Creates the codec of a message type. The compiler cannot verify that `T` matches the .proto file,
+ * so a test does.
+ */
+export function createCodec<T extends object>(name: string): Codec<T> {
+  return createCodecForType(root.lookupType(name));
 }
 
 /**
- * Messages are written into one buffer and copied out of it. A writer of their own would begin with 128 bytes, and copy
- * all that it has each time it doubles.
+ * All messages are encoded in this one writer and then copied out. A new writer per message would
+ * start with 128 bytes, and copy its content every time it doubles.
  */
 let sharedWriter: protobuf.Writer | undefined;
 const sharedBytesMax = 256 * 1024;
 
-function encoded(type: protobuf.Type, message: object): Uint8Array {
+function encodeMessage(type: protobuf.Type, message: object): Uint8Array {
   const writer = sharedWriter ?? protobuf.Writer.create();
-  // After a throw the writer has half a message, and is not used again.
+  // If encoding throws, the writer holds a partial message and must not be reused.
   sharedWriter = undefined;
   const bytes = type.encode(message, writer).finish();
   if (bytes.length <= sharedBytesMax) sharedWriter = writer.reset();
   return bytes;
 }
 
-function codecFor<T extends object>(type: protobuf.Type): Codec<T> {
+function createCodecForType<T extends object>(type: protobuf.Type): Codec<T> {
   return {
-    encode: (message) => encoded(type, message),
-    // A decoder: protobufjs fills exactly the fields that the .proto file declares.
+    encode: (message) => encodeMessage(type, message),
+    // The cast is safe because protobufjs fills exactly the fields that the .proto file declares.
     decode: (bytes) => type.decode(bytes) as unknown as T,
   };
 }
 
-/** A call of the contract with the codecs of its messages. */
-export interface Call<Request extends object, Reply extends object> {
-  /** "/quorate.v1.KV/Put". */
-  readonly path: string;
-  readonly request: Codec<Request>;
-  readonly reply: Codec<Reply>;
-}
-
-/** `name` is for example "KV/Put". The message types are the caller's claim, as with `codecOf`. */
-export function callOf<Request extends object, Reply extends object>(
+/**
+ * Looks up a gRPC method by a name such as "KV/Put". As with `createCodec`, the compiler cannot
+ * verify the message types.
+ */
+export function lookupRpcMethod<Request extends object, Reply extends object>(
   name: `${'KV' | 'Admin' | 'Backup'}/${string}`,
-): Call<Request, Reply> {
+): RpcMethod<Request, Reply> {
   const [service = '', method = ''] = name.split('/');
   const found = root.lookupService(`quorate.v1.${service}`).methods[method];
   if (found === undefined) throw new Error(`proto/ has no call ${name}`);
   return {
     path: `/quorate.v1.${name}`,
-    request: codecOf(`quorate.v1.${found.requestType}`),
-    reply: codecOf(`quorate.v1.${found.responseType}`),
+    request: createCodec(`quorate.v1.${found.requestType}`),
+    reply: createCodec(`quorate.v1.${found.responseType}`),
   };
 }
 
-const viewOf = (bytes: Uint8Array): Buffer =>
+const toBuffer = (bytes: Uint8Array): Buffer =>
   Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length);
 
-function methodOf(
+function createMethodDefinition(
   service: protobuf.Service,
   method: protobuf.Method,
 ): MethodDefinition<object, object> {
-  const request = codecFor<object>(service.lookupType(method.requestType));
-  const reply = codecFor<object>(service.lookupType(method.responseType));
+  const request = createCodecForType<object>(service.lookupType(method.requestType));
+  const reply = createCodecForType<object>(service.lookupType(method.responseType));
   return {
     path: `/${service.fullName.replace(/^\./, '')}/${method.name}`,
     requestStream: method.requestStream ?? false,
     responseStream: method.responseStream ?? false,
-    requestSerialize: (message) => viewOf(request.encode(message)),
+    requestSerialize: (message) => toBuffer(request.encode(message)),
     requestDeserialize: (bytes) => request.decode(bytes),
-    responseSerialize: (message) => viewOf(reply.encode(message)),
+    responseSerialize: (message) => toBuffer(reply.encode(message)),
     responseDeserialize: (bytes) => reply.decode(bytes),
     originalName: method.name.charAt(0).toLowerCase() + method.name.slice(1),
   };
 }
 
-function definitionOf(service: protobuf.Service): ServiceDefinition {
-  const methods = service.methodsArray.map((method) => [method.name, methodOf(service, method)]);
+function createServiceDefinition(service: protobuf.Service): ServiceDefinition {
+  const methods = service.methodsArray.map((method) => [
+    method.name,
+    createMethodDefinition(service, method),
+  ]);
   return Object.fromEntries(methods) as ServiceDefinition;
 }
 
-/** A service of package quorate.v1 in the form that grpc-js wants. */
+/** Returns the grpc-js definition of a service in the package quorate.v1. */
 export function serviceDefinition(name: 'KV' | 'Admin' | 'Topology' | 'Backup'): ServiceDefinition {
-  return definitionOf(root.lookupService(`quorate.v1.${name}`));
+  return createServiceDefinition(root.lookupService(`quorate.v1.${name}`));
 }
 
-/** The same for a service of another file. */
-export function serviceIn(file: string, name: string): ServiceDefinition {
-  return definitionOf(protobuf.loadSync(file).lookupService(name));
+/** Loads another .proto file and returns the grpc-js definition of one of its services. */
+export function loadServiceDefinition(file: string, name: string): ServiceDefinition {
+  return createServiceDefinition(protobuf.loadSync(file).lookupService(name));
 }

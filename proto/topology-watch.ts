@@ -1,51 +1,59 @@
 /**
- * One Topology.Watch at one node, over a connection of its own: for clients, and for nodes without
- * the metadata group. It notices when a node that is still connected says nothing any more.
+ * Runs one Topology.Watch stream to one node over a dedicated connection. Clients use it, and so do
+ * nodes without a metadata replica. Missed heartbeats reveal a node that is still connected but no
+ * longer responds.
  *
- * Not over grpc-js: its connections keep a process alive as long as a stream is open.
+ * This module does not use grpc-js, whose connections keep the process alive while a stream is
+ * open.
  */
 import { connect, type ClientHttp2Stream, type IncomingHttpHeaders } from 'node:http2';
 import type { Socket } from 'node:net';
-import { codecOf } from './definitions.js';
+import { createCodec } from './definitions.js';
 import { dialPlain, dialUrl, type Dial } from './dial.js';
 import type { WatchEvent, WatchRequest } from './messages.js';
 
-/** Until the first event: to connect, and for a busy node. */
-const firstEventMs = 5000;
-/** So many heartbeats may be missed. */
-const missedMax = 3;
-/** An event is one topology: 16384 slot ranges of 20 bytes, 1024 shards, and once more as JSON. */
+/** The timeout for the first event, which allows for connecting and for a busy node. */
+const firstEventTimeoutMs = 5000;
+/** The watch ends when no event has arrived for this many heartbeat intervals. */
+const missedHeartbeatsMax = 3;
+/**
+ * The largest event is a full topology: 16384 slot ranges of 20 bytes and 1024 shards, plus the
+ * same data as JSON.
+ */
 const eventBytesMax = 16 * 1024 * 1024;
 const prefixBytes = 5;
 
-const requestCodec = codecOf<WatchRequest>('quorate.v1.WatchRequest');
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const requestCodec = createCodec<WatchRequest>('quorate.v1.WatchRequest');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface TopologyWatchOptions {
-  /** host:port of a client address. */
+  /** The node's client address, as host:port. */
   readonly endpoint: string;
   readonly request: WatchRequest;
-  /** Beside those that every call has. */
+  /** Request headers in addition to the standard gRPC ones. */
   readonly headers?: Readonly<Record<string, string>>;
-  /** Calls `fire` after so many milliseconds; returns what stops it. */
-  readonly after: (ms: number, fire: () => void) => () => void;
-  /** Without TLS if left out. */
+  /** Calls `fire` after `ms` milliseconds, and returns a function that cancels the timer. */
+  readonly startTimer: (ms: number, fire: () => void) => () => void;
+  /** Opens the connection. Defaults to plain TCP. */
   readonly dial?: Dial;
-  /** The connection keeps the process alive. */
-  readonly holdsProcess: boolean;
-  /** A throw ends the watch. */
+  /** Whether the connection keeps the process alive. */
+  readonly keepsProcessAlive: boolean;
+  /** Called for each event. An exception from this callback ends the watch. */
   readonly onEvent: (event: WatchEvent) => void;
-  /** The watch is over, and why. Called once; not after it was stopped. */
+  /** Called once with the reason when the watch ends, unless the caller stopped it. */
   readonly onEnd: (reason: string) => void;
 }
 
-/** Returns what stops it. An address that is none ends it a turn later, like one that does not answer. */
+/**
+ * Starts a watch and returns a function that stops it. A malformed address ends the watch
+ * asynchronously, as an unreachable one does.
+ */
 export function watchTopology(options: TopologyWatchOptions): () => void {
-  let watch: OpenWatch;
+  let watch: WatchStream;
   try {
-    watch = new OpenWatch(options);
+    watch = new WatchStream(options);
   } catch (error) {
-    return options.after(0, () => {
+    return options.startTimer(0, () => {
       options.onEnd(
         `'${options.endpoint}' is no address that can be connected to: ${String(error)}`,
       );
@@ -56,12 +64,12 @@ export function watchTopology(options: TopologyWatchOptions): () => void {
   };
 }
 
-class OpenWatch {
+class WatchStream {
   private readonly options: TopologyWatchOptions;
   private readonly session: ReturnType<typeof connect>;
   private socket: Socket | undefined;
   private received: Buffer = Buffer.alloc(0);
-  private stopSilence: () => void = () => undefined;
+  private cancelTimeout: () => void = () => undefined;
   private ended = false;
 
   constructor(options: TopologyWatchOptions) {
@@ -69,12 +77,13 @@ class OpenWatch {
     const { dial = dialPlain } = options;
     this.session = connect(`http://${options.endpoint}`, {
       createConnection: (authority) => (this.socket = dialUrl(dial, authority)),
-      // The errors of a pushed stream would have no listener.
+      // Server push is disabled because errors on a pushed stream would have no listener.
       settings: { initialWindowSize: 1024 * 1024, enablePush: false },
     });
-    if (!options.holdsProcess) {
+    if (!options.keepsProcessAlive) {
       this.session.unref();
-      // A name with several addresses: each attempt has a socket of its own, which holds the process.
+      // If the host name has several addresses, each attempt creates a new socket, which must be
+      // unreferenced again.
       this.session.on('connect', () => {
         this.session.unref();
       });
@@ -82,7 +91,7 @@ class OpenWatch {
     this.session.on('error', (error: Error) => {
       this.end(error.message);
     });
-    this.follow(
+    this.startStream(
       this.session.request({
         ':method': 'POST',
         ':path': '/quorate.v1.Topology/Watch',
@@ -91,21 +100,22 @@ class OpenWatch {
         ...options.headers,
       }),
     );
-    this.expectWithin(firstEventMs);
+    this.resetTimeout(firstEventTimeoutMs);
   }
 
-  /** `reason` undefined: no caller is told. */
+  /** Ends the watch. `onEnd` is called only if there is a reason. */
   end(reason: string | undefined): void {
     if (this.ended) return;
     this.ended = true;
-    this.stopSilence();
+    this.cancelTimeout();
     this.session.destroy();
-    // While it connects the session leaves it alone, and it would hold the process.
+    // A session does not destroy a socket that is still connecting, and that socket would keep the
+    // process alive.
     this.socket?.destroy();
     if (reason !== undefined) this.options.onEnd(reason);
   }
 
-  private follow(stream: ClientHttp2Stream): void {
+  private startStream(stream: ClientHttp2Stream): void {
     const onStatus = (headers: IncomingHttpHeaders): void => {
       const status = headers['grpc-status'];
       if (status !== undefined)
@@ -114,7 +124,7 @@ class OpenWatch {
     stream.on('response', onStatus);
     stream.on('trailers', onStatus);
     stream.on('data', (bytes: Buffer) => {
-      this.take(bytes);
+      this.onData(bytes);
     });
     stream.on('error', (error) => {
       this.end(error.message);
@@ -128,35 +138,38 @@ class OpenWatch {
     stream.end(Buffer.concat([prefix, request]));
   }
 
-  private take(bytes: Buffer): void {
+  private onData(bytes: Buffer): void {
     this.received = Buffer.concat([this.received, bytes]);
     while (!this.ended && this.received.byteLength >= prefixBytes) {
-      const behind = prefixBytes + this.received.readUInt32BE(1);
-      if (this.received[0] !== 0 || behind > eventBytesMax) {
+      const frameEnd = prefixBytes + this.received.readUInt32BE(1);
+      if (this.received[0] !== 0 || frameEnd > eventBytesMax) {
         this.end('a compressed or too large event');
-      } else if (this.received.byteLength < behind) return;
+      } else if (this.received.byteLength < frameEnd) return;
       else {
-        const message = this.received.subarray(prefixBytes, behind);
-        this.received = this.received.subarray(behind);
-        this.tell(message);
+        const message = this.received.subarray(prefixBytes, frameEnd);
+        this.received = this.received.subarray(frameEnd);
+        this.deliverEvent(message);
       }
     }
   }
 
-  /** An event that cannot be read, or not be taken, says as little as silence: another node is next. */
-  private tell(message: Buffer): void {
+  /**
+   * Decodes and delivers one event. A malformed or rejected event ends the watch, so the caller can
+   * try another node.
+   */
+  private deliverEvent(message: Buffer): void {
     try {
       const event = eventCodec.decode(message);
-      this.expectWithin((event.heartbeatMs ?? 0) * missedMax || firstEventMs);
+      this.resetTimeout((event.heartbeatMs ?? 0) * missedHeartbeatsMax || firstEventTimeoutMs);
       this.options.onEvent(event);
     } catch (error) {
       this.end(`a malformed event: ${String(error)}`);
     }
   }
 
-  private expectWithin(ms: number): void {
-    this.stopSilence();
-    this.stopSilence = this.options.after(ms, () => {
+  private resetTimeout(ms: number): void {
+    this.cancelTimeout();
+    this.cancelTimeout = this.options.startTimer(ms, () => {
       this.end(`nothing was heard for ${ms} ms`);
     });
   }

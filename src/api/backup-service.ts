@@ -18,7 +18,7 @@ import { timeSlice } from '../observe/time-slice.js';
 import type { BackupSnapshot } from '../shard/backup-snapshot.js';
 import { isServing, SlotOwnership, type SlotState } from '../shard/migration/slot-state.js';
 import type { Shard } from '../shard/shard.js';
-import { anySlot, type Slot } from '../slots/slot.js';
+import { toSlotOrPin, type Slot } from '../slots/slot.js';
 import type { AdminMethods } from './endpoints/relay/grpc-server.js';
 
 /**
@@ -163,7 +163,7 @@ export class BackupService {
 
 function parseSlot(number: number): Slot {
   try {
-    return anySlot(number);
+    return toSlotOrPin(number);
   } catch (error) {
     throw invalid(messageOf(error));
   }

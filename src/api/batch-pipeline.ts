@@ -15,7 +15,7 @@ import type { ExactId } from '../wire/exact-ids.js';
 import type { PipelineSink } from './endpoints/stream-methods.js';
 import { ReplyBudget } from './endpoints/reply-flow.js';
 import { fitResultsToLimit, getReplyBytesMax, countValueBytes } from './reply-size.js';
-import { errorDetail, toKvError } from '../wire/status.js';
+import { toErrorDetail, toKvError } from '../wire/status.js';
 import { deadlineError, computeDeadline } from './endpoints/unary-call.js';
 import type { CallContext, RpcEnvironment, UnaryDone } from '../router/unary.js';
 
@@ -145,7 +145,7 @@ function returnsValue({ get, put, delete: remove }: OperationMessage): boolean {
 }
 
 function failAllOperations(request: BatchRequest, error: KvError): BatchReply {
-  const detail = errorDetail(error);
+  const detail = toErrorDetail(error);
   return { results: (request.operations ?? []).map(() => ({ error: detail })) };
 }
 

@@ -48,10 +48,10 @@ import {
   filterPositions,
   type Positions,
 } from '../router/session-token.js';
-import { errorDetail, toKvError } from '../wire/status.js';
+import { toErrorDetail, toKvError } from '../wire/status.js';
 import type { CallContext, RpcEnvironment, UnaryDone, UnaryMethod } from '../router/unary.js';
 import { rpc } from '../wire/rpc.js';
-import { isWrite, bodyOf } from '../wire/operations.js';
+import { isWrite, unwrapOperation } from '../wire/operations.js';
 import type { WriteResults } from '../router/outcomes.js';
 import { readRequestOptions } from './request-header.js';
 
@@ -415,7 +415,7 @@ class BatchExecution {
     index: number,
     seen: () => readonly SlotPosition[],
   ): ReplyHeader | undefined {
-    const header = bodyOf(this.operations[index] ?? {})?.request.header;
+    const header = unwrapOperation(this.operations[index] ?? {})?.request.header;
     const ofBatch = this.request.header?.returnToken === true;
     if (!ofBatch && header?.returnToken !== true) return undefined;
     const positions = seen();
@@ -447,7 +447,7 @@ class BatchExecution {
   }
 
   private wantsToken(index: number): boolean {
-    return bodyOf(this.operations[index] ?? {})?.request.header?.returnToken === true;
+    return unwrapOperation(this.operations[index] ?? {})?.request.header?.returnToken === true;
   }
 
   /**
@@ -483,7 +483,7 @@ class BatchExecution {
 
   private fail(index: number, error: KvError): void {
     if (isTransientError(error)) this.retryableErrors.push(error);
-    this.setResult(index, { error: errorDetail(error) });
+    this.setResult(index, { error: toErrorDetail(error) });
   }
 
   private setResult(index: number, result: OperationResultMessage): void {

@@ -3,7 +3,7 @@
  * validates the request, dispatches it to the owning shard, and encodes the reply. The handlers use
  * callbacks instead of promises, because they are on the hot path.
  */
-import { type Call } from '../../proto/definitions.js';
+import { type RpcMethod } from '../../proto/definitions.js';
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import { KvError, invalid, messageOf } from '../errors.js';
 import type { Write } from '../shard/apply/command.js';
@@ -41,7 +41,7 @@ import { toRejectionError } from '../router/rejections.js';
  * internal one.
  */
 function decodeRequest<T extends object>(
-  { request }: Pick<Call<T, object>, 'request'>,
+  { request }: Pick<RpcMethod<T, object>, 'request'>,
   bytes: Uint8Array,
 ): T {
   try {
@@ -75,7 +75,7 @@ interface WriteCall {
  * The RPC definitions of Put, Delete and Increment. Their replies are the same messages as the
  * results in a batch.
  */
-const writeCalls: Readonly<Record<WriteKind, Call<WriteBody['request'], object>>> = rpc;
+const writeCalls: Readonly<Record<WriteKind, RpcMethod<WriteBody['request'], object>>> = rpc;
 
 export class KvService {
   readonly unaryMethods: UnaryMethods;

@@ -6,8 +6,8 @@ import type { OperationResultMessage, RequestHeader } from '../../proto/messages
 import type { ApiLimits } from '../config/limits.js';
 import { valueOmittedError } from '../router/outcomes.js';
 import type { ValueOrigin } from '../shard/apply/command.js';
-import { errorDetail } from '../wire/status.js';
-import { resultOf, recordOf } from '../wire/operations.js';
+import { toErrorDetail } from '../wire/status.js';
+import { unwrapResult, getResultRecord } from '../wire/operations.js';
 
 /** An upper bound on the encoded size of one error in a reply. */
 const errorBytesMax = 250;
@@ -25,8 +25,8 @@ export function getReplyBytesMax(
 
 /** Returns the size of the value in an operation's result, or 0 if it has none. */
 export function countValueBytes(result: OperationResultMessage): number {
-  const body = resultOf(result);
-  return (body && recordOf(body))?.value.length ?? 0;
+  const body = unwrapResult(result);
+  return (body && getResultRecord(body))?.value.length ?? 0;
 }
 
 /**
@@ -46,7 +46,7 @@ export function fitResultsToLimit(
       const saved = countValueBytes(result) - errorBytesMax;
       if (saved <= 0 || !isCandidate(result)) continue;
       left[at] = {
-        error: errorDetail(valueOmittedError(classifyResult(result), { size: bytes, limit: bytesMax })),
+        error: toErrorDetail(valueOmittedError(classifyResult(result), { size: bytes, limit: bytesMax })),
       };
       excess -= saved;
     }

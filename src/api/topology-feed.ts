@@ -155,8 +155,8 @@ export class TopologyFeed {
         withChanges: true,
       },
       headers: { [clusterHeader]: formatClusterIdentity(view.topology) },
-      after: (ms, fire) => clock.after(ms, fire),
-      holdsProcess: true,
+      startTimer: (ms, fire) => clock.after(ms, fire),
+      keepsProcessAlive: true,
       onEvent: (event) => {
         try {
           watchedTopology = this.applyEvent(watchedTopology, event);

@@ -2,7 +2,7 @@
  * Keeps the most recent topology changes, each encoded once for all watchers. A watcher that is
  * slow, or reconnects from another node, catches up with these deltas instead of a full topology.
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { TopologyChange, WatchEvent } from '../../proto/messages.js';
 import { listInserted, listRemoved, type ListEdit } from '../meta/topology/list-edits.js';
 import {
@@ -21,7 +21,7 @@ import { buildRoutingReply } from './admin-service.js';
  */
 export const deltasMax = 128;
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 /**
  * The change between two consecutive topologies of this node, which may be several versions apart.

@@ -7,7 +7,7 @@
  * watcher accepts them and the history has all that it missed. Otherwise it carries the full
  * topology.
  */
-import { codecOf } from '../../proto/definitions.js';
+import { createCodec } from '../../proto/definitions.js';
 import type { ShardLeader, WatchEvent, WatchRequest } from '../../proto/messages.js';
 import { KvError } from '../errors.js';
 import { digestTopology } from '../meta/topology/patch.js';
@@ -21,7 +21,7 @@ const heartbeatMs = 2000;
 /** The interval between checks for leader changes. */
 const leaderCheckIntervalMs = 100;
 
-const eventCodec = codecOf<WatchEvent>('quorate.v1.WatchEvent');
+const eventCodec = createCodec<WatchEvent>('quorate.v1.WatchEvent');
 
 export interface KnownLeader {
   readonly shard: number;

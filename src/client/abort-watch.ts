@@ -1,37 +1,41 @@
 /**
- * One listener per signal, however many operations it stands for: Node warns of a leak from the
- * eleventh listener on, and takes them off one by one in linear time.
+ * Shares one listener among all operations that use the same AbortSignal. Node warns of a leak when
+ * a signal has more than ten listeners, and takes linear time to remove each one.
  */
 interface Watch {
-  readonly reactions: Set<() => void>;
+  readonly callbacks: Set<() => void>;
   readonly listener: () => void;
 }
 
 const watches = new WeakMap<AbortSignal, Watch>();
 
-/** `react` is called once at most: when the signal is aborted, unless `stopWatching` came before. */
-export function watchAbort(signal: AbortSignal | undefined, react: () => void): void {
+/**
+ * Calls `callback` at most once, when the signal is aborted. `unwatchAbort` cancels the
+ * registration.
+ */
+export function watchAbort(signal: AbortSignal | undefined, callback: () => void): void {
   if (signal === undefined) return;
   let watch = watches.get(signal);
   if (watch === undefined) {
-    const reactions = new Set<() => void>();
+    const callbacks = new Set<() => void>();
     const listener = (): void => {
       watches.delete(signal);
-      for (const each of reactions) each();
+      for (const each of callbacks) each();
     };
-    watch = { reactions, listener };
+    watch = { callbacks, listener };
     watches.set(signal, watch);
     signal.addEventListener('abort', listener, { once: true });
   }
-  watch.reactions.add(react);
+  watch.callbacks.add(callback);
 }
 
-export function stopWatching(signal: AbortSignal | undefined, react: () => void): void {
+export function unwatchAbort(signal: AbortSignal | undefined, callback: () => void): void {
   const watch = signal && watches.get(signal);
   if (signal === undefined || watch === undefined) return;
-  watch.reactions.delete(react);
-  if (watch.reactions.size > 0) return;
-  // A signal may live as long as the program: nothing of a finished call stays with it.
+  watch.callbacks.delete(callback);
+  if (watch.callbacks.size > 0) return;
+  // A signal may live as long as the process, so it must not retain anything from a finished
+  // request.
   watches.delete(signal);
   signal.removeEventListener('abort', watch.listener);
 }

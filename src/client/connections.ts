@@ -1,30 +1,40 @@
-/** The connections of one client, until it is closed. */
+/**
+ * Manages one client's connections to the nodes, and the headers that identify its user and
+ * cluster.
+ */
 import { KvError, type Outcome, messageOf } from '../errors.js';
 import type { Dial } from '../../proto/dial.js';
-import { dialWith, type TlsAccess } from './tls.js';
+import { createDial, type ClientTlsOptions } from './tls.js';
 import type { NodeConnection } from '../wire/node-connection.js';
 import { NodeConnections } from '../wire/node-connections.js';
 
-export interface Access extends TlsAccess {
-  /** Says which user calls (`quorate auth token add`). */
+export interface AuthOptions extends ClientTlsOptions {
+  /**
+   * The authentication token from `quorate auth token add`. `ClientOptions.authToken` is the
+   * preferred name.
+   */
   readonly token?: string;
 }
 
 export class Connections {
-  /** Makes the connection to a node. */
+  /** Opens a socket to a node, with TLS if it is configured. */
   readonly dial: Dial;
   private readonly connections: NodeConnections;
   private readonly closing = new AbortController();
-  private readonly cluster: () => string;
-  private readonly ownHeaders: Readonly<Record<string, string>>;
+  private readonly getClusterIdentity: () => string;
+  private readonly authHeaders: Readonly<Record<string, string>>;
 
-  /** `cluster`: the one that calls are for; empty: none is known yet. */
-  constructor(cluster = (): string => '', access: Access = {}) {
+  /**
+   * `getClusterIdentity` returns the cluster that requests are meant for, or an empty string while
+   * that is unknown.
+   */
+  constructor(getClusterIdentity = (): string => '', access: AuthOptions = {}) {
     const { token } = access;
-    const dial = dialWith(access);
+    const dial = createDial(access);
     this.dial = (address) => {
-      // Leaders' addresses come from nodes.
-      checkToken(access, [`${address.host}:${address.port}`]);
+      // Check every address, not only the configured ones, because nodes can redirect the client to
+      // other hosts.
+      checkAuthToken(access, [`${address.host}:${address.port}`]);
       return dial(address);
     };
     this.connections = new NodeConnections((ms, fire) => {
@@ -33,32 +43,38 @@ export class Connections {
         clearTimeout(timer);
       };
     }, this.dial);
-    this.cluster = cluster;
-    this.ownHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
+    this.getClusterIdentity = getClusterIdentity;
+    this.authHeaders = token === undefined ? {} : { authorization: `Bearer ${token}` };
   }
 
-  /** Headers of every call. A node of another cluster refuses it. */
+  /**
+   * The headers for every RPC. They name the cluster, so that a node of another cluster rejects the
+   * request.
+   */
   get headers(): Readonly<Record<string, string>> {
-    const cluster = this.cluster();
-    return cluster === '' ? this.ownHeaders : { ...this.ownHeaders, 'x-quorate-cluster': cluster };
+    const getClusterIdentity = this.getClusterIdentity();
+    return getClusterIdentity === ''
+      ? this.authHeaders
+      : { ...this.authHeaders, 'x-quorate-cluster': getClusterIdentity };
   }
 
-  /** Aborted when the client is closed: whatever waits ends then. */
+  /** A signal that is aborted when the client closes, which cancels everything that is waiting. */
   get closed(): AbortSignal {
     return this.closing.signal;
   }
 
   /**
-   * Connects when it is first used. Throws KvError: KV_CANCELLED after `close`, KV_UNAVAILABLE for an
-   * address that is none; it may have come from a node.
+   * Returns the connection to an endpoint, and opens it on first use. Throws KV_CANCELLED after
+   * `close`. A malformed address throws KV_UNAVAILABLE and not KV_INVALID, because it may have come
+   * from a node.
    */
-  to(endpoint: string): NodeConnection {
+  getConnection(endpoint: string): NodeConnection {
     if (this.closed.aborted) throw closedError('notApplied');
     try {
-      return this.connections.to(endpoint);
+      return this.connections.getConnection(endpoint);
     } catch (cause) {
-      const why = messageOf(cause);
-      throw new KvError(`cannot connect to '${endpoint}': ${why}`, {
+      const reason = messageOf(cause);
+      throw new KvError(`cannot connect to '${endpoint}': ${reason}`, {
         code: 'KV_UNAVAILABLE',
         outcome: 'notApplied',
         unreachable: true,
@@ -68,21 +84,28 @@ export class Connections {
   }
 
   close(): void {
-    // First: a call whose connection is gone would end with an error that says less.
+    // Abort first, so that RPCs in flight fail with KV_CANCELLED and not with a less specific
+    // connection error.
     this.closing.abort();
     this.connections.close();
   }
 }
 
-/** `outcome`: whether the operation may have left before. */
+/**
+ * Creates the error for a closed client. The outcome is `unknown` if the operation may already have
+ * been sent.
+ */
 export function closedError(outcome: Outcome): KvError {
   return new KvError('the client was closed', { code: 'KV_CANCELLED', outcome });
 }
 
-const thisMachine = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
+const loopbackEndpoint = /^(?:localhost|127\.[\d.]+|\[?::1\]?):\d+$/;
 
-/** Throws RangeError for a token that no header can hold, or that others could read on its way. */
-export function checkToken({ token, tls }: Access, endpoints: readonly string[]): void {
+/**
+ * Throws RangeError if the token is not a valid header value, or would be sent to another machine
+ * without TLS.
+ */
+export function checkAuthToken({ token, tls }: AuthOptions, endpoints: readonly string[]): void {
   if (token === undefined) return;
   if (typeof token !== 'string')
     throw new RangeError(
@@ -90,7 +113,7 @@ export function checkToken({ token, tls }: Access, endpoints: readonly string[])
     );
   if (!/^[\x21-\x7e]+$/.test(token))
     throw new RangeError('token must have neither spaces nor special characters');
-  const remote = endpoints.find((endpoint) => !thisMachine.test(endpoint));
+  const remote = endpoints.find((endpoint) => !loopbackEndpoint.test(endpoint));
   if (tls === undefined && remote !== undefined)
     throw new RangeError(
       `a token is sent to ${remote} only with TLS: name the folder with ca.crt (--tls DIR, or the option tls)`,

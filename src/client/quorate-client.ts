@@ -1,6 +1,7 @@
 /**
- * A client of a cluster: promises, automatic batches, retries under the same session within the
- * deadline, errors that say what a failed write may have done and what each endpoint said.
+ * `QuorateClient`, the low-level client whose requests and replies mirror kv.proto. It batches
+ * operations, routes them to shard leaders, and retries them until their deadline. Errors report
+ * whether a write may have been applied, and what each endpoint answered.
  */
 import type {
   ChangeClusterReply,
@@ -38,9 +39,15 @@ import type {
 } from '../../proto/messages.js';
 import type { Permissions } from '../auth/permissions.js';
 import { KvError } from '../errors.js';
+import {
+  timeoutMsMax,
+  type ClientOptions,
+  type CommandOptions,
+  type OperationOptions,
+} from './client-options.js';
 import { Batcher } from './batching/batcher.js';
-import { checkToken, closedError, Connections, type Access } from './connections.js';
-import { LogTime, type CallBounds } from './log-time.js';
+import { checkAuthToken, closedError, Connections } from './connections.js';
+import { LogTimeFetcher, type RequestContext } from './log-time.js';
 import { Operation } from './batching/operation.js';
 import {
   checkBatch,
@@ -52,8 +59,8 @@ import {
   checkRequest,
   checkTxn,
   isForAnyReplica,
-  keyWritten,
-  sliceFrom,
+  findWrittenKey,
+  nextSlice,
   withSession,
   withToken,
 } from './requests.js';
@@ -61,75 +68,42 @@ import { RetriedCalls } from './retried-calls.js';
 import { Routes } from './routing/routes.js';
 import { scanPages } from './scan.js';
 import { PipelineSender, UnarySender } from './batching/senders.js';
-import { SessionBook } from './session-tracker.js';
-import type { SessionToken } from './session-token.js';
+import { SessionTracker } from './session-tracker.js';
 import { TopologyCache } from './routing/topology-cache.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
 import type { WriteKind, RequestOf, ReplyOf } from '../wire/operations.js';
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/rpc-method.js';
 import { rpc } from '../wire/rpc.js';
-import { resultOf } from '../wire/operations.js';
-import { errorDetail } from '../wire/status.js';
-
-/** Below the lifetime of a session's writes (50 s), so that no retry comes too late to be known. */
-export const timeoutMsMax = 45_000;
-
-export interface ClientOptions extends Access {
-  /** The authentication token from `quorate auth token add`. */
-  readonly authToken?: string;
-  /** host:port of client addresses; any node will do, more are better. */
-  readonly endpoints: readonly string[];
-  /** For a whole operation with its retries, up to 45 s; 10 s if absent. */
-  readonly timeoutMs?: number;
-  /**
-   * Operations begun in one turn of the event loop go out together, over one stream to each node.
-   * True if absent; false: each is a call of its own.
-   */
-  readonly batching?: boolean;
-}
-
-export interface OperationOptions {
-  readonly timeoutMs?: number;
-  /** Ends the waiting. A write that was sent already may still be applied: see `outcome`. */
-  readonly signal?: AbortSignal;
-  /**
-   * What the session has seen: goes with the request and takes in what the reply has seen. A read
-   * with a token is one at level AT_LEAST, answered by any replica, if it names no other level.
-   */
-  readonly sessionToken?: SessionToken;
-  /** An alias of `sessionToken`. */
-  readonly token?: SessionToken;
-}
-
-export interface CommandOptions extends OperationOptions {
-  /** The version of RESP, the Redis protocol, in which replies are encoded. Defaults to 2. */
-  readonly protocol?: 2 | 3;
-}
+import { unwrapResult } from '../wire/operations.js';
+import { toErrorDetail } from '../wire/status.js';
 
 type Put = Omit<PutRequest, 'header' | 'session'>;
 type Delete = Omit<DeleteRequest, 'header' | 'session'>;
 type Increment = Omit<IncrementRequest, 'header' | 'session' | 'delta'> & { delta?: number };
 type Txn = Omit<TxnRequest, 'header' | 'session'>;
-/** A prefix that is a string stands for its UTF-8 bytes. */
+/** A scan request whose prefix may also be a string, which is encoded as UTF-8. */
 type Scan = Omit<ScanRequest, 'prefix'> & { prefix?: Uint8Array | string };
 interface WithHeader {
   header?: ReplyHeader | null | undefined;
 }
 
-const writeCalls: { readonly [K in WriteKind]: Call<RequestOf<K>, ReplyOf<K>> } = rpc;
+const writeCalls: { readonly [K in WriteKind]: RpcMethod<RequestOf<K>, ReplyOf<K>> } = rpc;
 
-/** All methods reject with KvError. Writes carry a session: a retry never writes twice. */
+/**
+ * The low-level client; `connect()` offers a simpler API on top. Methods reject with KvError.
+ * Writes carry a session, so a retry is never applied twice.
+ */
 export class QuorateClient {
   private readonly timeoutMs: number;
   private readonly batching: boolean;
   private readonly connections: Connections;
-  private readonly book = new SessionBook();
+  private readonly sessions = new SessionTracker();
   private readonly routes: Routes;
   private readonly calls: RetriedCalls;
   private readonly batcher: Batcher;
-  private readonly logTime: LogTime;
+  private readonly logTimeFetcher: LogTimeFetcher;
   private readonly topologyCache: TopologyCache;
-  /** Version of the topology after the last change that this client made. */
+  /** The topology version that resulted from this client's most recent cluster change. */
   private changedVersion = 0;
 
   constructor(options: ClientOptions) {
@@ -139,26 +113,26 @@ export class QuorateClient {
       throw new RangeError(
         "endpoints must name at least one node, as in { endpoints: ['127.0.0.1:7400'] }",
       );
-    const wrong = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
-    if (wrong !== undefined)
-      throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${wrong}'`);
-    checkToken(access, endpoints);
+    const malformed = endpoints.find((endpoint) => !/^.+:\d{1,5}$/.test(endpoint));
+    if (malformed !== undefined)
+      throw new RangeError(`endpoints must be host:port (e.g. 127.0.0.1:7400), got '${malformed}'`);
+    checkAuthToken(access, endpoints);
     this.timeoutMs = Math.min(timeoutMs, timeoutMsMax);
     this.batching = batching;
     const routes = new Routes(endpoints);
     this.routes = routes;
-    const connections = new Connections(() => routes.cluster, access);
+    const connections = new Connections(() => routes.clusterIdentity, access);
     this.connections = connections;
     this.topologyCache = new TopologyCache(routes, connections);
     this.calls = new RetriedCalls(connections, routes);
     const alone = new UnarySender(connections);
     const together = batching ? new PipelineSender(connections) : alone;
     const onReply = ({ header }: WithHeader): void => {
-      this.learn(header);
+      this.recordLogTime(header);
     };
-    this.batcher = new Batcher({ routes, together, alone, onReply });
-    this.logTime = new LogTime(this.book, (key, deadline) =>
-      this.askTime(key, { deadline, signal: undefined }),
+    this.batcher = new Batcher({ routes, batchSender: together, unarySender: alone, onReply });
+    this.logTimeFetcher = new LogTimeFetcher(this.sessions, (key, deadline) =>
+      this.fetchLogTime(key, { deadline, signal: undefined }),
     );
   }
 
@@ -180,48 +154,52 @@ export class QuorateClient {
     return this.writeOne('increment', { ...request, delta: request.delta ?? 1 }, options);
   }
 
-  /** All keys in one slot (use a `{tag}`). */
+  /** Executes a transaction. All keys must be in one slot, which a common `{tag}` ensures. */
   async txn(request: Txn, options: OperationOptions = {}): Promise<TxnReply> {
     checkRequest('txn', request);
     const key = checkTxn(request);
-    return this.write(key, options, (session, bounds) =>
-      this.callAlone(rpc.txn, { ...request, session }, key, bounds),
+    return this.write(key, options, (session, context) =>
+      this.writeUnary(rpc.txn, { ...request, session }, key, context),
     );
   }
 
   /**
-   * Carries out one command of Redis on a key, for example ['HGET', key, 'field'], and returns the reply in the form of
-   * the Redis protocol. After an unknown outcome it is not sent again: a repetition may count twice.
+   * Executes one Redis command, such as ['HGET', key, 'field'], and returns the raw RESP reply,
+   * including error replies. The command is not retried after an unknown outcome, because it could
+   * be applied twice.
    */
   async command(
     key: Uint8Array,
-    words: readonly (Uint8Array | string)[],
+    argv: readonly (Uint8Array | string)[],
     options: CommandOptions = {},
   ): Promise<Uint8Array> {
-    const [reply] = await this.commands(key, [words], options);
+    const [reply] = await this.commands(key, [argv], options);
     if (reply === undefined) throw asKvError(new Error('a command has no reply'));
     return reply;
   }
 
-  /** As `command`, for several on keys of one slot. They are carried out together, or none is. */
+  /**
+   * Works like `command` for several commands on the keys of one slot, which are executed
+   * atomically.
+   */
   async commands(
     key: Uint8Array,
     commands: readonly (readonly (Uint8Array | string)[])[],
     options: CommandOptions = {},
   ): Promise<readonly Uint8Array[]> {
     checkCommands(key, commands);
-    const bounds = { ...this.boundsOf(options), key, once: true };
+    const context = { ...this.createContext(options), key, once: true };
     const request = {
-      commands: commands.map((words) => ({ words: words.map((word) => Buffer.from(word)) })),
+      commands: commands.map((argv) => ({ words: argv.map((argument) => Buffer.from(argument)) })),
       protocol: options.protocol ?? 2,
     };
-    return (await this.calls.call(rpc.command, request, bounds)).replies ?? [];
+    return (await this.calls.call(rpc.command, request, context)).replies ?? [];
   }
 
   /**
-   * Each operation on its own, retried on its own; results in order, failures among them as `error`.
-   * Any number of operations: they are sent in as many batches as the limits of a request want.
-   * Rejects when no node could be asked for its time (which writes need), or the signal says so.
+   * Executes any number of independent operations, each with its own retries. Results are in
+   * request order, and a failed operation has an `error` result. The promise rejects if the call is
+   * cancelled, or if no node reports the log time that writes need.
    */
   async batch(
     operations: readonly OperationMessage[],
@@ -231,24 +209,26 @@ export class QuorateClient {
     const { closed } = this.connections;
     if (closed.aborted) throw closedError('notApplied');
     this.topologyCache.open();
-    const bounds = this.boundsOf(options);
-    const written = operations.map(keyWritten).find((key) => key !== undefined);
-    if (written !== undefined) await this.timeKnown(written, bounds);
+    const context = this.createContext(options);
+    const writtenKey = operations.map(findWrittenKey).find((key) => key !== undefined);
+    if (writtenKey !== undefined) await this.ensureLogTime(writtenKey, context);
     const results: OperationResultMessage[] = [];
     while (results.length < operations.length) {
-      if (bounds.signal?.aborted === true)
+      if (context.signal?.aborted === true)
         throw cancelledError(results.length > 0 ? 'unknown' : 'notApplied');
-      const slice = sliceFrom(operations, results.length);
-      results.push(...(await Promise.all(slice.map((each) => this.resultOf(each, bounds)))));
+      const slice = nextSlice(operations, results.length);
+      results.push(
+        ...(await Promise.all(slice.map((each) => this.executeBatchOperation(each, context)))),
+      );
       if (closed.aborted) throw closedError('unknown');
     }
     return results;
   }
 
   /**
-   * Pages of a scan, slot by slot, each from a node that has the slot; the timeout is for one page. Goes
-   * on where it was, and no key comes twice, when nodes fail and slots move. Begin again with the last
-   * `cursor` after a failure.
+   * Yields the pages of a scan, slot by slot. The scan survives node failures and slot migrations
+   * without repeating a key. The timeout applies to each page. After an error, resume with the last
+   * `cursor`.
    */
   async *scan(request: Scan, options: OperationOptions = {}): AsyncGenerator<ScanReply> {
     checkRequest('scan', request);
@@ -256,111 +236,127 @@ export class QuorateClient {
       typeof request.prefix === 'string' ? Buffer.from(request.prefix) : request.prefix;
     const encoded = { ...request, prefix: prefix ?? new Uint8Array() };
     this.topologyCache.open();
-    yield* scanPages(this.calls, encoded, () => this.boundsOf(options));
+    yield* scanPages(this.calls, encoded, () => this.createContext(options));
   }
 
-  /** Reads the log time of the key's shard, by which its keys expire. The permission to write the key is enough. */
+  /**
+   * Reads the log time of the key's shard, which is the clock for key expiry. Write permission on
+   * the key is sufficient.
+   */
   async readLogTime(key: Uint8Array, options: OperationOptions = {}): Promise<number> {
     checkBytes('key', key);
-    return this.askTime(key, this.boundsOf(options));
+    return this.fetchLogTime(key, this.createContext(options));
   }
 
-  /** Gets the status of the node at `endpoint`; asks once, and no other node. */
+  /** Returns the status of the node at `endpoint`. The request is not retried. */
   status(endpoint: string, options: OperationOptions = {}): Promise<StatusReply> {
     return this.at(endpoint, rpc.status, {}, options);
   }
 
-  /** Makes one cluster of the first nodes; `endpoints` must name them. The same again changes nothing. */
+  /**
+   * Bootstraps a cluster from its initial nodes, which `endpoints` must list. The call is
+   * idempotent.
+   */
   async initCluster(
     request: InitClusterRequest,
     options: OperationOptions = {},
   ): Promise<TopologyReply> {
-    return this.calls.call(rpc.initCluster, request, this.boundsOf(options));
+    return this.calls.call(rpc.initCluster, request, this.createContext(options));
   }
 
   /**
-   * One command of the metadata group, e.g. { kind: 'drain', node: 3 }. KV_INVALID: it was refused.
-   * `ifVersion`: only if the map is of this version still.
+   * Submits a command such as { kind: 'drain', node: 3 } to the metadata group, and rejects with
+   * KV_INVALID if the group rejects it. With `ifVersion`, the command applies only if the topology
+   * still has that version.
    */
   async changeCluster(
     command: object,
     { ifVersion = 0, ...options }: OperationOptions & { readonly ifVersion?: number } = {},
   ): Promise<ChangeClusterReply> {
     const request = { command: JSON.stringify(command), ifVersion };
-    // Said again, these make more shards; the same of others changes nothing.
+    // Repeating these two commands would create more shards. All other commands are idempotent.
     const once =
       'kind' in command && (command.kind === 'createShard' || command.kind === 'splitShard');
     const reply = await this.calls.call(rpc.changeCluster, request, {
-      ...this.boundsOf(options),
-      once,
+      ...this.createContext(options),
+      atMostOnce: once,
     });
     this.changedVersion = Math.max(this.changedVersion, reply.version);
     return reply;
   }
 
-  /** Reads roles, users and tokens, as the asked node knows them. Needs the right to change the cluster. */
+  /**
+   * Returns the roles, users and tokens that the answering node knows. Requires the permission to
+   * change the cluster.
+   */
   async rights(options: OperationOptions = {}): Promise<Permissions> {
-    const bounds = { ...this.boundsOf(options), isRead: true };
-    const { document } = await this.calls.call(rpc.getRights, {}, bounds);
+    const context = { ...this.createContext(options), isRead: true };
+    const { document } = await this.calls.call(rpc.getRights, {}, context);
     return JSON.parse(document) as Permissions;
   }
 
-  /** The cluster as the node that answers knows it, with all changes that this client has made. */
+  /**
+   * Returns the answering node's topology, which is guaranteed to include all changes made through
+   * this client.
+   */
   async topology(options: OperationOptions = {}): Promise<TopologyReply> {
     const wanted = this.changedVersion;
     return this.calls.call(
       rpc.getTopology,
       {},
       {
-        ...this.boundsOf(options),
+        ...this.createContext(options),
         isRead: true,
-        problemOf: ({ version }, endpoint) =>
-          version < wanted ? topologyBehind(endpoint, { version, wanted }) : undefined,
+        validateReply: ({ version }, endpoint) =>
+          version < wanted ? staleTopologyError(endpoint, { version, wanted }) : undefined,
       },
     );
   }
 
-  /** Which slots would have to move so that every shard has its share. Changes nothing. */
+  /** Computes which slots must move to give every shard its share, without moving them. */
   async planRebalance(
     request: PlanRebalanceRequest,
     options: OperationOptions = {},
   ): Promise<PlanRebalanceReply> {
     return this.calls.call(rpc.planRebalance, request, {
-      ...this.boundsOf(options),
+      ...this.createContext(options),
       isRead: true,
     });
   }
 
-  /** Resolves when another replica leads the group. */
+  /** Transfers the leadership of a group, and resolves once another replica leads it. */
   async transferLeader(
     request: TransferLeaderRequest,
     options: OperationOptions = {},
   ): Promise<TransferLeaderReply> {
-    return this.calls.call(rpc.transferLeader, request, this.boundsOf(options));
+    return this.calls.call(rpc.transferLeader, request, this.createContext(options));
   }
 
-  /** The index at which every replica of a group takes the hash of its state, for `replicaHash`. */
+  /**
+   * Makes every replica of a group hash its state at the same log index, and returns that index for
+   * `replicaHash`.
+   */
   async takeHash(request: TakeHashRequest, options: OperationOptions = {}): Promise<TakeHashReply> {
-    return this.calls.call(rpc.takeHash, request, this.boundsOf(options));
+    return this.calls.call(rpc.takeHash, request, this.createContext(options));
   }
 
-  /** What the leader of a shard knows of its slots, and of migrations that it is the source of. */
+  /** Returns a shard leader's statistics about its slots and its outgoing migrations. */
   async shardFigures(
     request: ShardFiguresRequest,
     options: OperationOptions = {},
   ): Promise<ShardFiguresReply> {
-    return this.calls.call(rpc.shardFigures, request, this.boundsOf(options));
+    return this.calls.call(rpc.shardFigures, request, this.createContext(options));
   }
 
-  /** Carries out steps of a migration at the shard that gets the slots: for the restore of a backup. */
+  /** Executes migration steps at the target shard. Restoring a backup uses this to import slots. */
   async stepMigration(
     request: StepMigrationRequest,
     options: OperationOptions = {},
   ): Promise<StepMigrationReply> {
-    return this.calls.call(rpc.stepMigration, request, this.boundsOf(options));
+    return this.calls.call(rpc.stepMigration, request, this.createContext(options));
   }
 
-  /** Gets the state hash of the replica on the node at `endpoint`. */
+  /** Returns the state hash of the replica on the node at `endpoint`. */
   replicaHash(
     endpoint: string,
     request: ReplicaHashRequest,
@@ -370,8 +366,8 @@ export class QuorateClient {
   }
 
   /**
-   * Whatever is under way rejects with KV_CANCELLED, and so does every later call. Nothing of the client
-   * keeps the process alive afterwards.
+   * Closes the client. Operations in flight and all later ones reject with KV_CANCELLED, and the
+   * client no longer keeps the process alive.
    */
   close(): void {
     this.topologyCache.close();
@@ -379,53 +375,56 @@ export class QuorateClient {
     this.connections.close();
   }
 
-  /** One call to one node, which does not pass it on. */
+  /** Sends one RPC to one specific node, without routing or retries. */
   async at<Q extends object, R extends object>(
     endpoint: string,
-    called: Call<Q, R>,
+    method: RpcMethod<Q, R>,
     request: Q,
     options: OperationOptions,
   ): Promise<R> {
-    return callUnary(this.connections, called, request, { ...this.boundsOf(options), endpoint });
+    return callUnary(this.connections, method, request, {
+      ...this.createContext(options),
+      endpoint,
+    });
   }
 
   private async read(request: GetRequest, options: OperationOptions): Promise<GetReply> {
     this.topologyCache.open();
     checkRequest('get', request);
-    const bounds = this.boundsOf(options);
+    const context = this.createContext(options);
     checkMessage({ get: request });
     const reply = this.batching
-      ? replyOf((await this.run({ get: request }, bounds)).get)
-      : await this.readAlone(request, bounds);
-    bounds.token?.learn(reply.header);
+      ? requireReply((await this.submitOperation({ get: request }, context)).get)
+      : await this.readUnary(request, context);
+    context.token?.learn(reply.header);
     return reply;
   }
 
-  private async readAlone(request: GetRequest, bounds: CallBounds): Promise<GetReply> {
-    const { token } = bounds;
+  private async readUnary(request: GetRequest, context: RequestContext): Promise<GetReply> {
+    const { token } = context;
     const get = (token && withToken({ get: request }, token).get) ?? request;
     const reply = await this.calls.call(rpc.get, get, {
-      ...bounds,
+      ...context,
       anyReplica: isForAnyReplica(get.level),
       key: get.key,
       header: get.header ?? undefined,
       isRead: true,
     });
-    this.learn(reply.header);
+    this.recordLogTime(reply.header);
     return reply;
   }
 
-  /** Log time: of the leader of the key's shard. */
-  private async askTime(key: Uint8Array, bounds: CallBounds): Promise<number> {
-    const options = { ...bounds, key, isRead: true, header: { wantLogTime: true } };
+  /** Fetches the log time from the leader of the key's shard. */
+  private async fetchLogTime(key: Uint8Array, context: RequestContext): Promise<number> {
+    const options = { ...context, key, isRead: true, header: { wantLogTime: true } };
     const { header } = await this.calls.call(rpc.get, { key, withoutValue: true }, options);
-    this.learn(header);
+    this.recordLogTime(header);
     if (!header?.logTimeMs) throw asKvError(new Error('the leader did not report its log time'));
     return header.logTimeMs;
   }
 
-  private async timeKnown(key: Uint8Array, bounds: CallBounds): Promise<void> {
-    if (!this.book.knowsLogTime) await this.logTime.known(key, bounds);
+  private async ensureLogTime(key: Uint8Array, context: RequestContext): Promise<void> {
+    if (!this.sessions.knowsLogTime) await this.logTimeFetcher.waitUntilKnown(key, context);
   }
 
   private async writeOne<K extends WriteKind>(
@@ -435,94 +434,103 @@ export class QuorateClient {
   ): Promise<ReplyOf<K>> {
     checkRequest(kind, request);
     checkMessage({ [kind]: request });
-    return this.write(request.key, options, async (session, bounds) => {
+    return this.write(request.key, options, async (session, context) => {
       const full = { ...request, session } as unknown as RequestOf<K>;
       return this.batching
-        ? replyOf((await this.run({ [kind]: full }, bounds))[kind] as ReplyOf<K> | undefined)
-        : this.callAlone(writeCalls[kind], full, request.key, bounds);
+        ? requireReply(
+            (await this.submitOperation({ [kind]: full }, context))[kind] as ReplyOf<K> | undefined,
+          )
+        : this.writeUnary(writeCalls[kind], full, request.key, context);
     });
   }
 
-  /** A write that is a call of its own. */
-  private callAlone<Q extends object, R extends object>(
-    called: Call<Q, R>,
+  /** Sends a write as a unary RPC instead of in a batch. */
+  private writeUnary<Q extends object, R extends object>(
+    method: RpcMethod<Q, R>,
     request: Q,
     key: Uint8Array,
-    bounds: CallBounds,
+    context: RequestContext,
   ): Promise<R> {
-    const header = bounds.token?.headerOf('none');
-    return this.calls.call(called, request, { ...bounds, header, key });
+    const header = context.token?.headerOf('none');
+    return this.calls.call(method, request, { ...context, header, key });
   }
 
-  /** `key`: the write's, or one of several in one slot. */
+  /**
+   * Executes a write with a session. `key` determines the routing; for a transaction, any of its
+   * keys will do.
+   */
   private async write<R extends WithHeader>(
     key: Uint8Array,
     options: OperationOptions,
-    send: (session: SessionMessage, bounds: CallBounds) => Promise<R>,
+    send: (session: SessionMessage, context: RequestContext) => Promise<R>,
   ): Promise<R> {
     this.topologyCache.open();
-    const bounds = this.boundsOf(options);
-    checkDeadline(bounds.deadline);
-    await this.timeKnown(key, bounds);
-    const reply = await this.inSession(key, (session) => send(session, bounds));
-    this.learn(reply.header);
-    bounds.token?.learn(reply.header, 'unknown');
+    const context = this.createContext(options);
+    checkDeadline(context.deadline);
+    await this.ensureLogTime(key, context);
+    const reply = await this.sendWithSession(key, (session) => send(session, context));
+    this.recordLogTime(reply.header);
+    context.token?.learn(reply.header, 'unknown');
     return reply;
   }
 
   /**
-   * Where the clocks of shards are far apart, the write's last moment may be too far ahead for its own: then
-   * it is sent once more, as another write, by the time of its shard.
+   * Calls `send` with a new session record. A shard whose log time lags far behind the others
+   * rejects the write's `notAfterMs` as too far ahead. The write is then sent once more, with a new
+   * sequence number and that shard's time.
    */
-  private async inSession<R>(
+  private async sendWithSession<R>(
     key: Uint8Array,
     send: (session: SessionMessage) => Promise<R>,
-    mayRepeat = true,
+    mayRetry = true,
   ): Promise<R> {
-    const shard = this.routes.shardOf(this.routes.slotOf(key)) ?? 0;
-    const session = this.book.begin(shard);
+    const shard = this.routes.findShard(this.routes.findSlot(key)) ?? 0;
+    const session = this.sessions.begin(shard);
     try {
       return await send(session);
     } catch (reason) {
       const error = asKvError(reason);
-      if (error.code === 'KV_SESSION_EXPIRED') this.book.forgetBehind(shard);
-      if (!mayRepeat || !isTooFarAhead(error)) throw error;
-      this.book.learnBehind(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
+      if (error.code === 'KV_SESSION_EXPIRED') this.sessions.clearShardLag(shard);
+      if (!mayRetry || !isTooFarAhead(error)) throw error;
+      this.sessions.markShardLagging(shard, (session.notAfterMs ?? 0) - (error.fields.size ?? 0));
     } finally {
-      this.book.end(session);
+      this.sessions.end(session);
     }
-    return this.inSession(key, send, false);
+    return this.sendWithSession(key, send, false);
   }
 
-  /** One operation of a batch: failures are results too. */
-  private async resultOf(
+  /** Executes one operation of `batch`, and converts a failure into an `error` result. */
+  private async executeBatchOperation(
     operation: OperationMessage,
-    bounds: CallBounds,
+    context: RequestContext,
   ): Promise<OperationResultMessage> {
-    const key = keyWritten(operation);
+    const key = findWrittenKey(operation);
     try {
       const result =
         key === undefined
-          ? await this.run(operation, bounds)
-          : await this.inSession(key, (session) =>
-              this.run(withSession(operation, session), bounds),
+          ? await this.submitOperation(operation, context)
+          : await this.sendWithSession(key, (session) =>
+              this.submitOperation(withSession(operation, session), context),
             );
-      const { kind, reply } = resultOf(result) ?? {};
-      bounds.token?.learn(reply?.header, kind === 'get' ? 'notApplied' : 'unknown');
+      const { kind, reply } = unwrapResult(result) ?? {};
+      context.token?.learn(reply?.header, kind === 'get' ? 'notApplied' : 'unknown');
       return result;
     } catch (error) {
-      return { error: errorDetail(asKvError(error)) };
+      return { error: toErrorDetail(asKvError(error)) };
     }
   }
 
-  private run(message: OperationMessage, bounds: CallBounds): Promise<OperationResultMessage> {
+  private submitOperation(
+    message: OperationMessage,
+    context: RequestContext,
+  ): Promise<OperationResultMessage> {
     return new Promise((resolve, reject) => {
-      if (bounds.signal?.aborted === true) throw cancelledError('notApplied');
+      if (context.signal?.aborted === true) throw cancelledError('notApplied');
       checkMessage(message);
-      checkDeadline(bounds.deadline);
+      checkDeadline(context.deadline);
       const operation = new Operation({
-        ...bounds,
-        message: bounds.token === undefined ? message : withToken(message, bounds.token),
+        ...context,
+        message: context.token === undefined ? message : withToken(message, context.token),
         done: (error, result) => {
           if (result !== undefined) resolve(result);
           else reject(asKvError(error));
@@ -532,28 +540,31 @@ export class QuorateClient {
     });
   }
 
-  private learn(header: ReplyHeader | null | undefined): void {
-    this.book.learn(header?.logTimeMs);
+  private recordLogTime(header: ReplyHeader | null | undefined): void {
+    this.sessions.recordLogTime(header?.logTimeMs);
   }
 
-  private boundsOf(options: OperationOptions): CallBounds {
+  private createContext(options: OperationOptions): RequestContext {
     checkOperationOptions(options);
     const { timeoutMs = this.timeoutMs, signal, sessionToken: token = options.token } = options;
     return { deadline: Date.now() + Math.min(timeoutMs, timeoutMsMax), signal, token };
   }
 }
 
-/** No attempt at the write was applied, and none will be: its last moment lies too far ahead. */
+/**
+ * Returns whether the shard rejected a write because `notAfterMs` is too far ahead of its log time.
+ * Such a write was never applied.
+ */
 function isTooFarAhead({ code, outcome, fields }: KvError): boolean {
   return code === 'KV_INVALID' && outcome === 'notApplied' && (fields.limit ?? 0) > 0;
 }
 
-function replyOf<R>(reply: R | null | undefined): R {
+function requireReply<R>(reply: R | null | undefined): R {
   if (reply !== null && reply !== undefined) return reply;
   throw asKvError(new Error('the reply answers another kind of operation'));
 }
 
-function topologyBehind(
+function staleTopologyError(
   endpoint: string,
   { version, wanted }: { readonly version: number; readonly wanted: number },
 ): KvError {

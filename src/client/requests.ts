@@ -1,6 +1,9 @@
-/** What the client does with its callers' requests: keys, checks, sessions. */
+/**
+ * Validates the requests that callers pass to `QuorateClient`, and adds sessions and session tokens
+ * to them.
+ */
 import protobuf from 'protobufjs';
-import { typeOf } from '../../proto/definitions.js';
+import { lookupMessageType } from '../../proto/definitions.js';
 import {
   ReadLevel,
   type OperationMessage,
@@ -9,23 +12,23 @@ import {
 } from '../../proto/messages.js';
 import { invalid, KvError } from '../errors.js';
 import { slotOf } from '../slots/slot.js';
-import { bodyOf, isWrite } from '../wire/operations.js';
+import { unwrapOperation, isWrite } from '../wire/operations.js';
 import { SessionToken } from './session-token.js';
 
-/** What `batch` has under way at once. */
+/** `batch` keeps at most this many operations, and this many value bytes, in flight. */
 const sliceLengthMax = 10_000;
 const sliceBytesMax = 16 * 1024 * 1024;
 
 export function withSession(message: OperationMessage, session: SessionMessage): OperationMessage {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   return body !== undefined && isWrite(body)
     ? { [body.kind]: { ...body.request, session } }
     : message;
 }
 
-/** Adds the token. A read without a level defaults to AT_LEAST. */
+/** Adds the session token to an operation. A read without a level defaults to AT_LEAST. */
 export function withToken(message: OperationMessage, token: SessionToken): OperationMessage {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   if (body === undefined) return message;
   const { kind, request } = body;
   if (kind !== 'get') return { [kind]: { ...request, header: token.headerOf('none') } };
@@ -33,14 +36,14 @@ export function withToken(message: OperationMessage, token: SessionToken): Opera
   return { get: { ...request, level: request.level ?? ReadLevel.AT_LEAST, header } };
 }
 
-/** Followers may answer a read at this level. */
+/** Returns whether followers may answer a read at this level. */
 export function isForAnyReplica(level: number | undefined): boolean {
   return level === ReadLevel.STALE || level === ReadLevel.AT_LEAST;
 }
 
 /**
- * Checks the fields of a transaction. Its first key decides where it goes: the server refuses one over
- * several slots. Throws KvError.
+ * Validates a transaction and returns its first key, by which it is routed. The server rejects a
+ * transaction that spans slots. Throws KvError.
  */
 export function checkTxn({
   compare = [],
@@ -53,10 +56,10 @@ export function checkTxn({
   for (const { key, revision, value } of compare) {
     checkBytes('key', key);
     if (value !== undefined && value !== null) checkBytes('value', value);
-    checkCount('revision', revision);
+    checkInteger('revision', revision);
   }
   for (const operation of operations) checkMessage(operation);
-  const key = compare[0]?.key ?? bodyOf(operations[0] ?? {})?.request.key;
+  const key = compare[0]?.key ?? unwrapOperation(operations[0] ?? {})?.request.key;
   if (key !== undefined) return key;
   throw new KvError('a transaction needs at least one compare or operation', {
     code: 'KV_INVALID',
@@ -64,9 +67,9 @@ export function checkTxn({
   });
 }
 
-/** Undefined: it writes nothing, or its key is none. */
-export function keyWritten(message: OperationMessage): Uint8Array | undefined {
-  const body = bodyOf(message);
+/** Returns the key that an operation writes, or undefined for a read or a malformed key. */
+export function findWrittenKey(message: OperationMessage): Uint8Array | undefined {
+  const body = unwrapOperation(message);
   const key: unknown = body !== undefined && isWrite(body) ? body.request.key : undefined;
   return key instanceof Uint8Array ? key : undefined;
 }
@@ -81,7 +84,10 @@ const examples = {
   batch: "batch([{ get: { key: Buffer.from('name') } }])",
 } as const;
 
-/** Refuses a key in the place of a request, which plain JavaScript allows. A scan would take it for "all keys". */
+/**
+ * Rejects a key passed in place of a request object, which plain JavaScript allows. A scan would
+ * otherwise return all keys.
+ */
 export function checkRequest(method: keyof typeof examples, request: unknown): void {
   const isObject = typeof request === 'object' && request !== null;
   if (isObject && !Array.isArray(request) && !(request instanceof Uint8Array)) return;
@@ -139,7 +145,7 @@ export function checkCommands(key: unknown, commands: unknown): void {
   );
 }
 
-/** A string here would be taken for base64 by the encoder: refused before it does harm. */
+/** Rejects anything but bytes. The encoder would silently decode a string as base64. */
 export function checkBytes(field: string, value: unknown): void {
   if (value instanceof Uint8Array) return;
   throw new KvError(`${field} must be a Uint8Array, got ${typeof value}: encode text as UTF-8`, {
@@ -148,8 +154,11 @@ export function checkBytes(field: string, value: unknown): void {
   });
 }
 
-/** The encoder would cut another number to one that means something else: 0.5 ms to "never expires". */
-export function checkCount(field: string, value: unknown, min = 0): void {
+/**
+ * Rejects anything but a safe integer. The encoder would truncate a TTL of 0.5 ms to 0, which means
+ * "never expires".
+ */
+export function checkInteger(field: string, value: unknown, min = 0): void {
   if (value === undefined || value === null) return;
   if (typeof value === 'number' && Number.isSafeInteger(value) && value >= min) return;
   throw new KvError(
@@ -158,7 +167,7 @@ export function checkCount(field: string, value: unknown, min = 0): void {
   );
 }
 
-/** `deadline`: now and a timeout that a caller gave. */
+/** Rejects a deadline that is NaN, which happens if the caller's `timeoutMs` is not a number. */
 export function checkDeadline(deadline: number): void {
   if (!Number.isNaN(deadline)) return;
   throw new KvError('timeoutMs must be a number of milliseconds, got NaN', {
@@ -169,27 +178,30 @@ export function checkDeadline(deadline: number): void {
 
 type Check = (name: string, value: unknown) => void;
 
-const checkOfType: Readonly<Partial<Record<string, Check>>> = {
+const checksByFieldType: Readonly<Partial<Record<string, Check>>> = {
   bytes: checkBytes,
   ReadLevel: checkReadLevel,
   uint64: (name, value) => {
-    checkCount(name, value);
+    checkInteger(name, value);
   },
   int64: (name, value) => {
     // The only signed field is the `delta` of an increment, which would add 0 if it were left out.
     if (value === undefined) throw invalid(`${name} is missing: ${examples.increment}`);
-    checkCount(name, value, Number.MIN_SAFE_INTEGER);
+    checkInteger(name, value, Number.MIN_SAFE_INTEGER);
   },
 };
 
-/** The fields of each kind of operation that the encoder would change without a word, with their checks. */
-const checks = new Map(
-  typeOf('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
+/**
+ * For each kind of operation, the fields whose values the encoder could silently change, each with
+ * its validator.
+ */
+const fieldChecks = new Map(
+  lookupMessageType('quorate.v1.Operation').fieldsArray.map(({ name, resolvedType }) => {
     const fields = resolvedType instanceof protobuf.Type ? resolvedType.fieldsArray : [];
     return [
       name,
       fields.flatMap((field) => {
-        const check = checkOfType[field.type];
+        const check = checksByFieldType[field.type];
         return check === undefined ? [] : [{ name: field.name, check }];
       }),
     ] as const;
@@ -197,15 +209,18 @@ const checks = new Map(
 );
 
 export function checkMessage(message: OperationMessage): void {
-  const body = bodyOf(message);
+  const body = unwrapOperation(message);
   if (body === undefined) return;
   checkRequest(body.kind, body.request);
-  for (const { name, check } of checks.get(body.kind) ?? [])
+  for (const { name, check } of fieldChecks.get(body.kind) ?? [])
     check(name, Reflect.get(body.request, name));
 }
 
-/** Up to the bounds of a slice, at least one. */
-export function sliceFrom(
+/**
+ * Returns the next operations starting at `from`: as many as the slice limits allow, and at least
+ * one.
+ */
+export function nextSlice(
   operations: readonly OperationMessage[],
   from: number,
 ): OperationMessage[] {

@@ -1,34 +1,40 @@
-/** Unary calls with their retries: whatever does not go in a batch. */
+/** Routes and retries unary RPCs. Every request that is not batched goes through this module. */
 import type { ReplyHeader, RequestHeader } from '../../proto/messages.js';
 import type { KvError } from '../errors.js';
-import { slotNamed, type Slot } from '../slots/slot.js';
-import { stopWatching, watchAbort } from './abort-watch.js';
+import { pinSlotOr, type Slot } from '../slots/slot.js';
+import { unwatchAbort, watchAbort } from './abort-watch.js';
 import { Attempts, attemptMsMax } from './attempts.js';
 import type { Connections } from './connections.js';
 import type { Routes } from './routing/routes.js';
 import { asKvError, callUnary, cancelledError } from './unary-call.js';
-import type { Call } from '../../proto/definitions.js';
+import type { RpcMethod } from '../../proto/definitions.js';
 
 export interface RetriedCallOptions {
-  /** Deadline of the whole call, in milliseconds since 1970. */
+  /** The deadline for all attempts together, in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
-  /** The leader of this key's shard is asked first, unless any replica will do; undefined: any node. */
+  /**
+   * Routes the request to the leader of this key's shard, unless `anyReplica` is set. Without a key
+   * or slot, any node is used.
+   */
   readonly key?: Uint8Array | undefined;
-  /** Instead of the key's, where there is none. */
+  /** Routes a request that has no key by this slot. */
   readonly slot?: Slot | undefined;
   readonly isRead?: boolean;
-  /** Carried out twice it does more than once: it is not sent again after an unknown outcome. */
-  readonly once?: boolean;
-  /** Asks each node in its turn; with a slot each one that has a replica of its shard. */
+  /** Marks a request that is not idempotent, so that it is not retried after an unknown outcome. */
+  readonly atMostOnce?: boolean;
+  /**
+   * Spreads requests round-robin over the replicas of the slot's shard, or over all nodes if there
+   * is no slot.
+   */
   readonly anyReplica?: boolean;
-  /** What the request's header says beside the routing. */
+  /** Header fields to send in addition to the routing fields. */
   readonly header?: RequestHeader | undefined;
 }
 
 interface ReplyCheck<Reply> {
-  /** Finds why a reply will not do, and another node is to be asked. */
-  readonly problemOf?: (reply: Reply, endpoint: string) => KvError | undefined;
+  /** Returns an error if the reply is unacceptable, in which case another node is asked. */
+  readonly validateReply?: (reply: Reply, endpoint: string) => KvError | undefined;
 }
 
 export class RetriedCalls {
@@ -40,9 +46,9 @@ export class RetriedCalls {
     this.routes = routes;
   }
 
-  /** Rejects with KvError. */
+  /** Sends the request, and retries transient errors until the deadline. Rejects with KvError. */
   async call<Request extends object, Reply extends object>(
-    called: Call<Request, Reply>,
+    method: RpcMethod<Request, Reply>,
     request: Request,
     options: RetriedCallOptions & ReplyCheck<Reply>,
   ): Promise<Reply> {
@@ -52,55 +58,65 @@ export class RetriedCalls {
       key,
       isRead = false,
       anyReplica = false,
-      once,
-      header: own,
+      atMostOnce,
+      header: extraHeader,
     } = options;
     let { slot: hint } = options;
     const attempts = new Attempts(isRead);
     for (;;) {
       const { routes } = this;
-      const slot = hint ?? (key && routes.slotOf(key));
-      const endpoint = anyReplica ? routes.nextEndpoint(slot) : routes.endpointOf(slot);
+      const slot = hint ?? (key && routes.findSlot(key));
+      const endpoint = anyReplica
+        ? routes.pickReplicaEndpoint(slot)
+        : routes.pickLeaderEndpoint(slot);
       const redirect = attempts.redirect && slot !== undefined && !anyReplica;
-      // Where a request has no header it is left out when it is encoded.
-      const header = { mapVersion: this.routes.mapVersion, redirect, ...own };
+      // The encoder drops the header from request types that have no such field.
+      const header = { mapVersion: this.routes.mapVersion, redirect, ...extraHeader };
       try {
         const reply = await callUnary(
           this.connections,
-          called,
+          method,
           { ...request, header },
           { deadline, attemptMs: attemptMsMax, endpoint, signal },
         );
-        const { header: answered }: { header?: ReplyHeader | null } = reply;
-        this.routes.reached(endpoint, answered?.mapVersion);
-        const problem = options.problemOf?.(reply, endpoint);
+        const { header: replyHeader }: { header?: ReplyHeader | null } = reply;
+        this.routes.onSuccess(endpoint, replyHeader?.mapVersion);
+        const problem = options.validateReply?.(reply, endpoint);
         if (problem !== undefined) throw problem;
         return reply;
       } catch (reason) {
         const error = asKvError(reason);
-        const waitMs = attempts.next(endpoint, error, deadline);
+        const waitMs = attempts.recordFailure(endpoint, error, deadline);
         routes.onFailure(slot, endpoint, error);
-        hint = (key === undefined ? pinOf(error) : routes.hinted(key, error)) ?? options.slot;
-        const isOver = once === true && error.outcome === 'unknown';
-        if (waitMs === undefined || isOver) throw attempts.conclude(error);
-        if (waitMs > 0) await pause(waitMs, [signal, this.connections.closed]);
-        if (signal?.aborted === true) throw attempts.conclude(cancelledError(attempts.outcome));
+        hint =
+          (key === undefined ? findPinHint(error) : routes.findSlotHint(key, error)) ??
+          options.slot;
+        const mustNotRetry = atMostOnce === true && error.outcome === 'unknown';
+        if (waitMs === undefined || mustNotRetry) throw attempts.toFinalError(error);
+        if (waitMs > 0) await sleepUnlessAborted(waitMs, [signal, this.connections.closed]);
+        if (signal?.aborted === true) throw attempts.toFinalError(cancelledError(attempts.outcome));
       }
     }
   }
 }
 
-/** Finds the pin that has the first keys of a scan's page, if they are pinned. */
-function pinOf({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
-  return shardId > 0 ? slotNamed(pinSlot, undefined) : undefined;
+/**
+ * Returns the pin that an error names. A scan gets such an error if the first keys of its page are
+ * pinned.
+ */
+function findPinHint({ fields: { pinSlot, shardId = 0 } }: KvError): Slot | undefined {
+  return shardId > 0 ? pinSlotOr(pinSlot, undefined) : undefined;
 }
 
-/** Ends early when one of the signals says so. */
-function pause(ms: number, signals: readonly (AbortSignal | undefined)[]): Promise<void> {
+/** Sleeps for `ms` milliseconds, or until one of the signals is aborted. */
+function sleepUnlessAborted(
+  ms: number,
+  signals: readonly (AbortSignal | undefined)[],
+): Promise<void> {
   return new Promise((resolve) => {
     const end = (): void => {
       clearTimeout(timer);
-      for (const signal of signals) stopWatching(signal, end);
+      for (const signal of signals) unwatchAbort(signal, end);
       resolve();
     };
     const timer = setTimeout(end, ms);

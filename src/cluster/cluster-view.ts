@@ -14,8 +14,8 @@ import {
 } from '../meta/topology/topology.js';
 import { diffLists, listInserted } from '../meta/topology/list-edits.js';
 import { toPinRule } from '../meta/topology/pins.js';
-import { isPin, Pins, segmentAt } from '../slots/pins.js';
-import { rangeOf, type SlotMap } from '../slots/slot-map.js';
+import { isPin, Pins, findSegment } from '../slots/pins.js';
+import { findSlotRange, type SlotMap } from '../slots/slot-map.js';
 import type { Slot } from '../slots/slot.js';
 
 /** The shard that owns a slot, and the epoch of that ownership. */
@@ -81,12 +81,12 @@ export class ClusterView {
 
   private findOwnerInMap(slot: Slot): SlotOwner | undefined {
     if (isPin(slot)) return this.pinOwners.get(slot);
-    return this.map && rangeOf(this.map, slot);
+    return this.map && findSlotRange(this.map, slot);
   }
 
   /** Returns the slot of a key: its pin if the topology has one, otherwise its hash slot. */
   findKeySlot(key: Uint8Array): Slot {
-    return this.pins.slotOf(key);
+    return this.pins.findSlot(key);
   }
 
   /**
@@ -94,7 +94,7 @@ export class ClusterView {
    * `from`. An empty key means the start.
    */
   findScanSlot(hashSlot: Slot, from: Uint8Array): Slot {
-    return segmentAt(hashSlot, this.pins.of(hashSlot), from).slot;
+    return findSegment(hashSlot, this.pins.inHashSlot(hashSlot), from).slot;
   }
 
   /**

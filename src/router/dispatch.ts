@@ -11,7 +11,7 @@ import type { ScanStart } from '../shard/scan-cursor.js';
 import { waitCancelledError } from '../shard/executor/blocked-jobs.js';
 import type { ReadResult, ScanPage, ScanPageRequest, Job, AppliedWrites } from '../shard/shard.js';
 import { isPin } from '../slots/pins.js';
-import { noKey, slotNamed, slotOf, type Slot } from '../slots/slot.js';
+import { noKey, pinSlotOr, slotOf, type Slot } from '../slots/slot.js';
 import { listTransactionKeys } from './convert.js';
 import type { RpcForwarder } from './forwarder.js';
 import type { Level } from './read-level.js';
@@ -231,14 +231,14 @@ export class Dispatch {
     { shardId = 0, slotEpoch = 0, mapVersion, pinSlot }: HintFields,
   ): void {
     this.onMapVersion(mapVersion);
-    const slot = slotNamed(pinSlot, hashSlot);
+    const slot = pinSlotOr(pinSlot, hashSlot);
     if (shardId > 0) this.options.onOwner(slot, { shard: shardId, epoch: slotEpoch });
   }
 
   /** Where to go next by what an error says: perhaps to a pin, or past one, that no map here names yet. */
   findHintedSlot(hashSlot: Slot, { shardId = 0, pinSlot }: HintFields): Slot | undefined {
     if (shardId === 0) return undefined;
-    const slot = slotNamed(pinSlot, hashSlot);
+    const slot = pinSlotOr(pinSlot, hashSlot);
     return this.options.findOwner(slot) === undefined ? undefined : slot;
   }
 
@@ -248,7 +248,7 @@ export class Dispatch {
     if (!redirectCodes.has(code) || (fields.mapVersion ?? 0) > 0) return error;
     // Which slot is not there is for the shard to say, of the others this node judges.
     const fallbackSlot = code === 'KV_WRONG_SHARD' ? hashSlot : findSlot();
-    const slot = slotNamed(fields.pinSlot, fallbackSlot);
+    const slot = pinSlotOr(fields.pinSlot, fallbackSlot);
     const owner = this.options.findOwner(slot);
     if (owner === undefined) return error;
     const { shard: shardId, epoch: slotEpoch, node } = owner;

@@ -15,7 +15,7 @@ import {
   type SlotInstance,
 } from '../../storage/index.js';
 import { ByteReader, ByteWriter } from '../bytes.js';
-import { behindKey, type PinRule } from '../slots/pins.js';
+import { keySuccessor, type PinRule } from '../slots/pins.js';
 import { getCollectionId, decodeValue } from './apply/value-codec.js';
 import type { TransferredRecord, PinTransfer } from './migration/pin-step.js';
 import {
@@ -56,9 +56,9 @@ function encodeCursorAfter({ record, owner }: PinRecord): Uint8Array {
   if (owner === undefined) return encodeRecordCursor(record);
   const writer = new ByteWriter();
   writer.u8(record.kind);
-  writer.sized(owner);
-  writer.sized(record.key);
-  return writer.take();
+  writer.lengthPrefixed(owner);
+  writer.lengthPrefixed(record.key);
+  return writer.finish();
 }
 
 async function* iteratePinRecords(
@@ -103,8 +103,8 @@ function decodeResumeKeys(
   if (cursor[0] !== KeyKind.element)
     return { start: getKeyAfterCursor(prefix, slotInstance, cursor) };
   const reader = new ByteReader(cursor.subarray(1));
-  const start = slotKey(prefix, slotInstance, KeyKind.value, reader.sized());
-  const last = { kind: KeyKind.element, key: reader.sized() };
+  const start = slotKey(prefix, slotInstance, KeyKind.value, reader.lengthPrefixed());
+  const last = { kind: KeyKind.element, key: reader.lengthPrefixed() };
   return { start, element: getKeyAfterCursor(prefix, slotInstance, encodeRecordCursor(last)) };
 }
 
@@ -115,5 +115,5 @@ function getPinnedValueRange(
 ): KeyRange {
   if (isPrefix) return kindRange(prefix, slotInstance, KeyKind.value, key);
   const start = slotKey(prefix, slotInstance, KeyKind.value, key);
-  return { start, end: behindKey(start) };
+  return { start, end: keySuccessor(start) };
 }

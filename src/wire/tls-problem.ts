@@ -1,11 +1,14 @@
-/** What is wrong, and what to do, when a caller and a node do not agree on TLS. */
+/**
+ * Turns TLS handshake failures between a client and a node into messages that state the cause and
+ * the remedy.
+ */
 import { constants } from 'node:http2';
 
-const foreign =
+const unknownCaMessage =
   'the certificate of the node comes from a CA that is not in ca.crt: name the folder for this cluster with --tls';
 
-/** By the codes of Node and OpenSSL. */
-const problems: ReadonlyMap<unknown, string> = new Map([
+/** The messages, indexed by Node.js and OpenSSL error code. */
+const messagesByCode: ReadonlyMap<unknown, string> = new Map([
   [
     'ERR_SSL_WRONG_VERSION_NUMBER',
     'the node takes no TLS: leave out --tls and QUORATE_TLS, or start the node with --tls',
@@ -19,22 +22,28 @@ const problems: ReadonlyMap<unknown, string> = new Map([
     'INVALID_PURPOSE',
     'the node has the certificate of a user: make one for it with `quorate cert node DIR`',
   ],
-  ['SELF_SIGNED_CERT_IN_CHAIN', foreign],
-  ['DEPTH_ZERO_SELF_SIGNED_CERT', foreign],
-  ['UNABLE_TO_VERIFY_LEAF_SIGNATURE', foreign],
+  ['SELF_SIGNED_CERT_IN_CHAIN', unknownCaMessage],
+  ['DEPTH_ZERO_SELF_SIGNED_CERT', unknownCaMessage],
+  ['UNABLE_TO_VERIFY_LEAF_SIGNATURE', unknownCaMessage],
   [
     'UNABLE_TO_GET_ISSUER_CERT',
     "ca.crt has an intermediate CA of the node's certificate, but not the root CA: add the root",
   ],
-  ['UNABLE_TO_GET_ISSUER_CERT_LOCALLY', foreign],
-  ['CERT_SIGNATURE_FAILURE', foreign],
+  ['UNABLE_TO_GET_ISSUER_CERT_LOCALLY', unknownCaMessage],
+  ['CERT_SIGNATURE_FAILURE', unknownCaMessage],
 ]);
 
-/** `streamCode`: of HTTP/2. Undefined: the connection failed for another reason. */
-export function tlsProblem(cause: Error, streamCode: number | undefined): string | undefined {
+/**
+ * Explains a TLS failure, given the error and the HTTP/2 stream error code. Returns undefined if
+ * the failure is unrelated to TLS.
+ */
+export function explainTlsFailure(
+  cause: Error,
+  streamCode: number | undefined,
+): string | undefined {
   if (streamCode === constants.NGHTTP2_INADEQUATE_SECURITY)
     return 'the node takes only connections with TLS: name the folder of your certificate with --tls';
   const code = 'code' in cause ? cause.code : undefined;
-  // Its message names the address and both names.
-  return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : problems.get(code);
+  // This error's own message already names the address, the expected name and the actual name.
+  return code === 'ERR_TLS_CERT_ALTNAME_INVALID' ? cause.message : messagesByCode.get(code);
 }

@@ -6,7 +6,7 @@ import {
   type ShardRecord,
   type Topology,
 } from '../../src/meta/topology/topology.js';
-import { anySlot, slot, slotOf } from '../../src/slots/slot.js';
+import { toSlotOrPin, slot, slotOf } from '../../src/slots/slot.js';
 
 function shard(id: number, nodes: readonly number[]): ShardRecord {
   const replicas = nodes.map((node) => ({ replica: replicaId(node * 10), node: nodeId(node) }));
@@ -51,7 +51,7 @@ describe("a node's view of the cluster", () => {
     const view = new ClusterView();
     const key = Buffer.from('a');
     const pin = {
-      slot: anySlot(16_384),
+      slot: toSlotOrPin(16_384),
       key: key.toString('base64'),
       isPrefix: false,
       state: 'pinned',

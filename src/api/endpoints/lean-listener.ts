@@ -28,7 +28,7 @@ import { ReplyFlow } from './reply-flow.js';
 import { RequestBudget } from './request-budget.js';
 import { isBidirectional } from './stream-methods.js';
 import { FragmentBudget } from './fragment-budget.js';
-import { grpcStatusOf, toKvError } from '../../wire/status.js';
+import { toGrpcStatus, toKvError } from '../../wire/status.js';
 import { AuthInterceptor } from './auth-interceptor.js';
 import type { CallOrigin } from './relay/grpc-endpoint.js';
 import type { RelayedRequestOptions } from './relay/relayed-request.js';
@@ -41,7 +41,7 @@ import {
   type UnaryResponder,
 } from './unary-call.js';
 import type { UnaryMethod } from '../../router/unary.js';
-import { copyOf } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 import { withSharedReads } from '../../wire/shared-reads.js';
 import { rpc } from '../../wire/rpc.js';
 import { PipelineStream } from './pipeline-stream.js';
@@ -209,7 +209,7 @@ export class LeanListener implements ListeningPort {
     error: KvError,
     recordStatus: (code: string) => void,
   ): StreamConsumer {
-    recordStatus(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    recordStatus(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
     const send = (): void => {
       stream.end(encodeErrorResponse(error));
     };
@@ -313,7 +313,7 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
     this.bytes += this.fragments.charge(bytes.length);
     const isLast = this.stream.remoteEnded;
     if (this.fragments.isExceeded) this.call.fail(fragmentLimitError(this.fragments));
-    else this.call.onData(isLast ? bytes : copyOf(bytes), isLast);
+    else this.call.onData(isLast ? bytes : copyBytes(bytes), isLast);
   }
 
   onEnd(): void {
@@ -341,7 +341,7 @@ class UnaryStream implements StreamConsumer, UnaryResponder {
   }
 
   sendError(error: KvError): void {
-    this.recordStatus(statusCodes[grpcStatusOf(error.code)] ?? 'UNKNOWN');
+    this.recordStatus(statusCodes[toGrpcStatus(error.code)] ?? 'UNKNOWN');
     this.release();
     this.stream.end(encodeErrorResponse(error));
   }

@@ -11,13 +11,13 @@ import { acceptedEncodings, decompress } from './compression.js';
 import {
   encodeGrpcMessage,
   framePrefixBytes,
-  messageIn,
+  parseUnaryBody,
   parseTimeoutMs,
 } from '../../wire/grpc-frame.js';
 import type { ApiLimits } from '../../config/limits.js';
 import type { ThrottledCall, ReplyFlow } from './reply-flow.js';
 import { uncountedBytesMax, type Evictable, type RequestBudget } from './request-budget.js';
-import { statusTrailers, toKvError } from '../../wire/status.js';
+import { toStatusTrailers, toKvError } from '../../wire/status.js';
 import { stepMigrationPath, type CallContext, type UnaryMethod } from '../../router/unary.js';
 
 export const replyContentType = 'application/grpc+proto';
@@ -66,7 +66,7 @@ export function errorResponseFields(error: KvError): Readonly<Record<string, str
 
 /** Returns the trailers that encode an error as a gRPC status. */
 export function statusFields(error: KvError): Readonly<Record<string, string>> {
-  const { code, message, details } = statusTrailers(error);
+  const { code, message, details } = toStatusTrailers(error);
   return {
     'grpc-status': String(code),
     'grpc-message': encodeGrpcMessage(message),
@@ -208,7 +208,7 @@ export class UnaryCall implements CallContext, DeadlineWaiter, ThrottledCall, Ev
         : Buffer.concat([firstChunk, ...this.laterChunks]);
     this.dropChunks();
     try {
-      const { bytes, isCompressed } = messageIn(body);
+      const { bytes, isCompressed } = parseUnaryBody(body);
       if (!isCompressed) this.start(bytes);
       else {
         const { encoding, bytesMax } = this;

@@ -17,7 +17,7 @@ import {
 } from './frames.js';
 import { zeroTableSizeUpdate } from './hpack-encoder.js';
 import type { ServerStream } from './server-stream.js';
-import { copyOf } from '../../bytes.js';
+import { copyBytes } from '../../bytes.js';
 
 /** The number of bytes that one stream may send before the next stream gets its turn. */
 const quantumBytes = 64 * 1024;
@@ -173,7 +173,7 @@ export class FrameSender {
     const isSlow = socket.writableLength > 0;
     for (const { length } of pieces) this.writtenBytes += length;
     if (pieces.length > 1) socket.cork();
-    for (const piece of pieces) socket.write(isSlow ? copyOf(piece) : piece);
+    for (const piece of pieces) socket.write(isSlow ? copyBytes(piece) : piece);
     if (pieces.length > 1) socket.uncork();
   }
 

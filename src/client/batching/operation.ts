@@ -1,4 +1,7 @@
-/** One get, put, delete or increment, from its beginning to its answer. */
+/**
+ * Tracks one get, put, delete or increment through batching and retries, until it is resolved or
+ * rejected.
+ */
 import type {
   BatchReply,
   OperationMessage,
@@ -7,22 +10,25 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError } from '../../errors.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
-import { stopWatching, watchAbort } from '../abort-watch.js';
+import { unwatchAbort, watchAbort } from '../abort-watch.js';
 import { Attempts } from '../attempts.js';
 import { isForAnyReplica } from '../requests.js';
 import { cancelledError } from '../unary-call.js';
-import { bodyOf, isWrite, recordOf, resultOf } from '../../wire/operations.js';
+import { unwrapOperation, isWrite, getResultRecord, unwrapResult } from '../../wire/operations.js';
 
-/** Bytes of an operation beside its key and value: session, tags, lengths. */
+/**
+ * The estimated encoded size of an operation apart from its key and value: the session, field tags
+ * and lengths.
+ */
 const overheadBytes = 96;
 
 export interface OperationSpec {
-  /** With its session: the same goes with every attempt. */
+  /** The request, including its session. Every attempt sends the same message. */
   readonly message: OperationMessage;
-  /** Milliseconds since 1970. */
+  /** The deadline in milliseconds since 1970. */
   readonly deadline: number;
   readonly signal?: AbortSignal | undefined;
-  /** Called once, with one of the two. */
+  /** Called exactly once, with either an error or a result. */
   readonly done: (error: KvError | undefined, result: OperationResultMessage | undefined) => void;
 }
 
@@ -30,34 +36,40 @@ export class Operation {
   readonly message: OperationMessage;
   readonly deadline: number;
   readonly attempts: Attempts;
-  /** Undefined: any node will do. */
+  /** The key by which the operation is routed. Without a key, any node may receive it. */
   readonly key: Uint8Array | undefined;
-  /** By the hash of the key: what a client remembers of its writes is bounded by hash slot. */
-  readonly home: Slot | undefined;
-  /** Where the last answer sent it, for the next attempt. */
-  hint: Slot | undefined;
-  /** A read that followers may answer. */
+  /**
+   * The hash slot of the key, ignoring pins. The client limits its unacknowledged writes per hash
+   * slot.
+   */
+  readonly hashSlot: Slot | undefined;
+  /** The slot that the last error named for this key. The next attempt is routed by it. */
+  slotHint: Slot | undefined;
+  /** True for a read that followers may answer. */
   readonly anyReplica: boolean;
-  /** About as many as it takes in a request. */
+  /** The approximate encoded size of the operation. */
   readonly bytes: number;
   readonly isWrite: boolean;
-  /** Its result may carry a value. */
+  /** True if the result may contain a value. */
   readonly returnsValue: boolean;
-  /** Written to a connection, and not answered. */
-  flying = false;
-  /** Where the last attempt went. */
+  /** True while the operation has been sent and its reply has not arrived. */
+  inFlight = false;
+  /** The endpoint of the most recent attempt. */
   endpoint = '';
-  /** Not to be sent together with others: a batch with it was refused as a whole. */
-  alone = false;
+  /**
+   * True if the operation must be sent by itself, because a batch that contained it was rejected as
+   * a whole.
+   */
+  sendAlone = false;
   settled = false;
-  /** Set by the caller that queues the operation. */
+  /** Set by the batcher, which releases the operation's resources in this callback. */
   onSettled: () => void = () => undefined;
   private readonly spec: OperationSpec;
   private readonly timer: NodeJS.Timeout;
 
   constructor(spec: OperationSpec) {
     const { message, deadline, signal } = spec;
-    const body = bodyOf(message);
+    const body = unwrapOperation(message);
     const key = body?.request.key;
     this.spec = spec;
     this.message = message;
@@ -66,9 +78,9 @@ export class Operation {
     this.attempts = new Attempts(!this.isWrite);
     this.anyReplica = isForAnyReplica(message.get?.level);
     this.key = key instanceof Uint8Array ? key : undefined;
-    this.home = this.key && slotOf(this.key);
+    this.hashSlot = this.key && slotOf(this.key);
     this.bytes = (key?.byteLength ?? 0) + (message.put?.value.byteLength ?? 0) + overheadBytes;
-    this.returnsValue = !this.isWrite || isConditional(message);
+    this.returnsValue = !this.isWrite || mayReturnPrevious(message);
     this.timer = setTimeout(this.expire, deadline - Date.now());
     watchAbort(signal, this.abort);
   }
@@ -77,21 +89,21 @@ export class Operation {
     if (this.settle()) this.spec.done(undefined, result);
   }
 
-  /** `error`: of the last attempt. */
+  /** Rejects the operation, given the error of its last attempt. */
   fail(error: KvError): void {
-    if (this.settle()) this.spec.done(this.attempts.conclude(error), undefined);
+    if (this.settle()) this.spec.done(this.attempts.toFinalError(error), undefined);
   }
 
   private get outcome(): KvError['outcome'] {
-    return this.flying ? 'unknown' : this.attempts.outcome;
+    return this.inFlight ? 'unknown' : this.attempts.outcome;
   }
 
   private readonly expire = (): void => {
-    const text = this.flying
+    const text = this.inFlight
       ? 'no answer within the deadline'
       : 'the deadline passed before it could be sent';
     const { last } = this.attempts;
-    const where = this.flying ? `${this.endpoint}: ` : '';
+    const where = this.inFlight ? `${this.endpoint}: ` : '';
     const message = `${where}${text}${last === undefined ? '' : `; before that: ${last.message}`}`;
     this.fail(new KvError(message, { code: 'KV_DEADLINE', outcome: this.outcome }));
   };
@@ -104,14 +116,17 @@ export class Operation {
     if (this.settled) return false;
     this.settled = true;
     clearTimeout(this.timer);
-    stopWatching(this.spec.signal, this.abort);
+    unwatchAbort(this.spec.signal, this.abort);
     this.onSettled();
     return true;
   }
 }
 
-/** When the condition does not hold, what is there comes back. */
-function isConditional({ put, delete: del }: OperationMessage): boolean {
+/**
+ * Returns whether a write's reply may contain the previous value: on request, or because a
+ * condition failed.
+ */
+function mayReturnPrevious({ put, delete: del }: OperationMessage): boolean {
   return (
     put?.ifAbsent === true ||
     put?.returnPrevious === true ||
@@ -121,18 +136,22 @@ function isConditional({ put, delete: del }: OperationMessage): boolean {
   );
 }
 
-/** The result in the form of a call's own reply, which holds nothing of the other results. */
-export function ownedResult(result: OperationResultMessage, batch: BatchReply): number {
+/**
+ * Gives a result its own header and buffers, so that it looks like a unary reply and retains
+ * nothing of the batch. Returns the size of its value.
+ */
+export function detachResult(result: OperationResultMessage, batch: BatchReply): number {
   const header: ReplyHeader | undefined = batch.header ?? undefined;
-  const body = resultOf(result);
+  const body = unwrapResult(result);
   if (body === undefined) return 0;
   const { reply } = body;
   const token = reply.header?.token ?? new Uint8Array();
   if (header !== undefined)
     reply.header = token.byteLength > 0 ? { ...header, token: Buffer.from(token) } : header;
-  const kv = recordOf(body);
+  const kv = getResultRecord(body);
   if (!kv) return 0;
-  // Decoded bytes are views of the whole reply: a short value would keep megabytes alive.
+  // Decoded bytes are views of the whole reply, so without a copy a short value could keep
+  // megabytes alive.
   kv.key = Buffer.from(kv.key);
   kv.value = Buffer.from(kv.value);
   return kv.value.byteLength;

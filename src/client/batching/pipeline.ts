@@ -1,30 +1,33 @@
 /**
- * One stream of batches to one node. It is opened by the first batch, opened again by the first one
- * after it broke, and ended when nothing was sent for a while.
+ * A bidirectional gRPC stream that carries batches to one node. The stream is opened on demand,
+ * reopened after a failure, and closed when idle.
  *
- * A batch that was written to a stream which broke before its reply has an unknown outcome, unless
- * there never was a connection.
+ * If the stream breaks before a batch is answered, the batch has an unknown outcome, unless the
+ * connection was never established.
  */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import { KvError, type ErrorCode } from '../../errors.js';
 import { GrpcCall, type CallEnd } from '../../wire/grpc-call.js';
 import type { NodeConnection } from '../../wire/node-connection.js';
 import type { Connections } from '../connections.js';
-import { asKvError, errorOfEnd, graceMs, silentError, encodeRequest } from '../unary-call.js';
+import { asKvError, callEndToError, graceMs, noReplyError, encodeRequest } from '../unary-call.js';
 import { fillDefaults } from '../../wire/own-fields.js';
 import { rpc } from '../../wire/rpc.js';
 
-/** The server works on up to 256 of a stream at once. */
+/**
+ * The limit on batches in flight. The server processes up to 256 batches of one stream
+ * concurrently.
+ */
 const batchesMax = 64;
-/** Encoded requests without a reply; the batch that goes over it is still taken. */
+/** The limit on request bytes in flight. The batch that crosses the limit is still sent. */
 const bytesMax = 8 * 1024 * 1024;
 const idleMs = 5000;
 
 export type BatchDone = (error: KvError | undefined, reply: BatchReply | undefined) => void;
 
-interface Flying {
+interface InFlightBatch {
   readonly bytes: number;
-  readonly stopSilence: () => void;
+  readonly cancelTimeout: () => void;
   readonly done: BatchDone;
 }
 
@@ -37,7 +40,7 @@ export class Pipeline {
   private readonly endpoint: string;
   private readonly connections: Connections;
   private stream: Stream | undefined;
-  private readonly flying = new Map<number, Flying>();
+  private readonly inFlight = new Map<number, InFlightBatch>();
   private bytes = 0;
   private nextId = 1;
   private idleTimer: NodeJS.Timeout | undefined;
@@ -47,11 +50,11 @@ export class Pipeline {
     this.connections = connections;
   }
 
-  get hasRoom(): boolean {
-    return this.flying.size < batchesMax && this.bytes < bytesMax;
+  get hasCapacity(): boolean {
+    return this.inFlight.size < batchesMax && this.bytes < bytesMax;
   }
 
-  /** Calls `done` once, never before it returns. */
+  /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(request: BatchRequest & { readonly timeoutMs: number }, done: BatchDone): void {
     const id = this.nextId++;
     let encoded: Buffer;
@@ -66,12 +69,13 @@ export class Pipeline {
       return;
     }
     clearTimeout(this.idleTimer);
-    const stopSilence = stream.connection.onSilence(request.timeoutMs + graceMs, () => {
-      this.fail(stream, silentError(this.endpoint, { unreachable: true }));
+    const cancelTimeout = stream.connection.onSilence(request.timeoutMs + graceMs, () => {
+      this.fail(stream, noReplyError(this.endpoint, { unreachable: true }));
     });
-    this.flying.set(id, { bytes: encoded.byteLength, stopSilence, done });
+    this.inFlight.set(id, { bytes: encoded.byteLength, cancelTimeout, done });
     this.bytes += encoded.byteLength;
-    // Its return value is not needed: `hasDiskCapacity` bounds what is written and not answered.
+    // Stream backpressure is ignored here, because `hasCapacity` already bounds the bytes in
+    // flight.
     stream.call.send(encoded);
   }
 
@@ -79,11 +83,11 @@ export class Pipeline {
     clearTimeout(this.idleTimer);
     const { stream } = this;
     if (stream === undefined) return;
-    this.fail(stream, brokenError(this.endpoint, 'the client was closed'));
+    this.fail(stream, brokenStreamError(this.endpoint, 'the client was closed'));
   }
 
   private open(): Stream {
-    const connection = this.connections.to(this.endpoint);
+    const connection = this.connections.getConnection(this.endpoint);
     const { path, reply: codec } = rpc.pipeline;
     const call = new GrpcCall(
       connection,
@@ -96,14 +100,14 @@ export class Pipeline {
           } catch (error) {
             this.fail(
               stream,
-              brokenError(this.endpoint, `a reply cannot be read (${String(error)})`),
+              brokenStreamError(this.endpoint, `a reply cannot be read (${String(error)})`),
             );
             return;
           }
-          this.take(stream, reply);
+          this.handleReply(stream, reply);
         },
         onEnd: (end) => {
-          this.fail(stream, errorOfStream(end, this.endpoint));
+          this.fail(stream, toBatchError(end, this.endpoint));
         },
       },
     );
@@ -111,42 +115,43 @@ export class Pipeline {
     return stream;
   }
 
-  private take(stream: Stream, reply: BatchReply): void {
+  private handleReply(stream: Stream, reply: BatchReply): void {
     if (stream !== this.stream) return;
-    const flying = this.flying.get(reply.id ?? 0);
-    if (flying === undefined) return;
-    this.flying.delete(reply.id ?? 0);
-    this.bytes -= flying.bytes;
-    flying.stopSilence();
-    // After GOAWAY the next batch belongs on a new connection.
-    if (!stream.connection.takesCalls) this.endIdle();
-    else if (this.flying.size === 0) this.idleTimer = setTimeout(this.endIdle, idleMs).unref();
-    flying.done(undefined, reply);
+    const inFlight = this.inFlight.get(reply.id ?? 0);
+    if (inFlight === undefined) return;
+    this.inFlight.delete(reply.id ?? 0);
+    this.bytes -= inFlight.bytes;
+    inFlight.cancelTimeout();
+    // After GOAWAY, the next batch must use a new connection.
+    if (!stream.connection.acceptsCalls) this.closeIfIdle();
+    else if (this.inFlight.size === 0)
+      this.idleTimer = setTimeout(this.closeIfIdle, idleMs).unref();
+    inFlight.done(undefined, reply);
   }
 
-  private readonly endIdle = (): void => {
-    if (this.flying.size > 0) return;
+  private readonly closeIfIdle = (): void => {
+    if (this.inFlight.size > 0) return;
     const { stream } = this;
     this.stream = undefined;
     stream?.call.finish();
   };
 
-  /** Everything that flies fails; the next batch opens another stream. */
+  /** Fails all batches in flight and discards the stream. The next batch opens a new one. */
   private fail(stream: Stream, error: KvError): void {
     if (stream !== this.stream) return;
     this.stream = undefined;
     stream.call.cancel();
-    const lost = [...this.flying.values()];
-    this.flying.clear();
+    const lost = [...this.inFlight.values()];
+    this.inFlight.clear();
     this.bytes = 0;
-    for (const { stopSilence, done } of lost) {
-      stopSilence();
+    for (const { cancelTimeout, done } of lost) {
+      cancelTimeout();
       done(error, undefined);
     }
   }
 }
 
-function brokenError(endpoint: string, text: string, cause?: unknown): KvError {
+function brokenStreamError(endpoint: string, text: string, cause?: unknown): KvError {
   return new KvError(`${endpoint}: ${text} while a request was under way`, {
     code: 'KV_UNKNOWN_OUTCOME',
     outcome: 'unknown',
@@ -155,19 +160,22 @@ function brokenError(endpoint: string, text: string, cause?: unknown): KvError {
   });
 }
 
-/** Errors that are as true of each batch as of their stream. */
-const ofStream: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+/** A stream error with one of these codes also applies to each batch on the stream. */
+const streamWideCodes: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'KV_TOO_LARGE',
   'KV_UNIMPLEMENTED',
   'KV_WRONG_CLUSTER',
   'KV_UNAUTHENTICATED',
 ]);
 
-/** Whatever else ended the stream says nothing about a single batch: only that it got no answer. */
-function errorOfStream(end: CallEnd, endpoint: string): KvError {
+/**
+ * Returns the error for the batches of a stream that ended. Most stream errors reveal only that a
+ * batch got no reply, so its outcome is unknown.
+ */
+function toBatchError(end: CallEnd, endpoint: string): KvError {
   if (end.kind === 'status' && end.status['grpc-status'] === '0')
-    return brokenError(endpoint, 'the node ended the stream');
-  const known = errorOfEnd(end, endpoint);
-  if (ofStream.has(known.code) || known.fields.unreachable === true) return known;
-  return brokenError(endpoint, `the stream broke (${known.message})`, known);
+    return brokenStreamError(endpoint, 'the node ended the stream');
+  const known = callEndToError(end, endpoint);
+  if (streamWideCodes.has(known.code) || known.fields.unreachable === true) return known;
+  return brokenStreamError(endpoint, `the stream broke (${known.message})`, known);
 }

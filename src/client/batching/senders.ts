@@ -1,4 +1,4 @@
-/** How a batch of operations reaches a node: over the node's stream, or as a call of its own. */
+/** The two ways to send a batch to a node: over a shared stream, or as a unary RPC. */
 import type { BatchReply, BatchRequest } from '../../../proto/messages.js';
 import type { Connections } from '../connections.js';
 import { Pipeline, type BatchDone } from './pipeline.js';
@@ -7,24 +7,27 @@ import { rpc } from '../../wire/rpc.js';
 
 export interface OutgoingBatch {
   readonly endpoint: string;
-  /** `timeoutMs` is for this attempt. */
+  /** The request. Its `timeoutMs` applies to this attempt only. */
   readonly request: BatchRequest & { readonly timeoutMs: number };
-  /** Deadline of all its operations, in milliseconds since 1970. */
+  /** The latest deadline among the batch's operations, in milliseconds since 1970. */
   readonly deadline: number;
 }
 
 export interface Sender {
-  /** Room for one more batch to this endpoint. */
-  hasRoom(endpoint: string): boolean;
-  /** Calls `done` once, never before it returns. */
+  /** Returns whether another batch may be sent to this endpoint now. */
+  hasCapacity(endpoint: string): boolean;
+  /** Sends a batch. Calls `done` exactly once, and never synchronously. */
   send(batch: OutgoingBatch, done: BatchDone): void;
   close(): void;
 }
 
-/** Calls in flight to one node: half of the streams it allows on a connection. */
+/**
+ * The limit on RPCs in flight to one node, which is half of the streams that a node allows per
+ * connection.
+ */
 const callsMax = 512;
 
-/** One stream per endpoint. */
+/** Sends batches over one Pipeline stream per endpoint. */
 export class PipelineSender implements Sender {
   private readonly connections: Connections;
   private readonly pipelines = new Map<string, Pipeline>();
@@ -33,8 +36,8 @@ export class PipelineSender implements Sender {
     this.connections = connections;
   }
 
-  hasRoom(endpoint: string): boolean {
-    return this.pipelines.get(endpoint)?.hasRoom ?? true;
+  hasCapacity(endpoint: string): boolean {
+    return this.pipelines.get(endpoint)?.hasCapacity ?? true;
   }
 
   send({ endpoint, request }: OutgoingBatch, done: BatchDone): void {
@@ -52,7 +55,7 @@ export class PipelineSender implements Sender {
   }
 }
 
-/** One unary call per batch. */
+/** Sends each batch as a unary RPC. */
 export class UnarySender implements Sender {
   private readonly connections: Connections;
   private readonly calls = new Map<string, number>();
@@ -61,32 +64,32 @@ export class UnarySender implements Sender {
     this.connections = connections;
   }
 
-  hasRoom(endpoint: string): boolean {
+  hasCapacity(endpoint: string): boolean {
     return (this.calls.get(endpoint) ?? 0) < callsMax;
   }
 
   send({ endpoint, request, deadline }: OutgoingBatch, done: BatchDone): void {
     const options = { endpoint, deadline, attemptMs: request.timeoutMs };
-    this.count(endpoint, 1);
+    this.adjustCallCount(endpoint, 1);
     callUnary(this.connections, rpc.batch, request, options).then(
       (reply: BatchReply) => {
-        this.count(endpoint, -1);
+        this.adjustCallCount(endpoint, -1);
         done(undefined, reply);
       },
       (error: unknown) => {
-        this.count(endpoint, -1);
+        this.adjustCallCount(endpoint, -1);
         done(asKvError(error), undefined);
       },
     );
   }
 
   close(): void {
-    // Its calls end with the connections.
+    // There is nothing to release: closing the connections ends the RPCs in flight.
   }
 
-  private count(endpoint: string, change: number): void {
-    const count = (this.calls.get(endpoint) ?? 0) + change;
-    if (count === 0) this.calls.delete(endpoint);
-    else this.calls.set(endpoint, count);
+  private adjustCallCount(endpoint: string, change: number): void {
+    const adjustCallCount = (this.calls.get(endpoint) ?? 0) + change;
+    if (adjustCallCount === 0) this.calls.delete(endpoint);
+    else this.calls.set(endpoint, adjustCallCount);
   }
 }

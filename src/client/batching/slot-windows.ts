@@ -1,24 +1,24 @@
 /**
- * How far the writes of one slot may run ahead of the oldest that has no answer.
+ * A sliding window per slot that limits how far writes may run ahead of the oldest unanswered one.
  *
- * A slot remembers the last 1,024 writes of a client; what is pushed out can be retried no more: its
- * outcome stays unknown (rule D21). Between the oldest write without an answer and the newest that
- * was sent lie fewer than 500, also at the moment when any of them is applied; so fewer than 1,000
- * come after it in the slot's record, and it is still known when it is sent again.
+ * A slot remembers a client's last 1,024 writes. An older write can no longer be retried safely, so
+ * its outcome would stay unknown (D21). The window keeps the newest sent write fewer than 500
+ * positions ahead of the oldest unanswered one. Fewer than 1,000 writes can therefore be applied
+ * after any unanswered write, and the slot still recognizes its retry.
  */
 import type { Slot } from '../../slots/slot.js';
 import type { Operation } from './operation.js';
 
-const spanMax = 500;
+const windowLength = 500;
 
 interface Window {
-  /** Place of the next write, from 0. */
-  next: number;
-  /** No write below this place is open. */
-  lowest: number;
-  readonly open: Map<Operation, number>;
-  readonly places: Set<number>;
-  /** In the order they began. */
+  /** The position that the next write gets, counting from 0. */
+  nextPosition: number;
+  /** All writes below this position have finished. */
+  lowestOpenPosition: number;
+  readonly positionByOperation: Map<Operation, number>;
+  readonly openPositions: Set<number>;
+  /** Writes that wait for space in the window, oldest first. */
   readonly waiting: Set<Operation>;
 }
 
@@ -26,7 +26,7 @@ export class SlotWindows {
   private readonly windows = new Map<Slot, Window>();
   private readonly admit: (operation: Operation) => void;
 
-  /** `admit`: the operation may be sent. */
+  /** `admit` is called when a write enters the window and may be sent. */
   constructor(admit: (operation: Operation) => void) {
     this.admit = admit;
   }
@@ -34,35 +34,46 @@ export class SlotWindows {
   enter(slot: Slot, operation: Operation): void {
     let window = this.windows.get(slot);
     if (window === undefined) {
-      window = { next: 0, lowest: 0, open: new Map(), places: new Set(), waiting: new Set() };
+      window = {
+        nextPosition: 0,
+        lowestOpenPosition: 0,
+        positionByOperation: new Map(),
+        openPositions: new Set(),
+        waiting: new Set(),
+      };
       this.windows.set(slot, window);
     }
     window.waiting.add(operation);
     this.advance(slot, window);
   }
 
-  /** Ends an operation, answered or not: the client will not send it again. */
+  /** Removes a write that the client will not send again, whether or not it was answered. */
   leave(slot: Slot, operation: Operation): void {
     const window = this.windows.get(slot);
     if (window === undefined) return;
     window.waiting.delete(operation);
-    const place = window.open.get(operation);
-    if (place === undefined) return;
-    window.open.delete(operation);
-    window.places.delete(place);
-    while (window.lowest < window.next && !window.places.has(window.lowest)) window.lowest += 1;
+    const position = window.positionByOperation.get(operation);
+    if (position === undefined) return;
+    window.positionByOperation.delete(operation);
+    window.openPositions.delete(position);
+    while (
+      window.lowestOpenPosition < window.nextPosition &&
+      !window.openPositions.has(window.lowestOpenPosition)
+    )
+      window.lowestOpenPosition += 1;
     this.advance(slot, window);
   }
 
   private advance(slot: Slot, window: Window): void {
     for (const operation of window.waiting) {
-      if (window.next - window.lowest >= spanMax) return;
+      if (window.nextPosition - window.lowestOpenPosition >= windowLength) return;
       window.waiting.delete(operation);
-      const place = window.next++;
-      window.open.set(operation, place);
-      window.places.add(place);
+      const position = window.nextPosition++;
+      window.positionByOperation.set(operation, position);
+      window.openPositions.add(position);
       this.admit(operation);
     }
-    if (window.open.size === 0 && window.waiting.size === 0) this.windows.delete(slot);
+    if (window.positionByOperation.size === 0 && window.waiting.size === 0)
+      this.windows.delete(slot);
   }
 }

@@ -1,19 +1,19 @@
 /**
- * A range of the keys of one space, read page by page through scans. The server scans forwards from
- * a key; bounds and the backward direction are made here, on the client's side.
+ * Reads a key range of one `QuorateLevel` space page by page. The server only scans forward from a
+ * key, so this module implements bounds and reverse iteration on the client.
  */
 import type { KeyValueMessage, ScanRequest } from '../../../proto/messages.js';
 import type { QuorateClient } from '../quorate-client.js';
 
-/** Where the keys of a store lie: all begin with `prefix`, all are in `slot`. */
-export interface Place {
+/** The location of a store's keys: they all start with `prefix`, and are all in `slot`. */
+export interface SpaceLocation {
   readonly client: QuorateClient;
   readonly prefix: Uint8Array;
   readonly slot: number;
 }
 
 export interface Bound {
-  /** Without the prefix of the place. */
+  /** The bounding key, without the store's prefix. */
   readonly key: Uint8Array;
   readonly inclusive: boolean;
 }
@@ -23,17 +23,29 @@ export interface Range {
   readonly upper: Bound | undefined;
 }
 
-/** Keys without the prefix of the place. Arrays: abstract-level decodes in place. */
+/**
+ * A key without the store's prefix, and its value. The tuple is mutable because abstract-level
+ * decodes it in place.
+ */
 export type Entry = [key: Uint8Array, value: Uint8Array];
 
 export interface EntrySource {
-  /** At most `lengthMax` entries (1 or more); empty: the range has ended. */
+  /**
+   * Returns up to `lengthMax` entries, where `lengthMax` is at least 1. An empty array marks the
+   * end of the range.
+   */
   next(lengthMax: number): Promise<Entry[]>;
 }
 
-/** Behind the predecessor of a bound's last byte: few keys lie between that and the bound. */
+/**
+ * The number of 0xff bytes that `keyJustBefore` appends, so that few keys lie between its result
+ * and the bound.
+ */
 const paddingBytes = 8;
-/** A padded key must stay a legal one; the server's default limit is 4 KiB. */
+/**
+ * Longer keys are not padded, so that the result stays within the server's key limit (4 KiB by
+ * default).
+ */
 const paddedBytesMax = 1024;
 
 export function isBelow(key: Uint8Array, lower: Bound | undefined): boolean {
@@ -48,41 +60,47 @@ export function isAbove(key: Uint8Array, upper: Bound | undefined): boolean {
   return order > 0 || (order === 0 && !upper.inclusive);
 }
 
-/** Ascending. Each page is one view; pages are read when asked for, and are not one view. */
+/**
+ * Reads a range in ascending order, fetching pages on demand. Each page is a consistent snapshot,
+ * but the whole range is not.
+ */
 export class AscendingEntries implements EntrySource {
-  private readonly place: Place;
+  private readonly location: SpaceLocation;
   private readonly range: Range;
   private readonly keysOnly: boolean;
-  /** Undefined before the first page. */
+  /** The scan cursor, which is undefined before the first page. */
   private cursor: Uint8Array | undefined;
   private ended = false;
 
-  constructor(place: Place, range: Range, options: { readonly keysOnly: boolean }) {
-    this.place = place;
+  constructor(location: SpaceLocation, range: Range, options: { readonly keysOnly: boolean }) {
+    this.location = location;
     this.range = range;
     this.keysOnly = options.keysOnly;
   }
 
   async next(lengthMax: number): Promise<Entry[]> {
     while (!this.ended) {
-      const entries = this.within(await this.page(lengthMax));
+      const entries = this.filterToRange(await this.fetchPage(lengthMax));
       if (entries.length > 0) return entries;
     }
     return [];
   }
 
-  /** One page, also an empty one in the middle: expired keys count for its length. */
-  private async page(limit: number): Promise<readonly KeyValueMessage[]> {
-    const { client, prefix, slot } = this.place;
+  /**
+   * Fetches one page. A page may be empty before the end of the range, because expired keys count
+   * toward its limit.
+   */
+  private async fetchPage(limit: number): Promise<readonly KeyValueMessage[]> {
+    const { client, prefix, slot } = this.location;
     const request: ScanRequest = {
-      prefix: join(prefix, sharedPrefix(this.range)),
+      prefix: concatBytes(prefix, sharedPrefix(this.range)),
       slot,
       limit,
       keysOnly: this.keysOnly,
-      ...this.start(),
+      ...this.getStartPosition(),
     };
     for await (const { kvs, cursor } of client.scan(request)) {
-      // A scan that ends at its limit has a cursor; one that ends with the keys has none.
+      // A scan that stops at its limit returns a cursor; one that runs out of keys does not.
       if (cursor === undefined || cursor.byteLength === 0) this.ended = true;
       else this.cursor = Uint8Array.from(cursor);
       return kvs ?? [];
@@ -91,21 +109,22 @@ export class AscendingEntries implements EntrySource {
     return [];
   }
 
-  private start(): { cursor?: Uint8Array; afterKey?: Uint8Array } {
+  private getStartPosition(): { cursor?: Uint8Array; afterKey?: Uint8Array } {
     if (this.cursor !== undefined) return { cursor: this.cursor };
     const { lower } = this.range;
     if (lower === undefined) return {};
-    if (!lower.inclusive) return { afterKey: join(this.place.prefix, lower.key) };
-    // Nothing lies below the empty key.
+    if (!lower.inclusive) return { afterKey: concatBytes(this.location.prefix, lower.key) };
+    // No key is smaller than the empty key, so the scan starts at the beginning.
     if (lower.key.byteLength === 0) return {};
-    return { afterKey: join(this.place.prefix, justBefore(lower.key)) };
+    return { afterKey: concatBytes(this.location.prefix, keyJustBefore(lower.key)) };
   }
 
-  private within(kvs: readonly KeyValueMessage[]): Entry[] {
+  private filterToRange(kvs: readonly KeyValueMessage[]): Entry[] {
     const entries: Entry[] = [];
     for (const kv of kvs) {
-      // Copies: decoded bytes alias the received frame, and abstract-level wants plain arrays.
-      const key = new Uint8Array(kv.key.subarray(this.place.prefix.byteLength));
+      // Copy the key and value: decoded bytes alias the received frame, and abstract-level expects
+      // plain Uint8Arrays.
+      const key = new Uint8Array(kv.key.subarray(this.location.prefix.byteLength));
       if (isBelow(key, this.range.lower)) continue;
       if (isAbove(key, this.range.upper)) {
         this.ended = true;
@@ -118,58 +137,65 @@ export class AscendingEntries implements EntrySource {
 }
 
 /**
- * Descending: the range is read forwards from its start, and its last `keep` entries are held.
- * `refuse` makes the error for more than `bytesMax` bytes of keys and values held.
+ * Reads a range in descending order, by scanning it forward and buffering its last `keep` entries.
+ * Throws the result of `createOverflowError` if the buffered keys and values exceed `bytesMax`.
  */
 export class DescendingEntries implements EntrySource {
   private readonly ascending: AscendingEntries;
   private readonly keep: number;
   private readonly bytesMax: number;
-  private readonly refuse: () => Error;
-  /** Ascending, so that the next ones are taken from the end; undefined before the first. */
-  private held: Entry[] | undefined;
+  private readonly createOverflowError: () => Error;
+  /**
+   * The buffered entries in ascending order, which are returned from the end. Undefined before the
+   * first read.
+   */
+  private buffered: Entry[] | undefined;
 
   constructor(
     ascending: AscendingEntries,
-    options: { readonly keep: number; readonly bytesMax: number; readonly refuse: () => Error },
+    options: {
+      readonly keep: number;
+      readonly bytesMax: number;
+      readonly createOverflowError: () => Error;
+    },
   ) {
     this.ascending = ascending;
     this.keep = options.keep;
     this.bytesMax = options.bytesMax;
-    this.refuse = options.refuse;
+    this.createOverflowError = options.createOverflowError;
   }
 
   async next(lengthMax: number): Promise<Entry[]> {
-    this.held ??= await this.readAll();
-    return this.held.splice(-lengthMax).reverse();
+    this.buffered ??= await this.readAll();
+    return this.buffered.splice(-lengthMax).reverse();
   }
 
   private async readAll(): Promise<Entry[]> {
-    let held: Entry[] = [];
+    let buffered: Entry[] = [];
     let bytes = 0;
     for (;;) {
       const page = await this.ascending.next(pageLengthMax);
-      if (page.length === 0) return held;
-      held.push(...page);
-      bytes += bytesOf(page);
-      const surplus = held.length - this.keep;
+      if (page.length === 0) return buffered;
+      buffered.push(...page);
+      bytes += countBytes(page);
+      const surplus = buffered.length - this.keep;
       if (surplus > 0) {
-        bytes -= bytesOf(held.slice(0, surplus));
-        held = held.slice(surplus);
+        bytes -= countBytes(buffered.slice(0, surplus));
+        buffered = buffered.slice(surplus);
       }
-      if (bytes > this.bytesMax) throw this.refuse();
+      if (bytes > this.bytesMax) throw this.createOverflowError();
     }
   }
 }
 
-/** Keys in one page; it ends at 256 KiB in any case. */
+/** The maximum number of keys in a page. The server also ends a page at 256 KiB. */
 export const pageLengthMax = 1000;
 
-function bytesOf(entries: readonly Entry[]): number {
+function countBytes(entries: readonly Entry[]): number {
   return entries.reduce((sum, [key, value]) => sum + key.byteLength + value.byteLength, 0);
 }
 
-/** Every key between two bounds begins with what the bounds have in common. */
+/** Returns the common prefix of the two bounds, which every key between them shares. */
 function sharedPrefix({ lower, upper }: Range): Uint8Array {
   if (lower === undefined || upper === undefined) return new Uint8Array();
   const lengthMax = Math.min(lower.key.byteLength, upper.key.byteLength);
@@ -178,15 +204,18 @@ function sharedPrefix({ lower, upper }: Range): Uint8Array {
   return lower.key.subarray(0, length);
 }
 
-/** A key below `key` (not empty) with little between the two: scans begin behind a key, not at one. */
-function justBefore(key: Uint8Array): Uint8Array {
+/**
+ * Returns a key slightly smaller than the non-empty `key`. An inclusive bound needs this, because a
+ * scan starts after a key and not at it.
+ */
+function keyJustBefore(key: Uint8Array): Uint8Array {
   const head = key.subarray(0, -1);
   const last = key.at(-1) ?? 0;
   if (last === 0) return head;
   const padding = key.byteLength < paddedBytesMax ? paddingBytes : 0;
-  return join(head, Uint8Array.from([last - 1]), new Uint8Array(padding).fill(0xff));
+  return concatBytes(head, Uint8Array.from([last - 1]), new Uint8Array(padding).fill(0xff));
 }
 
-export function join(...parts: readonly Uint8Array[]): Uint8Array {
+export function concatBytes(...parts: readonly Uint8Array[]): Uint8Array {
   return new Uint8Array(Buffer.concat(parts));
 }

@@ -1,4 +1,7 @@
-/** A cluster as an abstract-level store: ordered keys, iterators, atomic batches, sublevels. */
+/**
+ * An abstract-level adapter for a Quorate cluster, with ordered keys, iterators, atomic batches and
+ * sublevels.
+ */
 import {
   AbstractIterator,
   AbstractLevel,
@@ -14,27 +17,33 @@ import {
   DescendingEntries,
   isAbove,
   isBelow,
-  join,
+  concatBytes,
   pageLengthMax,
   type Bound,
   type Entry,
   type EntrySource,
-  type Place,
+  type SpaceLocation,
   type Range,
 } from './level-range.js';
 import type { QuorateClient } from '../quorate-client.js';
-import { errorOfDetail } from '../../wire/status.js';
+import { detailToError } from '../../wire/status.js';
 
 const spaceBytesMax = 256;
-/** At the default limit of 1 MiB a value this stays below the 64 MiB that a reply may have. */
+/**
+ * With values at the default limit of 1 MiB, this many reads stay below the 64 MiB limit of a
+ * reply.
+ */
 const readsPerCall = 48;
-/** Held by a backward iterator that was not told otherwise. */
+/** The default limit on the bytes that a reverse iterator buffers. */
 const reverseBytesMaxDefault = 16 * 1024 * 1024;
 
 export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V> {
-  /** 1 to 256 bytes without `{` and `}`. Stores of one space see the same keys, others never do. */
+  /**
+   * The name of the keyspace: 1 to 256 bytes, without `{` or `}`. Stores see the same keys exactly
+   * if they have the same space.
+   */
   readonly space: string;
-  /** Bytes of keys and values that a backward iterator may hold; 16 MiB if absent. */
+  /** The limit on the key and value bytes that a reverse iterator buffers. Defaults to 16 MiB. */
   readonly reverseBytesMax?: number;
 }
 
@@ -45,27 +54,29 @@ interface LevelWrite {
 }
 
 /**
- * All keys lie under the hash tag `{space}`, hence in one slot. That is what gives key order and
- * batches that are applied as a whole or not at all; its price is that a space lives in one shard:
- * it gets that shard's throughput and room, and not more by adding nodes. Use many spaces.
+ * Stores all keys under the hash tag `{space}`, and therefore in one slot. This provides key order
+ * and atomic batches, but limits a space to the throughput and capacity of one shard. To scale out,
+ * use many spaces.
  *
- * Every get, put, del, batch and each page of an iterator is linearizable; a failed call rejects
- * with KvError, whose `outcome` says what a write may have done. The client stays the caller's:
+ * Each get, put, del, batch and iterator page is linearizable. A failed operation rejects with a
+ * KvError, whose `outcome` says whether a write may have been applied. The caller owns the client:
  * closing the store does not close it.
  *
- * What is not there, and what the manifest (`db.supports`) says of it:
- * - snapshots, implicit and explicit: an iterator reads page by page and sees writes made meanwhile
- *   (in pages not read yet); `clear` removes page by page, and is not atomic;
- * - `getSync`: reads go over the network;
- * - `createIfMissing`, `errorIfExists`: a space exists by being named; opening does no call;
- * - signals on a read under way: a signal is seen between reads.
- * Backward iterators read their range from its beginning and hold it (or its last `limit` entries),
- * up to `reverseBytesMax`; beyond that they reject with LEVEL_NOT_SUPPORTED.
- * Keys are shorter than the server's limit by the length of the tag. A batch has the limits of a
- * request (10,000 operations, 4 MiB); over them it is refused with KV_TOO_LARGE, nothing applied.
+ * These features are unsupported, as `db.supports` reports:
+ * - Snapshots. An iterator sees concurrent writes in the pages that it has not read yet, and
+ *   `clear` is not atomic.
+ * - `getSync`, because reads use the network.
+ * - `createIfMissing` and `errorIfExists`, because a space needs no creation and opening sends no
+ *   request.
+ * - Aborting a read in flight. Signals are checked between reads.
+ *
+ * A reverse iterator buffers its range (or the last `limit` entries), and rejects with
+ * LEVEL_NOT_SUPPORTED beyond `reverseBytesMax`. The hash tag counts toward the server's key length
+ * limit. A batch with more than 10,000 operations or 4 MiB is rejected as a whole with
+ * KV_TOO_LARGE.
  */
 export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Array, K, V> {
-  private readonly place: Place;
+  private readonly location: SpaceLocation;
   private readonly reverseBytesMax: number;
 
   constructor(client: QuorateClient, options: QuorateLevelOptions<K, V>) {
@@ -83,25 +94,28 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
       },
       level,
     );
-    const prefix = prefixOf(space);
-    this.place = { client, prefix, slot: slotOf(prefix) };
+    const prefix = encodeSpacePrefix(space);
+    this.location = { client, prefix, slot: slotOf(prefix) };
     this.reverseBytesMax = reverseBytesMax;
   }
 
   async _get(key: Uint8Array): Promise<Uint8Array | undefined> {
-    const { found, kv } = await this.place.client.get({ key: this.keyOf(key) });
+    const { found, kv } = await this.location.client.get({ key: this.addPrefix(key) });
     return found && kv ? new Uint8Array(kv.value) : undefined;
   }
 
-  /** In calls of up to 48 keys, each key read on its own: no view over all of them. */
+  /**
+   * Reads the keys in batches of up to 48. Each key is read independently, so the result is not a
+   * snapshot.
+   */
   async _getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     const values: (Uint8Array | undefined)[] = [];
     for (let from = 0; from < keys.length; from += readsPerCall) {
       const reads = keys
         .slice(from, from + readsPerCall)
-        .map((key): OperationMessage => ({ get: { key: this.keyOf(key) } }));
-      for (const { get, error } of await this.place.client.batch(reads)) {
-        if (error) throw errorOfDetail(error);
+        .map((key): OperationMessage => ({ get: { key: this.addPrefix(key) } }));
+      for (const { get, error } of await this.location.client.batch(reads)) {
+        if (error) throw detailToError(error);
         values.push(get?.found === true && get.kv ? new Uint8Array(get.kv.value) : undefined);
       }
     }
@@ -117,23 +131,24 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 
   async _put(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.place.client.put({ key: this.keyOf(key), value });
+    await this.location.client.put({ key: this.addPrefix(key), value });
   }
 
   async _del(key: Uint8Array): Promise<void> {
-    await this.place.client.delete({ key: this.keyOf(key) });
+    await this.location.client.delete({ key: this.addPrefix(key) });
   }
 
-  /** One transaction: all or nothing, also when the client had to retry. */
+  /** Applies the writes as one transaction, which stays atomic and exactly-once across retries. */
   async _batch(writes: readonly LevelWrite[]): Promise<void> {
     const then = writes.map(({ type, key, value }): OperationMessage => {
-      if (type === 'del') return { delete: { key: this.keyOf(key) } };
-      return { put: { key: this.keyOf(key), value: value ?? new Uint8Array() } };
+      if (type === 'del') return { delete: { key: this.addPrefix(key) } };
+      return { put: { key: this.addPrefix(key), value: value ?? new Uint8Array() } };
     });
     try {
-      await this.place.client.txn({ then });
+      await this.location.client.txn({ then });
     } catch (error) {
-      // An earlier attempt has carried it out. Only its results are not stored, and this client does not need them.
+      // This error means that an earlier attempt succeeded and its results were too large to store.
+      // A batch does not need them.
       const isDone =
         error instanceof KvError &&
         error.code === 'KV_SESSION_FORGOTTEN' &&
@@ -143,21 +158,25 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
   }
 
   async _clear(options: AbstractClearOptions<K>): Promise<void> {
-    let left = limitOf(options.limit);
-    // Without a limit the direction makes no difference, and forwards holds nothing.
-    const reverse = options.reverse === true && left !== Infinity;
-    const source = this.entries(rangeOf(options), { reverse, keep: left, keysOnly: true });
-    while (left > 0) {
-      const entries = await source.next(Math.min(left, pageLengthMax));
-      if (entries.length === 0) return;
-      await this._batch(entries.map(([key]): LevelWrite => ({ type: 'del', key })));
-      left -= entries.length;
+    let remaining = parseLimit(options.limit);
+    // Without a limit the direction does not matter, and a forward scan needs no buffer.
+    const reverse = options.reverse === true && remaining !== Infinity;
+    const source = this.createEntrySource(parseRange(options), {
+      reverse,
+      keep: remaining,
+      keysOnly: true,
+    });
+    while (remaining > 0) {
+      const createEntrySource = await source.next(Math.min(remaining, pageLengthMax));
+      if (createEntrySource.length === 0) return;
+      await this._batch(createEntrySource.map(([key]): LevelWrite => ({ type: 'del', key })));
+      remaining -= createEntrySource.length;
     }
   }
 
   _iterator(options: AbstractIteratorOptions<K, V>): QuorateIterator<K, V> {
     return new QuorateIterator(this, options, (range, keep) =>
-      this.entries(range, {
+      this.createEntrySource(range, {
         reverse: options.reverse === true,
         keep,
         keysOnly: options.values === false,
@@ -165,30 +184,33 @@ export class QuorateLevel<K = string, V = string> extends AbstractLevel<Uint8Arr
     );
   }
 
-  private entries(
+  private createEntrySource(
     range: Range,
     options: { readonly reverse: boolean; readonly keep: number; readonly keysOnly: boolean },
   ): EntrySource {
-    const ascending = new AscendingEntries(this.place, range, options);
+    const ascending = new AscendingEntries(this.location, range, options);
     if (!options.reverse) return ascending;
     const bytesMax = this.reverseBytesMax;
     return new DescendingEntries(ascending, {
       keep: options.keep,
       bytesMax,
-      refuse: () =>
-        notSupported(
+      createOverflowError: () =>
+        notSupportedError(
           `a backward read would hold more than ${bytesMax} bytes: ` +
             'give it a lower bound or a limit, read forwards, or raise reverseBytesMax',
         ),
     });
   }
 
-  private keyOf(key: Uint8Array): Uint8Array {
-    return join(this.place.prefix, key);
+  private addPrefix(key: Uint8Array): Uint8Array {
+    return concatBytes(this.location.prefix, key);
   }
 }
 
-/** Reads a page when the last one is used up, so nothing before the first `next`. */
+/**
+ * An iterator that fetches pages lazily: the first on the first `next`, and each later one when the
+ * previous page is used up.
+ */
 class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   private readonly range: Range;
   private readonly reverse: boolean;
@@ -203,7 +225,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
     open: (range: Range, keep: number) => EntrySource,
   ) {
     super(db, options);
-    this.range = rangeOf(options);
+    this.range = parseRange(options);
     this.reverse = options.reverse === true;
     this.open = open;
   }
@@ -214,10 +236,10 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
 
   async _nextv(size: number): Promise<Entry[]> {
     if (this.used === this.page.length) {
-      // 1 or more: abstract-level does not ask beyond the limit.
-      const left = this.limit - this.count;
-      this.source ??= this.open(this.range, left);
-      this.page = await this.source.next(Math.min(left, pageLengthMax));
+      // The remaining count is at least 1, because abstract-level never reads past the limit.
+      const remaining = this.limit - this.count;
+      this.source ??= this.open(this.range, remaining);
+      this.page = await this.source.next(Math.min(remaining, pageLengthMax));
       this.used = 0;
     }
     const entries = this.page.slice(this.used, this.used + size);
@@ -239,7 +261,7 @@ class QuorateIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> {
   }
 }
 
-function prefixOf(space: string): Uint8Array {
+function encodeSpacePrefix(space: string): Uint8Array {
   const length = Buffer.byteLength(space, 'utf8');
   if (length === 0 || length > spaceBytesMax || /[{}]/.test(space)) {
     throw new RangeError(
@@ -249,28 +271,31 @@ function prefixOf(space: string): Uint8Array {
   return new Uint8Array(Buffer.from(`{${space}}`, 'utf8'));
 }
 
-/** The options of the private methods carry bounds as bytes. */
-function rangeOf(options: {
+/**
+ * Extracts the range from iterator options, whose bounds abstract-level has already encoded as
+ * bytes.
+ */
+function parseRange(options: {
   readonly gt?: unknown;
   readonly gte?: unknown;
   readonly lt?: unknown;
   readonly lte?: unknown;
 }): Range {
   return {
-    lower: boundOf(options.gte, true) ?? boundOf(options.gt, false),
-    upper: boundOf(options.lte, true) ?? boundOf(options.lt, false),
+    lower: parseBound(options.gte, true) ?? parseBound(options.gt, false),
+    upper: parseBound(options.lte, true) ?? parseBound(options.lt, false),
   };
 }
 
-function boundOf(key: unknown, inclusive: boolean): Bound | undefined {
+function parseBound(key: unknown, inclusive: boolean): Bound | undefined {
   return key instanceof Uint8Array ? { key, inclusive } : undefined;
 }
 
-function limitOf(limit: number | undefined): number {
+function parseLimit(limit: number | undefined): number {
   return limit === undefined || limit < 0 ? Infinity : limit;
 }
 
-/** Coded as abstract-level codes its own errors. */
-function notSupported(message: string): Error {
+/** Creates an error with a `code` property, as abstract-level's own errors have. */
+function notSupportedError(message: string): Error {
   return Object.assign(new Error(message), { code: 'LEVEL_NOT_SUPPORTED' });
 }

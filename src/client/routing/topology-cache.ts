@@ -1,31 +1,43 @@
 /**
- * Keeps the client's topology up to date: one Topology.Watch from the first use on, at one node after
- * the other. It keeps no process alive: its connection and its timers hold nothing.
+ * Keeps the client's topology current through one Topology.Watch stream, which opens on first use
+ * and moves to another node when it fails. Its connection and timers do not keep the process alive.
  */
 import type { WatchEvent } from '../../../proto/messages.js';
 import { watchTopology } from '../../../proto/topology-watch.js';
 import type { Connections } from '../connections.js';
 import type { Routes } from './routes.js';
 
-/** Before the next node is tried; twice as long each time, until one has told something. */
-const againMsMin = 100;
-const againMsMax = 10_000;
-/** A node has named a newer version: so long the watch may take to bring it. */
+/**
+ * The delay before the watch tries the next node. It doubles after each failure, until a node sends
+ * an event.
+ */
+const retryDelayMsMin = 100;
+const retryDelayMsMax = 10_000;
+/**
+ * When a reply reveals a newer topology version, the watch has this long to deliver it before it is
+ * moved to that node.
+ */
 const graceMs = 200;
-/** Between two changes of the node for that reason; twice as long each time it was in vain. */
-const moveMsMin = 1000;
-const moveMsMax = 60_000;
+/**
+ * The minimum interval between such moves of the watch. It doubles after each move that brings no
+ * newer topology.
+ */
+const moveIntervalMsMin = 1000;
+const moveIntervalMsMax = 60_000;
 
 export class TopologyCache {
   private readonly routes: Routes;
   private readonly connections: Connections;
   private endpoint = '';
-  /** Digest of the known topology, by which the next node can go on with changes. 0: it sends the whole. */
+  /**
+   * The digest of the known topology, which lets the next node send only changes. With 0, the node
+   * sends the whole topology.
+   */
   private digest = 0;
   private stopWatch: (() => void) | undefined;
   private readonly timers = new Set<NodeJS.Timeout>();
-  private againMs = againMsMin;
-  private moveMs = moveMsMin;
+  private retryDelayMs = retryDelayMsMin;
+  private moveIntervalMs = moveIntervalMsMin;
   private nextMoveMs = 0;
   private moving = false;
   private closed = false;
@@ -33,14 +45,18 @@ export class TopologyCache {
   constructor(routes: Routes, connections: Connections) {
     this.routes = routes;
     this.connections = connections;
-    routes.onBehind = (endpoint, version) => {
-      this.onBehind(endpoint, version);
+    routes.onNewerMapVersion = (endpoint, version) => {
+      this.onNewerMapVersion(endpoint, version);
     };
   }
 
-  /** The client is used: now it is worth knowing. */
+  /**
+   * Starts the watch if it is not running. Operations call this, so an unused client opens no
+   * connection.
+   */
   open(): void {
-    if (this.stopWatch === undefined && !this.closed) this.watch(this.routes.endpointOf(undefined));
+    if (this.stopWatch === undefined && !this.closed)
+      this.watch(this.routes.pickLeaderEndpoint(undefined));
   }
 
   close(): void {
@@ -51,17 +67,18 @@ export class TopologyCache {
   }
 
   /**
-   * `endpoint` has a newer map, by its own account. The watch is moved there unless it brings that
-   * version itself. A version that no node has is believed no more than once a minute.
+   * Moves the watch to an endpoint that reports a newer slot map, unless the current watch delivers
+   * that version soon. Backoff limits the moves to one a minute if the reported version does not
+   * exist.
    */
-  private onBehind(endpoint: string, version: number): void {
+  private onNewerMapVersion(endpoint: string, version: number): void {
     if (this.closed || this.moving || performance.now() < this.nextMoveMs) return;
     this.moving = true;
-    this.after(graceMs, () => {
+    this.startTimer(graceMs, () => {
       this.moving = false;
       if (this.routes.mapVersion >= version) return;
-      this.nextMoveMs = performance.now() + this.moveMs;
-      this.moveMs = Math.min(moveMsMax, this.moveMs * 2);
+      this.nextMoveMs = performance.now() + this.moveIntervalMs;
+      this.moveIntervalMs = Math.min(moveIntervalMsMax, this.moveIntervalMs * 2);
       this.watch(endpoint);
     });
   }
@@ -75,37 +92,38 @@ export class TopologyCache {
       request: { fromVersion: routes.mapVersion, fromDigest: this.digest, withChanges: true },
       headers: this.connections.headers,
       dial: this.connections.dial,
-      after: (ms, fire) => this.after(ms, fire),
-      holdsProcess: false,
+      startTimer: (ms, fire) => this.startTimer(ms, fire),
+      keepsProcessAlive: false,
       onEvent: (event) => {
-        this.take(event);
+        this.applyEvent(event);
       },
       onEnd: () => {
-        this.after(this.againMs, () => {
-          if (this.endpoint === endpoint) this.watch(routes.nextEndpoint());
+        this.startTimer(this.retryDelayMs, () => {
+          if (this.endpoint === endpoint) this.watch(routes.pickReplicaEndpoint());
         });
-        this.againMs = Math.min(againMsMax, this.againMs * 2);
+        this.retryDelayMs = Math.min(retryDelayMsMax, this.retryDelayMs * 2);
       },
     });
   }
 
-  private take({ topology, changes = [], digest = 0, leaders = [] }: WatchEvent): void {
+  private applyEvent({ topology, changes = [], digest = 0, leaders = [] }: WatchEvent): void {
     const { routes } = this;
     const before = routes.mapVersion;
-    if (topology) routes.useTopology(topology);
-    // A change that does not fit throws and ends the watch. The next one then asks for the whole.
+    if (topology) routes.applyTopology(topology);
+    // A change that does not apply throws and ends the watch. With the digest reset, the next watch
+    // fetches the whole topology.
     if (changes.length > 0) this.digest = 0;
-    for (const change of changes) routes.useChange(change);
+    for (const change of changes) routes.applyChange(change);
     if (routes.mapVersion > before) {
       this.digest = digest;
-      this.moveMs = moveMsMin;
+      this.moveIntervalMs = moveIntervalMsMin;
       this.nextMoveMs = 0;
     }
-    routes.useLeaders(leaders);
-    this.againMs = againMsMin;
+    routes.applyLeaders(leaders);
+    this.retryDelayMs = retryDelayMsMin;
   }
 
-  private after(ms: number, fire: () => void): () => void {
+  private startTimer(ms: number, fire: () => void): () => void {
     const timer = setTimeout(() => {
       this.timers.delete(timer);
       fire();

@@ -11,7 +11,7 @@
 import type { GroupId } from '../../../raft/index.js';
 import { KvError } from '../../errors.js';
 import type { MetaCommand } from '../../meta/commands/schema.js';
-import { slotsOf, spansOf } from '../../slots/slot-spans.js';
+import { iterateSlots, slotsToSpans } from '../../slots/slot-spans.js';
 import type { Clock } from '../../observe/clock.js';
 import type { Log } from '../../observe/log.js';
 import type { Slot } from '../../slots/slot.js';
@@ -92,7 +92,7 @@ export class MigrationDriver {
     const { bytes, records, stallReason } = this;
     const freezes = this.freezes.completedMs;
     const { shard, id, spec } = this.options;
-    const left = [...slotsOf(spec()?.slots ?? [])]
+    const left = [...iterateSlots(spec()?.slots ?? [])]
       .map((slot) => shard.slotState(slot))
       .filter((state) => isServing(state) && state.lastEndedMigration < id);
     const lag = this.copy.lag(this.slotsIn(SlotOwnership.exporting, SlotOwnership.frozen));
@@ -258,7 +258,7 @@ export class MigrationDriver {
     const batch: Slot[] = [];
     let bytes = 0;
     let leftAtSource: Slot | undefined;
-    for (const slot of slotsOf(spec.slots)) {
+    for (const slot of iterateSlots(spec.slots)) {
       const state = shard.slotState(slot);
       if (state.ownership !== SlotOwnership.owned) continue;
       if (state.lastEndedMigration >= id) leftAtSource ??= slot;
@@ -498,7 +498,7 @@ export class MigrationDriver {
     const nowMs = Math.floor(clock.wallMs());
     const report = {
       id,
-      slots: spansOf(slots),
+      slots: slotsToSpans(slots),
       keys,
       bytes,
       freezeMs: this.freezes.unreportedMs,
@@ -531,7 +531,7 @@ export class MigrationDriver {
    */
   private async abort(spec: MigrationSpec): Promise<boolean> {
     const { shard, id, clock } = this.options;
-    const here = [...slotsOf(spec.slots)];
+    const here = [...iterateSlots(spec.slots)];
     const unfinished = here.filter((slot) => {
       const { ownership, lastEndedMigration: ended } = shard.slotState(slot);
       return ended < id && ownership !== SlotOwnership.absent;

@@ -8,8 +8,8 @@
  *
  * A hash slot cannot migrate while one of its pins is `pinning` or `unpinning`.
  */
-import { overlap, type PinRule } from '../../slots/pins.js';
-import { partsOf, type SlotSpan } from '../../slots/slot-spans.js';
+import { pinsOverlap, type PinRule } from '../../slots/pins.js';
+import { intersectRanges, type SlotSpan } from '../../slots/slot-spans.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import type { SlotRange } from '../../slots/slot-map.js';
 import type { PinRecord, Topology } from './topology.js';
@@ -48,7 +48,7 @@ export function rangesWithPins({ slots, pins }: Topology): readonly SlotRange[] 
  * Returns the id of the shard that owns a hash slot or pin, or undefined if the pin does not exist.
  */
 export function findSlotOwner(topology: Topology, slot: Slot): number | undefined {
-  return partsOf(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
+  return intersectRanges(rangesWithPins(topology), [{ first: slot, last: slot }])[0]?.shard;
 }
 
 export function isPinInTransition({ state }: PinRecord): boolean {
@@ -83,7 +83,7 @@ export function findOverlappingPin(
   pin: Pick<PinRecord, 'slot' | 'key' | 'isPrefix'>,
 ): PinRecord | undefined {
   const rule = toPinRule(pin);
-  return pins.find((each) => overlap(toPinRule(each), rule));
+  return pins.find((each) => pinsOverlap(toPinRule(each), rule));
 }
 
 export function withPin(topology: Topology, pin: PinRecord): Topology {

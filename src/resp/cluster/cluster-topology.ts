@@ -10,7 +10,7 @@ import type { ClusterView } from '../../cluster/cluster-view.js';
 import type { Address } from '../../config/address.js';
 import type { Clock } from '../../observe/clock.js';
 import type { ShardRecord } from '../../meta/topology/topology.js';
-import { joinSpans, type SlotSpan } from '../../slots/slot-spans.js';
+import { mergeSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import type { Slot } from '../../slots/slot.js';
 
 /** Another node, as the transport connection to that node reports it. */
@@ -100,7 +100,7 @@ export class ClusterTopology {
       if (serverSpans === undefined) spans.set(server, [range]);
       else serverSpans.push(range);
     }
-    return nodes.map((node) => ({ ...node, slots: joinSpans(spans.get(node.node) ?? []) }));
+    return nodes.map((node) => ({ ...node, slots: mergeSpans(spans.get(node.node) ?? []) }));
   }
 
   /** Returns the hash slots that this node advertises to Redis Cluster clients. */

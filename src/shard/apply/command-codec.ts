@@ -139,7 +139,7 @@ export class WritesEncoder {
     try {
       for (const write of writes) this.add(write);
     } catch (error) {
-      this.writer.rewind(before);
+      this.writer.truncate(before);
       throw error;
     }
     this.count += writes.length;
@@ -147,7 +147,7 @@ export class WritesEncoder {
 
   /** Takes the last of them back. */
   rewind({ count, size }: Pick<WritesEncoder, 'count' | 'size'>): void {
-    this.writer.rewind(size);
+    this.writer.truncate(size);
     this.count = count;
   }
 
@@ -161,7 +161,7 @@ export class WritesEncoder {
   finish(logTimeMs: number): Uint8Array {
     this.writer.patchU64(logTimeOffset, logTimeMs);
     this.writer.patchU32(countOffset, this.count);
-    return this.writer.take();
+    return this.writer.finish();
   }
 }
 
@@ -173,39 +173,39 @@ export function encodeExpire(due: readonly DueRecord[], logTimeMs: number): Uint
     writer.u64(each.dueMs);
     writer.u8(dueKinds[each.kind]);
     writer.u64(each.revision);
-    writer.sized(each.key);
+    writer.lengthPrefixed(each.key);
   }
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodeTime(logTimeMs: number): Uint8Array {
-  return beginCommand(commandKind.time, logTimeMs).take();
+  return beginCommand(commandKind.time, logTimeMs).finish();
 }
 
 export function encodeJournal(logTimeMs: number): Uint8Array {
-  return beginCommand(commandKind.journal, logTimeMs).take();
+  return beginCommand(commandKind.journal, logTimeMs).finish();
 }
 
 export function encodeBootstrap(slots: readonly SlotSpan[], logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.found, logTimeMs);
   encodeSpans(writer, slots);
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodeHash(logTimeMs: number): Uint8Array {
-  return beginCommand(commandKind.hash, logTimeMs).take();
+  return beginCommand(commandKind.hash, logTimeMs).finish();
 }
 
 export function encodeMigrationStep(step: MigrationStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.step, logTimeMs);
   encodeStep(writer, step);
-  return writer.take();
+  return writer.finish();
 }
 
 export function encodePinCommand(step: PinStep, logTimeMs: number): Uint8Array {
   const writer = beginCommand(commandKind.pin, logTimeMs);
   encodePinStep(writer, step);
-  return writer.take();
+  return writer.finish();
 }
 
 /** `runs`: as `encodeCommit` gives them. */
@@ -216,7 +216,7 @@ export function encodeCommitsCommand(
   const writer = beginCommand(commandKind.runs, logTimeMs);
   writer.u32(commits.length);
   for (const run of commits) writer.raw(run);
-  return writer.take();
+  return writer.finish();
 }
 
 /** Without decoding the rest. */
@@ -251,7 +251,7 @@ export function decodeCommand(bytes: Uint8Array): Command {
     );
   const kind = reader.u8();
   const command = decodeBody(reader, kind, reader.u64());
-  reader.end('command');
+  reader.expectEnd('command');
   return command;
 }
 
@@ -298,7 +298,7 @@ function decodeWrite(reader: ByteReader): DecodedWrite {
   return {
     session,
     operation,
-    operationBytes: session === undefined ? noBytes : reader.since(from),
+    operationBytes: session === undefined ? noBytes : reader.bytesSince(from),
   };
 }
 
@@ -315,7 +315,7 @@ function decodeDue(reader: ByteReader): DueRecord {
   const slot = reader.u16();
   const dueMs = reader.u64();
   const kind = decodeDueKind(reader.u8());
-  return { slot, dueMs, kind, revision: reader.u64(), key: reader.sized() };
+  return { slot, dueMs, kind, revision: reader.u64(), key: reader.lengthPrefixed() };
 }
 
 export function decodeDueKind(code: number): DueRecord['kind'] {
@@ -329,24 +329,24 @@ function encodeOperation(writer: ByteWriter, operation: Operation | Transaction)
   writer.u8(operationKind[operation.kind]);
   switch (operation.kind) {
     case 'put':
-      writer.sized(operation.key);
-      writer.sized(operation.value);
+      writer.lengthPrefixed(operation.key);
+      writer.lengthPrefixed(operation.value);
       writer.u64(operation.ttlMs);
       encodeCondition(writer, operation.condition);
       writer.u8(operation.returnPrevious ? 1 : 0);
       break;
     case 'delete':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       encodeCondition(writer, operation.condition);
       writer.u8(operation.returnPrevious ? 1 : 0);
       break;
     case 'increment':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       writer.f64(operation.delta);
       writer.u64(operation.ttlMs);
       break;
     case 'get':
-      writer.sized(operation.key);
+      writer.lengthPrefixed(operation.key);
       break;
     case 'transaction':
       encodeTransaction(writer, operation);
@@ -370,10 +370,10 @@ function encodeCondition(writer: ByteWriter, condition: Condition): void {
 
 function encodeCompare(writer: ByteWriter, compare: Compare): void {
   writer.u8(compareKind[compare.kind]);
-  writer.sized(compare.key);
+  writer.lengthPrefixed(compare.key);
   if (compare.kind === 'exists') writer.u8(compare.exists ? 1 : 0);
   else if (compare.kind === 'revision') writer.u64(compare.revision);
-  else writer.sized(compare.value);
+  else writer.lengthPrefixed(compare.value);
 }
 
 function decodeOperation(
@@ -389,8 +389,8 @@ function decodeSingleOperation(reader: ByteReader, kind: number): Operation {
     case operationKind.put: {
       return {
         kind: 'put',
-        key: reader.sized(),
-        value: reader.sized(),
+        key: reader.lengthPrefixed(),
+        value: reader.lengthPrefixed(),
         ttlMs: reader.u64(),
         condition: decodeCondition(reader),
         returnPrevious: reader.bool(),
@@ -399,14 +399,19 @@ function decodeSingleOperation(reader: ByteReader, kind: number): Operation {
     case operationKind.delete:
       return {
         kind: 'delete',
-        key: reader.sized(),
+        key: reader.lengthPrefixed(),
         condition: decodeCondition(reader),
         returnPrevious: reader.bool(),
       };
     case operationKind.increment:
-      return { kind: 'increment', key: reader.sized(), delta: reader.f64(), ttlMs: reader.u64() };
+      return {
+        kind: 'increment',
+        key: reader.lengthPrefixed(),
+        delta: reader.f64(),
+        ttlMs: reader.u64(),
+      };
     case operationKind.get:
-      return { kind: 'get', key: reader.sized() };
+      return { kind: 'get', key: reader.lengthPrefixed() };
     default:
       throw new UnknownCommand(`operation kind ${kind}: use a newer program`);
   }
@@ -433,9 +438,9 @@ function decodeCondition(reader: ByteReader): Condition {
 
 function decodeCompare(reader: ByteReader): Compare {
   const kind = reader.u8();
-  const key = reader.sized();
+  const key = reader.lengthPrefixed();
   if (kind === compareKind.exists) return { kind: 'exists', key, exists: reader.bool() };
   if (kind === compareKind.revision) return { kind: 'revision', key, revision: reader.u64() };
-  if (kind === compareKind.value) return { kind: 'value', key, value: reader.sized() };
+  if (kind === compareKind.value) return { kind: 'value', key, value: reader.lengthPrefixed() };
   throw new UnknownCommand(`compare kind ${kind}: use a newer program`);
 }

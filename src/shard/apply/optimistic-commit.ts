@@ -52,29 +52,29 @@ export function encodeCommit({ readSet: read, writeSet: effects }: OptimisticCom
   const writer = new ByteWriter();
   writer.u32(read.length);
   for (const { key, revision } of read) {
-    writer.sized(key);
+    writer.lengthPrefixed(key);
     writer.u64(revision);
   }
   writer.u32(effects.length);
   for (const mutation of effects) encodeMutation(writer, mutation);
-  return writer.take();
+  return writer.finish();
 }
 
 function encodeMutation(writer: ByteWriter, mutation: Mutation): void {
   writer.u8(mutationCodes[mutation.kind]);
-  writer.sized(mutation.key);
+  writer.lengthPrefixed(mutation.key);
   switch (mutation.kind) {
     case 'store':
       writer.u8(encodeType(mutation.type) + (mutation.isExpanded === true ? expandedFlag : 0));
       writer.u64(checkExpiry(mutation.expiresAtMs));
-      writer.sized(mutation.value);
+      writer.lengthPrefixed(mutation.value);
       break;
     case 'expiry':
       writer.u64(checkExpiry(mutation.expiresAtMs));
       break;
     case 'put':
       writer.u8(encodeType(mutation.type));
-      writer.sized(mutation.content);
+      writer.lengthPrefixed(mutation.content);
       break;
     case 'remove':
     case 'take':
@@ -88,14 +88,14 @@ function checkExpiry(expiresAtMs: number): number {
 
 export function decodeCommits(reader: ByteReader): readonly OptimisticCommit[] {
   return reader.list(() => ({
-    readSet: reader.list(() => ({ key: reader.sized(), revision: reader.u64() })),
+    readSet: reader.list(() => ({ key: reader.lengthPrefixed(), revision: reader.u64() })),
     writeSet: reader.list(() => decodeMutation(reader)),
   }));
 }
 
 function decodeMutation(reader: ByteReader): Mutation {
   const kind = reader.u8();
-  const key = reader.sized();
+  const key = reader.lengthPrefixed();
   switch (kind) {
     case mutationCodes.store: {
       const code = reader.u8();
@@ -103,7 +103,7 @@ function decodeMutation(reader: ByteReader): Mutation {
       const type = decodeType(isExpanded ? code - expandedFlag : code);
       return {
         ...{ kind: 'store', key, type, isExpanded },
-        ...{ expiresAtMs: reader.u64(), value: reader.sized() },
+        ...{ expiresAtMs: reader.u64(), value: reader.lengthPrefixed() },
       };
     }
     case mutationCodes.expiry:
@@ -113,7 +113,7 @@ function decodeMutation(reader: ByteReader): Mutation {
     case mutationCodes.put: {
       const type = decodeType(reader.u8());
       if (type === undefined) throw new RangeError('an element of a string');
-      return { kind: 'put', key, type, content: reader.sized() };
+      return { kind: 'put', key, type, content: reader.lengthPrefixed() };
     }
     case mutationCodes.take:
       return { kind: 'take', key };

@@ -352,7 +352,7 @@ function encodeSummary({
   writer.u8(summaryVersions[hasJournal ? 2 : isNew ? 1 : 0]);
   writer.u64(logTimeMs);
   writer.u64(keys);
-  return writer.take();
+  return writer.finish();
 }
 
 function decodeSummary(stored: Uint8Array): ShardSummary {
@@ -373,7 +373,7 @@ function encodeInitialSlots(slots: readonly SlotSpan[]): Uint8Array {
   const writer = new ByteWriter();
   writer.u8(bootstrapVersion);
   encodeSpans(writer, slots);
-  return writer.take();
+  return writer.finish();
 }
 
 function decodeInitialSlots(stored: Uint8Array): readonly SlotSpan[] {

@@ -15,7 +15,7 @@ import {
   type EngineBatch,
 } from '../../../storage/index.js';
 import { asBuffer, ByteReader, ByteWriter, KiB, MiB } from '../../bytes.js';
-import { anySlot, type Slot } from '../../slots/slot.js';
+import { toSlotOrPin, type Slot } from '../../slots/slot.js';
 import type { SlotStates } from '../migration/slot-lookup.js';
 import {
   decodeSlotState,
@@ -154,7 +154,7 @@ function encodeStates(slots: readonly Slot[], end: StatesAfterCommand): Uint8Arr
     writer.u16(slot);
     writeSlotState(writer, end.slotState(slot));
   }
-  return writer.take();
+  return writer.finish();
 }
 
 /** Puts the states of a journal record into `states`, and returns their slots. */
@@ -164,8 +164,8 @@ function readStates(stored: Uint8Array, states: Map<Slot, SlotState>): readonly 
   if (found !== version)
     throw new RangeError(`slot journal of version ${found}, this program knows ${version}`);
   const slots: Slot[] = [];
-  while (reader.left > 0) {
-    const slot = anySlot(reader.u16());
+  while (reader.remaining > 0) {
+    const slot = toSlotOrPin(reader.u16());
     slots.push(slot);
     states.set(slot, readSlotState(reader));
   }

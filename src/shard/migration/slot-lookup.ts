@@ -3,7 +3,7 @@
  * is served, its state says so, and nothing else counts. Where it is not, a pin that is served here has its
  * keys for certain; of other keys the answer only says where to ask.
  */
-import { covers, segmentAt, type PinRule, type Segment } from '../../slots/pins.js';
+import { pinCoversKey, findSegment, type PinRule, type Segment } from '../../slots/pins.js';
 import { slotOf, type Slot } from '../../slots/slot.js';
 import { findNewOwner, isServing, SlotOwnership, type SlotState } from './slot-state.js';
 
@@ -20,12 +20,12 @@ export function findSlotOfKey(states: SlotStates, key: Uint8Array): Slot {
   const rules = listPinRules(states, hashSlot);
   return rules.length === 0
     ? hashSlot
-    : (rules.find((rule) => covers(rule, key))?.slot ?? hashSlot);
+    : (rules.find((rule) => pinCoversKey(rule, key))?.slot ?? hashSlot);
 }
 
 /** The segment of a hash slot that holds the key `from`, or would. */
 export function findSegment(states: SlotStates, hashSlot: Slot, from: Uint8Array): Segment {
-  return segmentAt(hashSlot, listPinRules(states, hashSlot), from);
+  return findSegment(hashSlot, listPinRules(states, hashSlot), from);
 }
 
 function listPinRules(states: SlotStates, hashSlot: Slot): readonly PinRule[] {

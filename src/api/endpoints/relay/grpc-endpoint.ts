@@ -7,7 +7,7 @@ import { constants, type ClientHttp2Stream } from 'node:http2';
 import type { IncomingHttpHeaders, OutgoingHttpHeaders, ServerHttp2Stream } from 'node:http2';
 import { tmpdir } from 'node:os';
 import type { Server } from '@grpc/grpc-js';
-import { copyOf, KiB, MiB } from '../../../bytes.js';
+import { copyBytes, KiB, MiB } from '../../../bytes.js';
 import { KvError, messageOf } from '../../../errors.js';
 import { isPublicRpc } from '../../../router/rpc-permissions.js';
 import { forwardedHeader } from '../../../router/unary.js';
@@ -192,7 +192,7 @@ function relayRequest(
     if (!request.admit(chunk) || !upstream.writable) return;
     // Copy the chunk: it aliases the whole socket read buffer, which an unauthenticated caller must
     // not be able to keep alive.
-    if (request.isPublic) upstream.write(copyOf(chunk));
+    if (request.isPublic) upstream.write(copyBytes(chunk));
     else if (!upstream.write(chunk)) stream.pause();
   });
   upstream.on('drain', () => stream.resume());

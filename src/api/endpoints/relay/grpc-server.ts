@@ -33,7 +33,7 @@ import { Health } from './health.js';
 import { addReflection } from './reflection.js';
 import { publicMessageBytesMax } from './relayed-request.js';
 import type { ApiLimits } from '../../../config/limits.js';
-import { statusTrailers, toKvError } from '../../../wire/status.js';
+import { toStatusTrailers, toKvError } from '../../../wire/status.js';
 import { deadlineError, computeDeadline } from '../unary-call.js';
 import {
   forwardedHeader,
@@ -260,7 +260,7 @@ class GrpcCall implements CallContext, DeadlineWaiter {
 
 /** Converts any error to the status object that grpc-js expects. */
 function toGrpcStatus(error: unknown): { code: number; details: string; metadata: Metadata } {
-  const { code, message, details } = statusTrailers(toKvError(error));
+  const { code, message, details } = toStatusTrailers(toKvError(error));
   const metadata = new Metadata();
   metadata.set('grpc-status-details-bin', Buffer.from(details));
   return { code, details: message, metadata };

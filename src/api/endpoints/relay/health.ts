@@ -7,8 +7,8 @@ import { status, type ServerUnaryCall, type ServerWritableStream } from '@grpc/g
 import type { sendUnaryData, Server } from '@grpc/grpc-js';
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
-import { serviceIn } from '../../../../proto/definitions.js';
-import { shortMessage } from '../../../wire/status.js';
+import { loadServiceDefinition } from '../../../../proto/definitions.js';
+import { truncateMessage } from '../../../wire/status.js';
 
 /**
  * The path of health.proto in the grpc-health-check package. The package's code is not imported,
@@ -51,7 +51,7 @@ export class Health {
   private readonly watchers = new Set<WatchCall>();
 
   addTo(server: Server): void {
-    server.addService(serviceIn(healthFile, 'grpc.health.v1.Health'), {
+    server.addService(loadServiceDefinition(healthFile, 'grpc.health.v1.Health'), {
       Check: (
         { request }: ServerUnaryCall<HealthRequest, HealthReply>,
         callback: sendUnaryData<HealthReply>,
@@ -59,7 +59,7 @@ export class Health {
         const found = this.statuses.get(request.service);
         if (found !== undefined) callback(null, { status: found });
         else {
-          const details = shortMessage(`unknown service '${request.service}'`);
+          const details = truncateMessage(`unknown service '${request.service}'`);
           callback({ code: status.NOT_FOUND, details });
         }
       },

@@ -7,7 +7,7 @@ import { encodeHeaderBlock } from '../../http2/hpack-encoder.js';
 import { ErrorCode } from '../../http2/frames.js';
 import type { ServerStream, StreamConsumer } from '../../http2/server-stream.js';
 import { type FragmentBudget } from '../fragment-budget.js';
-import { copyOf } from '../../../bytes.js';
+import { copyBytes } from '../../../bytes.js';
 import type { KvError } from '../../../errors.js';
 import type { GrpcEndpoint } from './grpc-endpoint.js';
 import { RelayedRequest, type RelayedRequestOptions } from './relayed-request.js';
@@ -78,7 +78,7 @@ export class StreamRelay implements StreamConsumer {
     this.chargedBytes += cost;
     const { length } = bytes;
     const shouldCopy = this.upstream.writableLength > 0 && length < smallChunkBytesMax;
-    this.upstream.write(shouldCopy ? copyOf(bytes) : bytes, () => {
+    this.upstream.write(shouldCopy ? copyBytes(bytes) : bytes, () => {
       this.releaseFragments(cost);
       this.stream.consumed(length);
     });

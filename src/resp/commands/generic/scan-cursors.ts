@@ -10,7 +10,7 @@
 import { createHash } from 'node:crypto';
 import { encodeCursor, type ScanPosition } from '../../../shard/scan-cursor.js';
 import { slot, slotCount, type Slot } from '../../../slots/slot.js';
-import { countSlots, textOfSpans, type SlotSpan } from '../../../slots/slot-spans.js';
+import { countSlots, formatSpans, type SlotSpan } from '../../../slots/slot-spans.js';
 
 const hashBits = 38;
 const hashRange = 2 ** hashBits;
@@ -56,7 +56,7 @@ export function decodeCursorSlot(cursor: number): Slot | undefined {
 export function createCursorEncoder(
   slots: readonly SlotSpan[],
 ): (position: ScanPosition) => number {
-  const salt = countSlots(slots) === slotCount ? '' : sha1(textOfSpans(slots));
+  const salt = countSlots(slots) === slotCount ? '' : sha1(formatSpans(slots));
   return (position) => {
     const hash = sha1(salt, position.from).readUIntBE(0, 5) % hashRange;
     return position.slot * hashRange + Math.max(1, hash);
