@@ -1,9 +1,12 @@
-/** From which view each slot of a cluster is read. */
+/**
+ * Decides from which shard's engine snapshot a backup reads each slot. During a migration two
+ * shards know the same slot, and exactly one copy must be chosen.
+ */
 import type { ReleaseViewReply, SlotInView } from '../../proto/backup-messages.js';
 import { slotCount } from '../slots/slot.js';
 import type { SavedSlot } from './slot-source.js';
 
-/** A shard as it was at one moment. */
+/** The slot states that one shard reports for its engine snapshot. */
 export interface ShardView extends Pick<ReleaseViewReply, 'logTimeMs' | 'slots' | 'untouched'> {
   readonly shard: number;
 }
@@ -19,9 +22,10 @@ interface Candidate<V> {
 }
 
 /**
- * Chooses one view for each slot that was ever written, and for the pins that its state lists there. Of several shards
- * that know a slot, the one with the highest epoch has it. If that one has handed the slot over, its copy counts as long
- * as the new owner has not taken the slot in a view of its own. Undefined: some slot is in no view.
+ * Chooses one snapshot for each slot that was ever written, and for the pins that its state lists
+ * there. If several shards know a slot, the highest epoch wins. If that shard has handed the slot
+ * over, its copy is used as long as the new owner's snapshot does not own the slot yet. Returns
+ * undefined if some slot is in no snapshot.
  */
 export function chooseSlots<V extends ShardView>(
   views: readonly V[],
@@ -49,7 +53,8 @@ export function chooseSlots<V extends ShardView>(
     return found;
   };
   for (const [slot, candidates] of known) {
-    // Its first owner has never heard of it: it is empty.
+    // Pins are chosen below, through their hash slot. Epoch 0 everywhere means that the first
+    // owner never wrote the slot, so it is empty.
     if (slot >= slotCount || candidates.every(({ state }) => state.epoch === 0)) continue;
     const home = choose(slot);
     if (home === undefined) return undefined;
@@ -59,13 +64,15 @@ export function chooseSlots<V extends ShardView>(
   return chosen.sort((a, b) => a.saved.slot - b.saved.slot);
 }
 
-/** Number of hash slots that no shard has: a restore has not brought them yet. */
+/**
+ * Counts the hash slots that no shard owns, which happens while a restore is still importing them.
+ */
 export function missingSlots(
   views: readonly ShardView[],
   chosen: readonly ChosenSlot<ShardView>[],
 ): number {
   const known = chosen.filter(({ saved }) => saved.slot < slotCount).length;
-  // A shard may have several views: the latest one counts.
+  // A shard may have several snapshots from successive attempts; the latest one counts.
   const untouched = new Map(views.map((view) => [view.shard, view.untouched]));
   return [...untouched.values()].reduce((left, count) => left - count, slotCount - known);
 }

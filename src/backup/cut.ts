@@ -1,7 +1,10 @@
 /**
- * Opens a cluster as it is at one moment, while it serves. Writes to all shards wait until each has opened its view. Then
- * each confirms that it has led all along: so no write is missing that was acknowledged before another one, which a view
- * has, was sent (proto/backup.proto, src/shard/backup-snapshot.ts).
+ * Takes a consistent cut of a running cluster with a write barrier. Every shard leader pauses
+ * writes and opens an engine snapshot. When all snapshots are open, each leader resumes writes and
+ * confirms that it has led throughout (proto/backup.proto, src/shard/backup-snapshot.ts).
+ *
+ * Invariant: if write A was acknowledged before write B was sent, a cut that contains B also
+ * contains A, even when they went to different shards.
  */
 import type { Call } from '../../proto/definitions.js';
 import type { ReadViewReply, ReadViewRequest } from '../../proto/backup-messages.js';
@@ -12,11 +15,17 @@ import { chooseSlots, missingSlots, type ChosenSlot, type ShardView } from './cu
 import type { Cut, SlotSource } from './slot-source.js';
 import { ViewReader } from './snapshot-reader.js';
 
-/** A cluster, and the time, as a backup needs them. */
+/**
+ * The RPCs, timers and randomness that a backup needs. Tests and the simulator supply their own
+ * implementation.
+ */
 export interface ClusterCalls {
-  /** Asks the nodes anew: client address of each shard's leader. Rejects when a shard has none that can be reached. */
+  /**
+   * Queries the nodes for the client address of each shard's leader. Rejects if a shard has no
+   * reachable leader.
+   */
   leaders(): Promise<{ readonly clusterId: string; readonly leaders: ReadonlyMap<number, string> }>;
-  /** One call to one node. Rejects with KvError. */
+  /** Sends one RPC to one node. Rejects with KvError. */
   at<Q extends object, R extends object>(
     address: string,
     called: Call<Q, R>,
@@ -24,21 +33,26 @@ export interface ClusterCalls {
     options: { readonly timeoutMs: number },
   ): Promise<R>;
   pause(ms: number): Promise<void>;
-  /** Returns what ends it. */
+  /** Starts a periodic timer, and returns a function that cancels it. */
   every(ms: number, run: () => void): () => void;
   wallMs(): number;
-  /** From 0 to below 1. */
+  /** Returns a random number in [0, 1). */
   random(): number;
 }
 
 const triesMax = 3;
 const pauseMsMax = 1000;
-/** Writes to a shard wait for a second at most. */
+/**
+ * The timeout for opening a snapshot. The write barrier itself pauses a shard for at most one
+ * second.
+ */
 const openMs = 2000;
 const releaseMs = 10_000;
 const readMs = 30_000;
 const readTriesMax = 5;
-/** A view that is left alone for an hour ends. */
+/**
+ * The keep-alive interval for snapshots. A node closes a snapshot that has been idle for an hour.
+ */
 const keepEveryMs = 60_000;
 
 const lasting: ReadonlySet<string> = new Set([
@@ -56,7 +70,8 @@ interface OpenView extends ShardView {
 }
 
 /**
- * `perShard`: each shard at a moment of its own. Rejects with Unhealthy, and the remedy, when three attempts have failed.
+ * Opens a snapshot of every shard. With `perShard`, the snapshots need not form a consistent cut.
+ * After three failed attempts, rejects with an Unhealthy error that names the remedy.
  */
 export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cut> {
   const views: OpenView[] = [];
@@ -87,14 +102,18 @@ export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cu
       }
       failure = isReached ? neverStill(messageOf(error), perShard) : error;
     }
-    // A slot that moved between two shards' own moments is in one of the older views, or in the next ones.
+    // With `perShard`, snapshots are kept across attempts: a slot that migrated between two shards'
+    // snapshots is in an older snapshot or in the next ones.
     if (!perShard || tries === triesMax) await closeViews(calls, views.splice(0));
     if (tries === triesMax) throw failure;
     await calls.pause(pauseMsMax * calls.random());
   }
 }
 
-/** Opens a view of every shard, or none. */
+/**
+ * Opens a snapshot of every shard and releases the write barriers. On failure, closes the snapshots
+ * that it has opened.
+ */
 async function openViews(
   calls: ClusterCalls,
   leaders: ReadonlyMap<number, string>,
@@ -118,7 +137,8 @@ async function openViews(
         throw new Unhealthy(
           `shard ${view.shard} could not hold its writes until all shards had, or has a new leader`,
         );
-      // A decoded message has fields that are 0 only in its prototype.
+      // The reply cannot be spread, because a decoded protobuf message keeps its default values in
+      // the prototype.
       const { logTimeMs, slots, untouched, heldMs } = reply;
       return { ...view, logTimeMs, slots, untouched, heldMs };
     });
@@ -136,7 +156,9 @@ function valuesOf<T>(results: readonly PromiseSettledResult<T>[]): readonly T[] 
   });
 }
 
-/** A view that cannot be closed ends by itself. */
+/**
+ * Closes snapshots and ignores failures, because a node eventually closes an idle snapshot itself.
+ */
 async function closeViews(
   calls: ClusterCalls,
   views: readonly Pick<OpenView, 'address' | 'id'>[],
@@ -168,7 +190,8 @@ function contentOf(
   });
   const stop = calls.every(keepEveryMs, () => {
     for (const view of views)
-      // If it has ended, the next look at one of its slots says why.
+      // A failed keep-alive is ignored: if the snapshot is gone, the next read of one of its slots
+      // reports the error.
       read(calls, view, { slots: [], after: new Uint8Array() }).catch(() => undefined);
   });
   return {
@@ -180,7 +203,7 @@ function contentOf(
   };
 }
 
-/** Reads it again when the reply was lost. */
+/** Reads from a snapshot, and retries after transient errors such as a lost reply. */
 async function read(
   calls: ClusterCalls,
   { address, id, shard }: OpenView,
@@ -198,7 +221,7 @@ async function read(
     }
 }
 
-/** Another attempt would end in the same way. */
+/** Returns true for errors that a retry cannot fix. */
 function isLasting(error: unknown): boolean {
   return error instanceof KvError && lasting.has(error.code);
 }

@@ -1,6 +1,7 @@
 /**
- * The manifest of a backup: what it has, and where. It is JSON: `format`, `sha256` of the JSON text of `backup`, and
- * `backup`. Later versions of the program read every format that an earlier one has written.
+ * The manifest lists a backup's slots and the packs that hold their records. It is a JSON file with
+ * the fields `format`, `backup`, and `sha256`, the checksum of the JSON text of `backup`. Later
+ * versions must read every format that an earlier version has written.
  */
 import { createHash } from 'node:crypto';
 import { z } from 'zod';
@@ -11,15 +12,18 @@ const format = 1;
 
 const int = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: int });
-/** Blocks in a row: index of their pack, their first byte, and their length. */
+/** An extent is a run of consecutive blocks, stored as [pack index, byte offset, byte length]. */
 const placeSchema = z.tuple([int, int, int]);
 const slotSchema = z.object({
   slot: int,
-  /** Key or prefix in base64; absent: a hash slot. */
+  /** The pinned key or prefix, in base64. Absent for a hash slot. */
   pin: z.object({ key: z.string(), isPrefix: z.boolean() }).exactOptional(),
   epoch: int,
   change: int,
-  /** Absent in the first backups: then the slot is copied again. */
+  /**
+   * The shard's checksum of the slot. Older backups lack it, and an incremental backup then copies
+   * the slot again.
+   */
   shardSum: int.exactOptional(),
   logTimeMs: int,
   keys: int,
@@ -46,7 +50,10 @@ export function encodeManifest(manifest: Manifest): string {
   return JSON.stringify({ format, sha256: digest(manifest), backup: manifest });
 }
 
-/** `name`: of the backup, for errors. Throws UsageError for a newer format, and Unhealthy for damage. */
+/**
+ * Parses and validates a manifest; `name` identifies the backup in errors. Throws UsageError for a
+ * newer format, and Unhealthy if the manifest is damaged.
+ */
 export function decodeManifest(text: string, name: string): Manifest {
   let file: z.output<typeof fileSchema>;
   try {
@@ -75,12 +82,17 @@ function damaged(name: string): Unhealthy {
   );
 }
 
-/** A hash slot with its pins. Keys move between them without a new change number, so they are saved together. */
+/**
+ * Returns the hash slot that a slot or pin belongs to. Keys move between a hash slot and its pins
+ * without a new change number, so they are always backed up together.
+ */
 export function homeOf({ slot, pin }: Pick<StoredSlot, 'slot' | 'pin'>): number {
   return pin === undefined ? slot : slotOf(Buffer.from(pin.key, 'base64'));
 }
 
-/** Groups items by a number, such as their hash slot, in the order of the first of each group. */
+/**
+ * Groups items by a numeric key, such as their hash slot. Groups are ordered by their first item.
+ */
 export function groupBy<T>(all: readonly T[], keyOf: (each: T) => number): Map<number, T[]> {
   const groups = new Map<number, T[]>();
   for (const each of all) {

@@ -1,15 +1,18 @@
-/** A file for the textfile collector of Prometheus' node exporter: how old the last good backup is, and how large. */
+/**
+ * Writes the timestamp and size of the last successful backup to a file for the textfile collector
+ * of the Prometheus node exporter.
+ */
 import { rename, writeFile } from 'node:fs/promises';
 
 export interface BackupFigures {
   readonly clusterId: string;
-  /** ISO 8601. */
+  /** The backup's timestamp in ISO 8601 format. */
   readonly taken: string;
   readonly keys: number;
   readonly bytes: number;
 }
 
-/** The collector never sees half of it. */
+/** Writes the metrics file atomically, so that the collector never reads a partial file. */
 export async function writeMetrics(path: string, figures: BackupFigures): Promise<void> {
   const { clusterId, taken, keys, bytes } = figures;
   const metrics = [

@@ -1,10 +1,12 @@
 /**
- * Packs: the files `data/SHA256`, named after their content, so that no file is ever written over.
+ * Reads and writes packs, the content-addressed data files of a backup. A pack is stored as
+ * `data/SHA256`, so no file is ever overwritten.
  *
- *   pack  = 16 random bytes, blocks
- *   block = length u32, then whole records (records.ts) as gzip
+ * - A pack is 16 random bytes followed by blocks.
+ * - A block is a u32 length followed by whole records (records.ts), compressed with gzip.
  *
- * The random bytes make each pack a new file: `prune` may be about to remove an old one with the same records.
+ * The random bytes give each pack a new name, because `prune` may be about to delete an old pack
+ * with the same records.
  */
 import { createHash, randomBytes } from 'node:crypto';
 import { promisify } from 'node:util';
@@ -19,22 +21,31 @@ export const packFolder = 'data';
 
 export interface PackSizes {
   readonly packBytesMax: number;
-  /** Records are compressed together up to this size, and a little more with the last piece. */
+  /** The target size of a block before compression. The last chunk of records may exceed it. */
   readonly blockBytes: number;
 }
 
-/** A writer has its pack in memory until it is full. */
+/** The pack size also bounds memory, because a writer buffers a pack until it is full. */
 const defaultSizes: PackSizes = { packBytesMax: 16 * MiB, blockBytes: MiB };
 const headBytes = 4;
 const randomLength = 16;
-/** Larger than a block can be: a damaged length must not fill the memory. */
+/**
+ * The limit for decompressing a block. It exceeds any valid block, and keeps a damaged one from
+ * exhausting memory.
+ */
 const blockBytesMax = 1024 * MiB;
 
-/** Up to here a thread that does it costs more than it saves. */
+/**
+ * Blocks up to this size are compressed synchronously, because the thread pool would cost more than
+ * it saves.
+ */
 const smallBytes = 64 * KiB;
-/** A reader fetches so much ahead, or one place if that is larger. */
+/** The size of a reader's read-ahead window. An extent that is larger is fetched on its own. */
 const windowBytes = 8 * MiB;
-/** Places of one pack that are at most so far apart are fetched together: a request costs more than the gap. */
+/**
+ * Extents of one pack with at most this gap between them are fetched in one request, which is
+ * cheaper than two.
+ */
 const gapBytesMax = 256 * KiB;
 const readsAtOnce = 4;
 const gzipMagic = Buffer.of(0x1f, 0x8b, 0x08);
@@ -43,13 +54,13 @@ const [gzipInThread, gunzipInThread] = [promisify(gzip), promisify(gunzip)];
 
 export class PackWriter {
   private readonly store: Store;
-  /** All packs of the backup; this writer adds its own. */
+  /** All packs of the backup. The list is shared by all writers, and each appends its own packs. */
   private readonly packs: Pack[];
   private readonly sizes: PackSizes;
-  /** Those of the next pack. */
+  /** The blocks of the pack that is being filled. */
   private blocks: Buffer[] = [];
   private bytes = 0;
-  /** Place of the next pack among all. */
+  /** The index in `packs` of the pack that is being filled. */
   private index = -1;
 
   constructor(store: Store, packs: Pack[], sizes = defaultSizes) {
@@ -58,7 +69,10 @@ export class PackWriter {
     this.sizes = sizes;
   }
 
-  /** Writes the records of one slot. `onPiece` gets each piece before it is compressed. */
+  /**
+   * Writes the records of one slot and returns their extents. `onChunk` receives each chunk before
+   * it is compressed.
+   */
   async write(
     pieces: AsyncIterable<Uint8Array>,
     onPiece: (piece: Uint8Array) => void,
@@ -94,7 +108,7 @@ export class PackWriter {
     return [this.index, this.bytes - size, size];
   }
 
-  /** Writes the last pack. */
+  /** Writes the buffered pack to the store, unless it is empty. */
   async end(): Promise<void> {
     if (this.bytes === 0) return;
     const pack = Buffer.concat(this.blocks, this.bytes);
@@ -109,7 +123,7 @@ function digest(bytes: Uint8Array): string {
   return createHash('sha256').update(bytes).digest('hex');
 }
 
-/** Blocks in a row are one place. */
+/** Appends an extent to a list, merging it with the last one if they are adjacent. */
 function addPlace(places: Place[], [pack, from, bytes]: Place): void {
   const last = places.at(-1);
   if (last?.[0] === pack && last[1] + last[2] === from)
@@ -130,16 +144,17 @@ async function expand(packed: Buffer): Promise<Buffer> {
     : gunzipInThread(packed, options);
 }
 
-/** What a reader will be asked for. */
+/** Tells a PackReader in advance which slots will be read, so that it can read ahead. */
 export interface ReadPlan {
   readonly packs: readonly Pack[];
-  /** In the order in which they will be read. */
+  /** The slots, in the order in which they will be read. */
   readonly slots: readonly { readonly places: readonly Place[] }[];
 }
 
 /**
- * Reads the records of slots. After incremental backups, neighbouring slots are spread over many packs. So the reader
- * takes the next places of its plan as a window, and fetches them pack by pack, in few ranges.
+ * Reads the records of slots from packs. After incremental backups, neighbouring slots are spread
+ * over many packs. The reader therefore takes the next extents of its plan as a read-ahead window,
+ * and fetches them pack by pack in a few range requests.
  */
 export class PackReader {
   private readonly store: Store;
@@ -153,7 +168,10 @@ export class PackReader {
     this.plan = slots.flatMap(({ places }) => places);
   }
 
-  /** Yields whole records, a block at a time. Rejects with Unhealthy if a pack is missing or damaged. */
+  /**
+   * Yields whole records, one block at a time. Rejects with Unhealthy if a pack is missing or
+   * damaged.
+   */
   async *read(places: readonly Place[]): AsyncGenerator<Buffer> {
     for (const place of places) {
       if (!this.window.has(place)) await this.fetch(this.windowFrom(place));
@@ -183,7 +201,7 @@ export class PackReader {
         if (bytes.byteLength < end - from) throw missing(sha256);
         for (const place of inside) {
           const start = place[1] - from;
-          // The copy lets the gaps be freed.
+          // Copying the extent lets the garbage collector free the gaps of the fetched range.
           this.window.set(place, Buffer.from(bytes.subarray(start, start + place[2])));
         }
       }
@@ -191,7 +209,7 @@ export class PackReader {
   }
 }
 
-/** The bytes of a pack that one request fetches. */
+/** A byte range of a pack that one request fetches. */
 interface Range {
   readonly pack: number;
   readonly from: number;
@@ -212,7 +230,10 @@ function mergeRanges(places: readonly Place[]): readonly Range[] {
   return ranges;
 }
 
-/** Yields the records of each block in the bytes of one place. `sha256` names their pack in errors. */
+/**
+ * Decompresses the blocks of one extent and yields the records of each. `sha256` identifies the
+ * pack in errors.
+ */
 export async function* expandBlocks(bytes: Buffer, sha256: string): AsyncGenerator<Buffer> {
   for (let at = 0; at < bytes.byteLength;) {
     const start = at + headBytes;
@@ -225,7 +246,7 @@ export async function* expandBlocks(bytes: Buffer, sha256: string): AsyncGenerat
   }
 }
 
-/** Reads a whole pack, and compares its content with its name. */
+/** Reads a whole pack, and verifies its content against the SHA-256 in its name. */
 export async function readCheckedPack(store: Store, sha256: string): Promise<Buffer> {
   const bytes = await readPack(store, sha256);
   if (digest(bytes) !== sha256) throw damaged(sha256);
@@ -236,13 +257,15 @@ export function isPackName(name: string): boolean {
   return /^[0-9a-f]{64}$/.test(name);
 }
 
-/** Tells whether a file of `data/` begins as a pack does. */
+/**
+ * Returns true if a file in `data/` has the gzip magic number where a pack's first block starts.
+ */
 export async function hasPackHeader(store: Store, name: string): Promise<boolean> {
   const part = { from: randomLength + headBytes, length: gzipMagic.byteLength };
   return (await store.read(`${packFolder}/${name}`, part))?.equals(gzipMagic) === true;
 }
 
-/** Throws Unhealthy unless a listing of `data/` has each of the packs with its length. */
+/** Throws Unhealthy unless the listing of `data/` contains every pack with its expected length. */
 export function requirePacks(files: ReadonlyMap<string, number>, packs: readonly Pack[]): void {
   for (const { sha256, bytes } of packs) if (files.get(sha256) !== bytes) throw missing(sha256);
 }
@@ -257,7 +280,7 @@ async function readPack(
   return bytes;
 }
 
-/** Error for a pack that is not there, or not as long as it was. */
+/** Creates the error for a pack that is missing or truncated. */
 function missing(sha256: string): Unhealthy {
   return unusable(sha256, 'missing or incomplete');
 }
@@ -266,7 +289,10 @@ function damaged(sha256: string): Unhealthy {
   return unusable(sha256, 'damaged');
 }
 
-/** Backups with --since share packs, so all of them may lack it. */
+/**
+ * Creates the error for a pack that cannot be read. Incremental backups share packs, so the remedy
+ * is a full backup.
+ */
 function unusable(sha256: string, problem: string): Unhealthy {
   return new Unhealthy(
     `pack ${sha256} is ${problem}: copy ${packFolder}/${sha256} from another copy of the folder, or use another backup; ` +

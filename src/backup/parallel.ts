@@ -1,8 +1,9 @@
-/** Workers that share a list. */
+/** Runs a fixed number of workers that take items from a shared iterator. */
 
 /**
- * Resolves when all items are taken and each worker has ended. After a failure the others get no more items, and it
- * rejects once they have ended, too: what is left would disturb a repetition.
+ * Resolves when all items are processed. After a failure, the other workers get no more items. The
+ * promise rejects only once they have finished, because work still in flight would interfere with a
+ * retry.
  */
 export async function inParallel<T>(
   workers: number,

@@ -1,11 +1,16 @@
 /**
- * Removes old backups by mark and sweep. It deletes only files that Quorate has written, and only after it has read every
- * manifest (D60). Backups may be written meanwhile, so the order of the steps matters:
+ * Deletes old backups by mark and sweep. It deletes only files that Quorate has written, and only
+ * after it has read every manifest (D60). Backups may be written concurrently, so the order of the
+ * steps matters:
  *
- * 1. Read all manifests, list the packs, and choose the old backups. A failure up to here deletes nothing.
- * 2. Remove the old manifests. A backup that begins from now on can share only packs of those that stay.
- * 3. Look for running backups. They were announced before they chose or wrote a pack, and all packs stay for them.
- * 4. Read the manifests that have appeared, and remove those packs of step 1 that no manifest names.
+ * - Step 1: Read all manifests, list the packs, and choose the old backups. A failure up to here
+ *   deletes nothing.
+ * - Step 2: Delete the old manifests. A backup that starts from now on can only share packs of the
+ *   retained backups.
+ * - Step 3: Look for running backups. Each writes its marker before it reuses or writes a pack. If
+ *   there is one, keep all packs.
+ * - Step 4: Read the manifests that have appeared since, and delete the packs of step 1 that no
+ *   manifest references.
  */
 import { Unhealthy } from '../command-errors.js';
 import {
@@ -19,13 +24,16 @@ import type { Pack } from './manifest.js';
 import { hasPackHeader, isPackName, packFolder, requirePacks } from './packs.js';
 import { finalName } from './stores/store.js';
 
-/** A backup that has not ended by then never will: its process was killed. */
+/** A backup that has not finished after this time is assumed to have been killed. */
 const runningMsMax = 24 * 60 * 60_000;
 
 export interface Pruned {
   readonly backups: readonly string[];
   readonly packs: number;
-  /** A backup that is being written, or was killed less than a day ago: until it ends, all packs stay. */
+  /**
+   * The name of a backup that is in progress, or was killed less than a day ago. While there is
+   * one, no pack is deleted.
+   */
   readonly running: string | undefined;
 }
 
@@ -35,7 +43,7 @@ interface Backup {
   readonly packs: readonly Pack[];
 }
 
-/** Removes all but the last `keep` backups, and packs that no backup has. */
+/** Deletes all but the last `keep` backups, and the packs that no remaining backup references. */
 export async function pruneBackups(folder: BackupFolder, keep: number): Promise<Pruned> {
   const { store } = folder;
   const first = await folder.list();
@@ -46,7 +54,7 @@ export async function pruneBackups(folder: BackupFolder, keep: number): Promise<
   const old = originals.slice(0, -keep);
   const kept = all.filter((backup) => !old.includes(backup));
   const files = await store.list(packFolder);
-  // Older backups must not make way for one that cannot be restored.
+  // Older backups must not be deleted if the latest one cannot be restored.
   requirePacks(files, latest.packs);
   const unused = await findUnused(folder, [...files.keys()], { old, kept });
 
@@ -58,7 +66,8 @@ export async function pruneBackups(folder: BackupFolder, keep: number): Promise<
 
   const { begun, manifests } = await listAgain(folder, kept);
   const recent = begun.filter((name) => Date.now() - startTime(name) < runningMsMax);
-  // Credentials that may not delete leave the marker beside a complete backup.
+  // A complete backup may still have its marker, if its credentials lacked permission to delete
+  // files.
   const running = recent.find((name) => !manifests.includes(name));
   if (running !== undefined) return { backups, packs: 0, running };
   for (const name of begun) if (!recent.includes(name)) await store.remove(markerPath(name));
@@ -87,7 +96,7 @@ function packNames(backups: readonly Backup[]): ReadonlySet<string> {
   return new Set(backups.flatMap(({ packs }) => packs.map(({ sha256 }) => sha256)));
 }
 
-/** Selects the files of `data/` that are Quorate's, and that no kept backup names. */
+/** Returns the files in `data/` that Quorate has written and that no retained backup references. */
 async function findUnused(
   { store }: BackupFolder,
   files: readonly string[],
@@ -97,14 +106,18 @@ async function findUnused(
   const unused: string[] = [];
   for (const name of files) {
     if (used.has(name) || !isPackName(finalName(name))) continue;
-    // Other programs name files by their SHA-256, too, so a file that no manifest names must look like a pack.
+    // Other tools also name files by their SHA-256, so an unreferenced file is deleted only if it
+    // looks like a pack.
     if (freed.has(name) || name !== finalName(name) || (await hasPackHeader(store, name)))
       unused.push(name);
   }
   return unused;
 }
 
-/** Rejects if the listing lacks a backup that is known to exist, because it may lack others as well. */
+/**
+ * Lists the backups again. Rejects if a retained backup is missing, because the listing may then
+ * lack others as well.
+ */
 async function listAgain(folder: BackupFolder, kept: readonly Backup[]): Promise<Listing> {
   const listing = await folder.list();
   const lost = kept.find(({ name }) => !listing.manifests.includes(name));

@@ -1,4 +1,7 @@
-/** Keys and values of a backup in the form of a dump, which `quorate kv load` reads. */
+/**
+ * Converts the records of a backup to the dump items that `quorate backup cat` prints and `quorate
+ * kv load` reads.
+ */
 import { KeyKind } from '../../storage/index.js';
 import { slotOf } from '../slots/slot.js';
 import { birthOf, decodeValue, type StoredValue } from '../shard/apply/value-codec.js';
@@ -13,14 +16,23 @@ import { homeOf, type Manifest, type StoredSlot } from './manifest.js';
 import { PackReader } from './packs.js';
 import { recordsIn, type SavedRecord } from './records.js';
 
-/** An element's key has the hash of its name between birth and name. */
+/**
+ * An element's key consists of the collection id, a 4-byte hash of the element's name, and the name
+ * itself.
+ */
 const nameAt = birthBytes + 4;
-/** Elements of one line, unless a single one is larger. */
+/** A dump line is full once its elements reach this size. */
 const lineBytes = 512 * 1024;
-/** `kv load` writes a line in one transaction, whose number of operations is limited. */
+/**
+ * `kv load` writes each line in one transaction, which may only have a limited number of
+ * operations.
+ */
 const lineElementsMax = 1000;
 
-/** Yields the keys that begin with `prefix`, slot by slot. Keys that had expired are left out. */
+/**
+ * Yields the items of all keys that start with `prefix`, slot by slot. Keys that had expired at
+ * backup time are skipped.
+ */
 export async function* savedItems(
   folder: BackupFolder,
   manifest: Manifest,
@@ -36,7 +48,10 @@ export async function* savedItems(
   }
 }
 
-/** All keys of a prefix with a whole tag are in one hash slot and its pins. */
+/**
+ * Returns false if the slot cannot hold keys with this prefix. A prefix with a complete hash tag
+ * confines its keys to one hash slot and its pins.
+ */
 function mayHave(slot: StoredSlot, prefix: Uint8Array): boolean {
   const hasTag = /^[^{]*\{[^}]+\}/.test(Buffer.from(prefix).toString('latin1'));
   return !hasTag || homeOf(slot) === slotOf(prefix);
@@ -46,11 +61,17 @@ interface Head extends Pick<Item, 'key' | 'expiresAtMs'> {
   readonly type: CollectionType;
 }
 
-/** Values come first, and then the elements of large collections, one collection after the other. */
+/**
+ * Converts the records of one slot to dump items. All value records come first, followed by the
+ * elements of large collections, one collection after another.
+ */
 class SlotItems {
   private readonly prefix: Uint8Array;
   private readonly logTimeMs: number;
-  /** Collections by their birth, with the number of elements that are still to come. */
+  /**
+   * Large collections that are still incomplete, by collection id, with the number of elements that
+   * are missing.
+   */
   private readonly open = new Map<string, { readonly parts: Parts; left: number }>();
 
   constructor(prefix: Uint8Array, logTimeMs: number) {
@@ -63,7 +84,10 @@ class SlotItems {
     else if (kind === KeyKind.element) yield* this.takeElement(key, stored);
   }
 
-  /** Throws Unhealthy for a collection whose elements are partly in another slot. */
+  /**
+   * Finishes the slot. Throws Unhealthy if a collection is incomplete, because some of its elements
+   * are in another slot.
+   */
   end(): void {
     for (const { parts } of this.open.values())
       throw new Unhealthy(
@@ -96,7 +120,8 @@ class SlotItems {
   private *takeElement(key: Uint8Array, stored: Uint8Array): Generator<Item> {
     const birth = nameOfBirth(key);
     const collection = this.open.get(birth);
-    // It is garbage, or not wanted.
+    // The element is orphaned, or belongs to a collection that has expired or does not match the
+    // prefix.
     if (collection === undefined) return;
     const { parts } = collection;
     if (parts.isFull) yield parts.take(false);
@@ -109,7 +134,7 @@ class SlotItems {
   }
 }
 
-/** Lines of one collection. */
+/** Accumulates the elements of one collection and splits them into dump lines. */
 class Parts {
   readonly head: Head;
   private number = 0;
@@ -140,7 +165,10 @@ class Parts {
   }
 }
 
-/** What a dump has of an element: the words of LRANGE, HSCAN, SSCAN and ZSCAN. */
+/**
+ * Converts an element of each collection type to the strings that LRANGE, HSCAN, SSCAN or ZSCAN
+ * would return for it.
+ */
 const wordsOf: Readonly<
   Record<CollectionType, (name: Buffer, content: Buffer) => readonly Buffer[]>
 > = {

@@ -1,4 +1,7 @@
-/** The records of a slot as a backup has them: whole ones, one after the other. */
+/**
+ * Decodes and checksums the records of a slot. A backup stores them back to back, in the encoding
+ * that migrations use.
+ */
 import { KeyKind } from '../../storage/index.js';
 import { ByteReader } from '../bytes.js';
 import { addSum, recordSum } from '../shard/apply/content-checksum.js';
@@ -6,7 +9,10 @@ import { decodeRecord, type MovedRecord } from '../shard/migration/migration-ste
 
 export type SavedRecord = MovedRecord & { readonly stored: Uint8Array };
 
-/** Reads whole records, which alias `piece`. Throws RangeError for other bytes. */
+/**
+ * Decodes a chunk of whole records, which alias the chunk's memory. Throws RangeError for malformed
+ * input.
+ */
 export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
   for (const reader = new ByteReader(piece); reader.left > 0;) {
     const { stored, ...record } = decodeRecord(reader);
@@ -16,7 +22,10 @@ export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
   }
 }
 
-/** Numbers that a shard has of a slot's content, too (slot-state.ts). */
+/**
+ * The key count, size and checksum of a slot's records. A shard tracks the same numbers
+ * (slot-state.ts).
+ */
 export interface Content {
   readonly keys: number;
   readonly bytes: number;

@@ -1,9 +1,12 @@
 /**
- * The backups of one cluster in a store: `data/` has the packs, which backups share, and `backups/NAME.json` is the
- * manifest. It is written last: without it there is no backup. `backups/NAME.begun` is there until then.
+ * A backup repository holds the backups of one cluster in a store. `data/` contains the packs,
+ * which backups share, and `backups/NAME.json` is a backup's manifest. The manifest is written last
+ * and commits the backup. Until then, the marker `backups/NAME.begun` shows that the backup is in
+ * progress.
  *
- * Names sort in the order in which the backups began (D61). A manifest under another name than its id is a copy that an
- * operator wants to keep: it can be read by that name, and is never the latest backup.
+ * Names sort in the order in which the backups started (D61). A manifest whose file name differs
+ * from its id is a copy that an operator wants to keep: it can be read by that name, and never
+ * counts as the latest backup.
  */
 import { randomBytes } from 'node:crypto';
 import { messageOf } from '../errors.js';
@@ -43,12 +46,15 @@ export class BackupFolder {
     return { manifests: namesWith(complete), begun: namesWith(begun).filter(isBackupId) };
   }
 
-  /** Names of the complete backups, the oldest first. */
+  /** Returns the names of the complete backups, oldest first. */
   async names(): Promise<readonly string[]> {
     return (await this.list()).manifests.filter(isBackupId);
   }
 
-  /** `name`: 'latest' for the last one. Rejects with UsageError if there is none. */
+  /**
+   * Reads the manifest of the named backup, or of the newest one for 'latest'. Rejects with
+   * UsageError if there is no such backup.
+   */
   async read(name = 'latest'): Promise<Manifest> {
     const { manifests } = await this.list();
     if (name !== 'latest' && manifests.includes(name)) return this.readListed(name);
@@ -65,7 +71,9 @@ export class BackupFolder {
     );
   }
 
-  /** Reads a manifest that `list` has named. Rejects with Unhealthy if it is missing or damaged. */
+  /**
+   * Reads a manifest that `list` has returned. Rejects with Unhealthy if it is missing or damaged.
+   */
   async readListed(name: string): Promise<Manifest> {
     const text = await this.store.read(manifestPath(name));
     if (text !== undefined) return decodeManifest(text.toString(), name);
@@ -75,7 +83,10 @@ export class BackupFolder {
     );
   }
 
-  /** Announces a new backup. It is named after the time, unless that would sort before an existing backup (D61). */
+  /**
+   * Writes the marker of a new backup and returns its name. The name is the current time, unless
+   * that would sort before an existing backup (D61).
+   */
   async begin(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();
     const last = manifests.filter(isBackupId).at(-1);
@@ -94,7 +105,10 @@ export class BackupFolder {
     return name;
   }
 
-  /** Before its first backup, a place may hold only what a failed backup leaves behind. */
+  /**
+   * Rejects if a repository without backups contains anything other than the leftovers of a failed
+   * backup.
+   */
   private async refuseOthers(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
       '': (name) => [`${folder}/`, `${packFolder}/`, 'lost+found/'].includes(name),
@@ -112,14 +126,19 @@ export class BackupFolder {
     }
   }
 
-  /** From here on the backup exists. Rejects with Unhealthy if `prune` has taken it for a killed one meanwhile. */
+  /**
+   * Commits a backup by writing its manifest. Rejects with Unhealthy if `prune` has meanwhile
+   * treated the backup as killed.
+   */
   async complete(manifest: Manifest): Promise<void> {
     const { store } = this;
     const path = manifestPath(manifest.id);
     await store.write(path, Buffer.from(encodeManifest(manifest)));
-    // Either `prune` has found the manifest, or this finds that its announcement is gone.
+    // The marker is checked after the manifest is written: either a concurrent `prune` sees the
+    // manifest, or this read sees that the marker is gone.
     if ((await store.read(markerPath(manifest.id))) !== undefined) return this.abandon(manifest.id);
-    // With the manifest gone as well, `prune` has found the backup complete, and has kept newer ones instead.
+    // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
+    // ones.
     if ((await store.read(path)) === undefined) return;
     await store.remove(path);
     throw new Unhealthy(
@@ -128,7 +147,10 @@ export class BackupFolder {
     );
   }
 
-  /** Removes the marker of a backup that has ended. Failure is only a warning: credentials may forbid deletion. */
+  /**
+   * Deletes the marker of a finished or failed backup. A failure is only a warning, because the
+   * credentials may forbid deletion.
+   */
   async abandon(name: string): Promise<void> {
     await this.store.remove(markerPath(name)).catch((error: unknown) => {
       this.warn(
@@ -142,7 +164,7 @@ function isBackupId(name: string): boolean {
   return idPattern.test(name) && !Number.isNaN(startTime(name));
 }
 
-/** Returns the time in a backup's id, in milliseconds since 1970. */
+/** Returns the timestamp in a backup's id, in Unix milliseconds. */
 export function startTime(id: string): number {
   return Date.parse(id.replace(idPattern, '$1-$2-$3T$4:$5:$6.$7Z'));
 }

@@ -1,7 +1,8 @@
 /**
- * A restore is a migration from a backup: the new cluster is created without slots, and each shard gets its slots by the
- * steps that a target takes (docs/architecture.md, "Slot migration"). Their states say how far it has come, so it can be killed
- * and repeated. A slot serves when it is complete.
+ * Restores a backup into a new cluster, as a migration whose source is the backup. The cluster is
+ * created without slots, and each shard imports its slots with the steps of a migration target (see
+ * docs/architecture.md). The slot states record the progress, so a restore can be killed and repeated. A
+ * slot serves requests as soon as it is complete.
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
@@ -13,19 +14,22 @@ import { inParallel } from './parallel.js';
 import { ShardImport, type SavedHome } from './shard-import.js';
 import { addContent, noContent } from './records.js';
 
-/** Neighbouring slots of a shard that are brought one after the other. */
+/** The number of neighbouring slots of a shard that one worker imports sequentially. */
 const runSlots = 1024;
 const runsAtOnce = 8;
 
 export interface RestoreOptions {
-  /** Addresses of the new nodes. */
+  /** The client addresses of the new cluster's nodes. */
   readonly endpoints: readonly string[];
   readonly shards: number;
   readonly replicas: number;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
-/** Rejects with UsageError for a cluster that has other data. Resolves when all slots serve. */
+/**
+ * Creates the cluster and imports all slots. Rejects with UsageError if the cluster holds other
+ * data.
+ */
 export async function restoreBackup(
   client: QuorateClient,
   folder: BackupFolder,
@@ -48,7 +52,7 @@ export async function restoreBackup(
       homes: ofShard.slice(n * runSlots, (n + 1) * runSlots),
     }));
   });
-  // All shards are busy at the same time.
+  // Interleave the batches of the shards, so that all shards import concurrently.
   const inTurn = runs.toSorted((a, b) => a.n - b.n);
   await inParallel(runsAtOnce, inTurn, async (own) => {
     for (const { shardId, homes: some } of own)
@@ -57,7 +61,7 @@ export async function restoreBackup(
   return topology;
 }
 
-/** Creates the cluster without slots, unless an earlier call has done so. */
+/** Creates the cluster without slots, unless an earlier attempt has done so. */
 export async function createCluster(
   client: QuorateClient,
   manifest: Manifest,
@@ -67,7 +71,10 @@ export async function createCluster(
   return newCluster(client, { shards, replicas, restoring: manifest.id });
 }
 
-/** The same again changes nothing, so an interrupted restore can continue. */
+/**
+ * Initializes the cluster. Repeating the same request changes nothing, so an interrupted restore
+ * can continue.
+ */
 async function newCluster(
   client: QuorateClient,
   request: Required<InitClusterRequest>,
@@ -77,7 +84,7 @@ async function newCluster(
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'KV_INVALID') throw error;
     const { version, clusterId } = await client.topology();
-    // No cluster was created, and the error says why.
+    // No cluster exists, so the request itself was invalid, and the original error explains why.
     if (version === 0) throw error;
     throw new UsageError(
       `cluster '${clusterId}' exists already, and was not created by this restore: to continue an interrupted one, name ` +
@@ -87,7 +94,10 @@ async function newCluster(
   }
 }
 
-/** Clients and tokens of the old cluster must not take the new one for it. */
+/**
+ * Rejects nodes that have the backup's cluster id, because clients and session tokens of the old
+ * cluster would mistake the new one for it.
+ */
 async function refuseSameId(
   client: QuorateClient,
   { clusterId }: Manifest,
@@ -105,7 +115,7 @@ async function refuseSameId(
   );
 }
 
-/** What each hash slot gets: its own records and those of its pins. */
+/** Returns the data to import for each hash slot: its own records and those of its pins. */
 function homesOf({ slots }: Manifest): readonly SavedHome[] {
   const groups = groupBy(slots, homeOf);
   return Array.from({ length: slotCount }, (_, slot) => {

@@ -1,4 +1,7 @@
-/** Brings the slots of a backup to one shard of a new cluster, in the steps of a migration's target. */
+/**
+ * Imports slots from a backup into one shard of a new cluster. It sends the same steps as the
+ * source of a migration: `importBegin`, chunks of records, `seal` and `activate`.
+ */
 import { ByteReader, ByteWriter, KiB } from '../bytes.js';
 import type { QuorateClient } from '../client/index.js';
 import {
@@ -18,10 +21,10 @@ import type { Manifest, Place } from './manifest.js';
 import { PackReader } from './packs.js';
 import { recordsIn, type Content, type SavedRecord } from './records.js';
 
-/** A hash slot with the records of its pins. */
+/** The backed-up data of a hash slot, including the records of its pins. */
 export interface SavedHome {
   readonly slot: Slot;
-  /** The highest change number of them. */
+  /** The highest change number of the hash slot and its pins. */
   readonly change: number;
   readonly logTimeMs: number;
   readonly content: Content;
@@ -33,22 +36,22 @@ export interface ImportOptions {
   readonly shardId: number;
   readonly folder: BackupFolder;
   readonly manifest: Manifest;
-  /** Told of slots that serve. */
+  /** Called with each batch of slots that now serve requests. */
   readonly onDone: (homes: readonly SavedHome[]) => void;
 }
 
-/** The number that `init` has kept free for it (src/meta/cluster-birth.ts). */
+/** The migration id that cluster bootstrap reserves for a restore. */
 const migration = 1;
-/** No shard has this id: the data comes from files. */
+/** The id of the source shard. No real shard has id 0, and the data comes from files. */
 const peer = 0;
 /**
- * The old cluster may have given out change numbers after the backup. No revision, and no fence of a lock, may come
- * twice.
+ * The gap that a restore adds to change numbers. The old cluster may have issued more after the
+ * backup, and no revision or fencing token may be issued twice.
  */
 const changesSkipped = 1e9;
 const chunkBytes = 512 * KiB;
 const chunkRecords = 2048;
-/** Slots that go together if they are small. */
+/** The maximum number of small slots that are imported in one batch. */
 const batchSlots = 256;
 
 export class ShardImport {
@@ -58,7 +61,10 @@ export class ShardImport {
     this.options = options;
   }
 
-  /** Rejects with UsageError for a shard that has other data. What is there already is not sent again. */
+  /**
+   * Imports the slots, skipping records that the shard already has. Rejects with UsageError if the
+   * shard holds other data.
+   */
   async run(homes: readonly SavedHome[]): Promise<void> {
     const { folder, manifest } = this.options;
     const reader = new PackReader(folder.store, { packs: manifest.packs, slots: homes });
@@ -70,7 +76,10 @@ export class ShardImport {
     }
   }
 
-  /** The slot with what the shard has of it; nothing for one that was complete, and may have moved on since. */
+  /**
+   * Returns the slot with its import progress. Returns nothing if its import has finished, even if
+   * the slot has migrated since.
+   */
   private openPart(home: SavedHome, state: SlotState | undefined): readonly OpenHome[] {
     if (state?.migration?.id === migration) {
       const { cursor, copied } = state.migration;
@@ -109,7 +118,10 @@ export class ShardImport {
       throw new Unhealthy(`slot ${late.slot} does not serve yet: repeat the same command`);
   }
 
-  /** The records that the shard does not have yet. Its cursor is the number of those that were sent. */
+  /**
+   * Yields the records that the shard does not have yet. The import cursor is the number of records
+   * already sent.
+   */
   private async *partsOf(
     { slot, places, sent, copied }: OpenHome,
     reader: PackReader,
@@ -154,7 +166,10 @@ export class ShardImport {
     );
   }
 
-  /** Carries the steps out at the shard's leader, and returns the states of the slots then. */
+  /**
+   * Executes migration steps on the shard's leader, and returns the resulting states of the given
+   * slots.
+   */
   private async step(
     homes: readonly SavedHome[],
     steps: readonly MigrationStep[],
@@ -172,13 +187,13 @@ export class ShardImport {
 }
 
 interface OpenHome extends SavedHome {
-  /** The shard has all records. */
+  /** True if the shard has received all records of the slot. */
   readonly copied: boolean;
-  /** Number of records that it has. */
+  /** The number of records that the shard has received. */
   readonly sent: number;
 }
 
-/** Small slots together, and a large one alone. */
+/** Groups small slots into batches. A large slot gets a batch of its own. */
 function* batchesOf(homes: readonly SavedHome[]): Generator<readonly SavedHome[]> {
   let [batch, bytes]: [SavedHome[], number] = [[], 0];
   for (const home of homes) {
@@ -201,7 +216,10 @@ function stepOf(kind: SlotStepKind, slots: readonly SlotTerms[]): MigrationStep 
   return { kind, id: migration, peer, slots };
 }
 
-/** Empty at the beginning, as a new import has it. */
+/**
+ * Encodes a record count as an import cursor. Zero is the empty cursor, with which every new import
+ * starts.
+ */
 function cursorOf(sent: number): Uint8Array {
   const writer = new ByteWriter();
   if (sent > 0) writer.u64(sent);

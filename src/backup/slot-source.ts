@@ -1,14 +1,19 @@
-/** What the writer of a backup takes: the slots of a cluster, read at one moment. */
+/**
+ * The input of the backup writer: a cut of the cluster, with one source of records for each slot.
+ */
 
-/** What a backup keeps of a slot (0 to 16383) or a pin (from 16384 up), as it was at the backup's moment. */
+/** The metadata of a hash slot (0 to 16383) or a pin (16384 and up) at the time of the backup. */
 export interface SavedSlot {
   readonly slot: number;
-  /** A pin's rule; undefined for a hash slot. */
+  /** The pinned key or prefix. Absent for a hash slot. */
   readonly pin?: { readonly key: Uint8Array; readonly isPrefix: boolean };
   readonly epoch: number;
-  /** The highest change number that the slot has given out. */
+  /** The highest change number that the slot has issued. */
   readonly change: number;
-  /** The shard's own sum of the slot, sessions included. */
+  /**
+   * The checksum that the shard maintains for the slot. Unlike the backup's checksum, it covers
+   * session records.
+   */
   readonly shardSum: number;
   readonly logTimeMs: number;
 }
@@ -16,21 +21,24 @@ export interface SavedSlot {
 export interface SlotSource {
   readonly saved: SavedSlot;
   /**
-   * Its records without sessions, in the engine's order: each piece holds whole records, one after the
-   * other, as `record` in src/shard/migration/migration-step.ts describes them.
+   * Yields the slot's records in engine order, without session records. Each chunk holds whole
+   * records in the encoding of src/shard/migration/migration-step.ts.
    */
   pieces(): AsyncIterable<Uint8Array>;
-  /** Says that its records will not be read, so that they are not fetched ahead. */
+  /** Declares that the slot's records will not be read, so that they are not prefetched. */
   skip?(): void;
 }
 
-/** The cluster at one moment. */
+/** A cut of the cluster: one open engine snapshot for each shard. */
 export interface Cut {
   readonly clusterId: string;
   readonly takenMs: number;
-  /** False: each shard was read at a moment of its own. */
+  /**
+   * False with `--per-shard`, where the snapshots of different shards may be from different points
+   * in time.
+   */
   readonly isConsistent: boolean;
-  /** So long writes waited for it, milliseconds. */
+  /** The longest time for which the write barrier paused a shard. */
   readonly heldMs: number;
   readonly sources: readonly SlotSource[];
   close(): Promise<void>;

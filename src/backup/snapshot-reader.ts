@@ -1,19 +1,31 @@
-/** Reads slots from the view that one node has of its shard. */
+/**
+ * Reads slots, with prefetching, from the engine snapshot that a shard leader has opened for a
+ * backup.
+ */
 import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
 
-/** Small slots that are asked for together. Each takes some 50 us at the node, where others wait meanwhile. */
+/**
+ * The maximum number of slots in one request. Each takes about 50 microseconds on the node, which
+ * blocks its other requests.
+ */
 const aheadMax = 64;
 
 export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
 
-/** Fetches each slot once, although several writers take slots from it at the same time. */
+/**
+ * Fetches each slot once, even though several backup writers read slots from the snapshot
+ * concurrently.
+ */
 export class ViewReader {
-  /** Slots that are still to be fetched, in the order in which they will be read. */
+  /** The slots that have not been fetched yet, in the order in which they will be read. */
   private readonly unfetched: Set<number>;
   private readonly read: ReadParts;
-  /** First parts that were fetched ahead, by their slots. */
+  /** The prefetched first part of each slot, by slot number. */
   private readonly ahead = new Map<number, SlotPart>();
-  /** Only its reply tells how many slots a request has covered, so the next one waits for it. */
+  /**
+   * The prefetch request in flight. Only its reply shows how many slots it covered, so the next
+   * request waits for it.
+   */
   private fetching: Promise<void> | undefined;
 
   constructor(slots: readonly number[], read: ReadParts) {

@@ -1,11 +1,17 @@
-/** Reads backups to find out whether they can be restored. */
+/**
+ * Verifies that a backup can be restored, by reading its packs and comparing each slot with the
+ * manifest.
+ */
 import { Unhealthy } from '../command-errors.js';
 import type { BackupFolder } from './repository.js';
 import { groupBy, type Manifest, type StoredSlot } from './manifest.js';
 import { expandBlocks, packFolder, readCheckedPack, requirePacks } from './packs.js';
 import { addContent, contentOf, noContent, type Content } from './records.js';
 
-/** Reads everything that a backup has. Rejects with Unhealthy that names what is missing or damaged. */
+/**
+ * Verifies all slots of a backup. Rejects with an Unhealthy error that names what is missing or
+ * damaged.
+ */
 export function checkBackup(
   folder: BackupFolder,
   manifest: Manifest,
@@ -14,7 +20,10 @@ export function checkBackup(
   return checkSlots(folder, manifest, manifest.slots, onProgress);
 }
 
-/** Reads the packs of some slots, each of them once, and checks that the other packs are there. */
+/**
+ * Verifies the given slots, reading each of their packs once. For the other packs it checks only
+ * existence and size.
+ */
 export async function checkSlots(
   { store }: BackupFolder,
   manifest: Manifest,

@@ -1,4 +1,7 @@
-/** Writes a backup of a cluster into a folder, and reads it back. */
+/**
+ * Writes a full or incremental backup of a cut to a repository, and verifies the new data before
+ * committing the manifest.
+ */
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { messageOf } from '../errors.js';
@@ -19,27 +22,39 @@ import type { Cut, SavedSlot, SlotSource } from './slot-source.js';
 import { checkSlots } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 
-/** Slots that are read and written at the same time, each into a pack of its own. */
+/** The number of slots that are copied concurrently. Each writer fills its own pack. */
 const writersMax = 4;
 
 export interface WriteOptions {
-  /** Backup whose unchanged slots are not copied again: its name, or 'latest'; undefined: all slots are copied. */
+  /**
+   * The base of an incremental backup, by name or 'latest'. Slots unchanged since then are not
+   * copied. Without it, the backup is a full one.
+   */
   readonly since?: string | undefined;
-  /** Limit of what is read from the cluster; undefined: none. */
+  /** An optional rate limit for reading from the cluster. */
   readonly bytesPerSecond?: number | undefined;
   readonly sizes?: PackSizes;
-  /** Gives the backup up at once, with the signal's reason, unless its manifest is being written. */
+  /**
+   * Aborts the backup immediately with the signal's reason, unless the manifest is already being
+   * written.
+   */
   readonly signal?: AbortSignal;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
-/** What a backup has written: `copied` slots and pins are its own, the others are those of an earlier one. */
+/**
+ * The result of a backup. `copied` lists the slots and pins that it wrote itself; the others are
+ * shared with its base backup.
+ */
 export interface WrittenBackup {
   readonly manifest: Manifest;
   readonly copied: readonly StoredSlot[];
 }
 
-/** Rejects with UsageError for the folder of another cluster. After a failure there is no new backup. */
+/**
+ * Writes a backup. Rejects with UsageError if the repository belongs to another cluster. A failure
+ * leaves no new backup.
+ */
 export async function writeBackup(
   folder: BackupFolder,
   cut: Cut,
@@ -105,7 +120,7 @@ class BackupRun {
 
   async run(before: Manifest | undefined): Promise<WrittenBackup> {
     const { clusterId, takenMs, isConsistent } = this.cut;
-    // Nodes are read ahead in the order of the slots.
+    // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
     const changed = this.reuse(before).toSorted((a, b) => a.saved.slot - b.saved.slot);
     await inParallel(writersMax, changed, (sources) => this.copy(sources));
     const slots = this.slots.toSorted((a, b) => a.slot - b.slot);
@@ -114,7 +129,10 @@ class BackupRun {
     return { manifest, copied: this.copied };
   }
 
-  /** Takes over what has not changed since the earlier backup. Returns the rest. */
+  /**
+   * Reuses the extents of slots that have not changed since the base backup, and returns the slots
+   * that must be copied.
+   */
   private reuse(before: Manifest | undefined): readonly SlotSource[] {
     const old = groupBy(before?.slots ?? [], homeOf);
     const groups = groupBy(this.cut.sources, ({ saved }) => homeOf(entryOf(saved)));
@@ -138,7 +156,7 @@ class BackupRun {
     });
   }
 
-  /** Writes one slot after the other. */
+  /** Copies slots sequentially into this worker's packs. */
   private async copy(sources: Iterable<SlotSource>): Promise<void> {
     const writer = new PackWriter(this.folder.store, this.packs, this.options.sizes);
     for (const source of sources) {
@@ -187,8 +205,9 @@ function entryOf({
 }
 
 /**
- * Each change to a slot takes a change number, and each new owner an epoch. Both can come again with other data: after a
- * forced recovery, and in a new cluster with an old id. Then the sum differs.
+ * Returns true if a slot is the same as in the base backup. Every write raises the change number,
+ * and every new owner the epoch. Both numbers can repeat with different data, after a forced
+ * recovery or in a new cluster with an old id, so the checksum is compared too.
  */
 function isUnchanged(known: StoredSlot, { slot, epoch, change, shardSum }: SavedSlot): boolean {
   const isSameState = known.epoch === epoch && known.change === change;

@@ -1,4 +1,4 @@
-/** Options that many commands share, and how their text is read. */
+/** The flags that many CLI commands share, and the parsers for their values. */
 import type { Command } from 'commander';
 import { QuorateClient, SessionToken, type ClientOptions } from '../client/index.js';
 import { ReadLevel } from '../../proto/messages.js';
@@ -17,7 +17,7 @@ export interface ClientFlags {
   readonly authToken?: string;
 }
 
-/** Adds the options that all commands with a client have. */
+/** Adds the connection, authentication and output flags to a command that talks to a cluster. */
 export function withClientFlags(command: Command): Command {
   return command
     .option(
@@ -54,7 +54,7 @@ export function endpointsOf(text: string): readonly string[] {
   return endpoints;
 }
 
-/** Runs with a client and closes it afterwards, whatever happens. */
+/** Calls `run` with a new client, and closes the client afterwards, even if `run` fails. */
 export async function withClient<T>(
   flags: ClientFlags,
   run: (client: QuorateClient) => Promise<T>,
@@ -87,7 +87,9 @@ export function parseMaxStalenessMs(text: string | undefined): number {
   });
 }
 
-/** How a client connects, and what tells the nodes who calls. */
+/**
+ * Returns the client's TLS settings and authentication token, from flags or environment variables.
+ */
 export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
   const tls = flags.tls ?? variable('QUORATE_TLS');
   const tlsName = flags.tlsName ?? variable('QUORATE_TLS_NAME');
@@ -99,7 +101,10 @@ export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsNa
   };
 }
 
-/** Blank is what `${TOKEN}` becomes in a compose file: not set. */
+/**
+ * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
+ * unset `${TOKEN}` to one.
+ */
 function variable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
@@ -123,7 +128,7 @@ const byteUnits: Readonly<Record<string, number>> = {
   GiB: 2 ** 30,
 };
 
-/** Bytes as '500000', '10MiB', '1.5 GB'. Whose bounds they are says them. */
+/** Parses a size such as '500000', '10MiB' or '1.5 GB' into bytes. The caller checks the range. */
 export function parseBytes(name: string, text: string): number {
   const [, digits = '', unit = ''] = /^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
   const size = byteUnits[unit];
@@ -135,13 +140,13 @@ export function parseBytes(name: string, text: string): number {
   return Math.round(Number(digits) * size);
 }
 
-/** `new` begins one; undefined: without a session. */
+/** Parses a session token. The text `new` starts a new session, and undefined means no session. */
 export function parseToken(text: string | undefined): SessionToken | undefined {
   if (text === undefined) return undefined;
   return text === 'new' ? new SessionToken() : SessionToken.parse(text);
 }
 
-/** A number whose bounds the cluster knows and says. */
+/** Parses a number without checking its range, for values that the cluster validates. */
 export function parseNumber(name: string, text: string): number {
   const value = Number(text);
   if (text.trim() !== '' && Number.isFinite(value)) return value;

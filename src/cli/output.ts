@@ -1,6 +1,4 @@
-/**
- * What the command line shows: tables for people, JSON for programs, and the exit codes.
- */
+/** The output of the CLI: tables, JSON, error messages and exit codes. */
 import { createRequire } from 'node:module';
 import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
@@ -8,7 +6,7 @@ import { Unhealthy, UsageError } from '../command-errors.js';
 import { KvError, messageOf } from '../errors.js';
 import { paint, visible, visibleInColour, visibleJson } from './terminal.js';
 
-/** Exit codes of every command. */
+/** The exit codes that all commands share. */
 export const ExitCode = { ok: 0, error: 1, usage: 2, unhealthy: 3, unknownOutcome: 4 } as const;
 
 export type OutputForm = 'table' | 'json';
@@ -48,7 +46,10 @@ export function printJson(value: unknown): void {
   process.stdout.write(`${process.stdout.isTTY ? visibleJson(json) : json}\n`);
 }
 
-/** What was not sent of a message stands in its prototype: JSON alone would leave it out. ('$': its type.) */
+/**
+ * Copies decoded protobuf messages to plain objects. JSON.stringify would omit fields with default
+ * values, which live in the prototype. Protobuf's own `$` properties are skipped.
+ */
 function plain(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(plain);
   if (typeof value !== 'object' || value === null) return value;
@@ -60,21 +61,27 @@ function plain(value: unknown): unknown {
   return fields;
 }
 
-/** Text if the bytes are UTF-8, base64 otherwise: the form of `load`, `dump` and JSON output. */
+/**
+ * Returns the JSON field `name` for valid UTF-8, and otherwise the field `name_base64`. Dumps and
+ * JSON output use this form.
+ */
 export function textOrBase64(name: string, bytes: Uint8Array): Record<string, string> {
   const text = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('utf8');
   if (Buffer.from(text, 'utf8').equals(bytes)) return { [name]: text };
   return { [`${name}_base64`]: Buffer.from(bytes).toString('base64') };
 }
 
-/** For people: text, or `base64:...` when the bytes are not UTF-8. A script gets text as it is stored. */
+/**
+ * Formats bytes as text, or as `base64:...` if they are not UTF-8. Control characters are escaped
+ * only on a terminal.
+ */
 export function showBytes(bytes: Uint8Array): string {
   const shown = textOrBase64('x', bytes);
   const text = shown['x'] ?? `base64:${shown['x_base64'] ?? ''}`;
   return process.stdout.isTTY ? visible(text) : text;
 }
 
-/** A key with its value, as `get`, `scan` and `txn` print it. */
+/** Converts a key and its value to the JSON object that `get`, `scan` and `txn` print. */
 export function kvJson(kv: KeyValueMessage): Record<string, unknown> {
   return {
     ...textOrBase64('key', kv.key),
@@ -95,12 +102,12 @@ export function formatBytes(bytes: number): string {
   return `${unit === 0 ? value : value.toFixed(1)} ${units[unit] ?? ''}`;
 }
 
-/** 123456 -> '123,456'. */
+/** Formats a number with thousands separators, such as '123,456'. */
 export function formatCount(count: number): string {
   return count.toLocaleString('en-US');
 }
 
-/** Milliseconds as '45 s', '12 min', '3 h', '5 d'. */
+/** Formats milliseconds as a rounded duration, such as '45 s', '12 min', '3 h' or '5 d'. */
 export function formatAge(ms: number): string {
   const seconds = Math.max(0, Math.round(ms / 1000));
   if (seconds < 120) return `${seconds} s`;
@@ -110,7 +117,7 @@ export function formatAge(ms: number): string {
     : `${Math.round(seconds / 86_400)} d`;
 }
 
-/** Prints an error the way a person can act on, and returns the exit code it stands for. */
+/** Prints an error without a stack trace, and returns the matching exit code. */
 export function reportError(error: unknown, form: OutputForm = 'table'): number {
   if (form === 'json') {
     const message = messageOf(error);

@@ -23,7 +23,7 @@ async function main(): Promise<void> {
   try {
     await program.parseAsync();
   } catch (error) {
-    // Commander has printed usage or help already.
+    // Commander has already printed the usage error or help text.
     if (error instanceof CommanderError)
       process.exitCode = error.exitCode === 0 ? ExitCode.ok : ExitCode.usage;
     else process.exitCode = reportError(error, form);
@@ -31,12 +31,14 @@ async function main(): Promise<void> {
 }
 
 process.stdout.on('error', (error: NodeJS.ErrnoException) => {
-  // A reader that went away (`quorate kv scan | head`) is no error. A full disk is.
+  // A closed pipe (`quorate kv scan | head`) is not an error, but other write failures, such as a
+  // full disk, are.
   if (error.code === 'EPIPE') process.exit(ExitCode.ok);
   process.exit(reportError(new Error(`standard output: ${error.message}`)));
 });
 
 showControlCharacters();
 await main();
-// A connection to a node that swallows packets would keep the process for two minutes.
+// Exit once the output is flushed. A pending connection to an unreachable node would keep the
+// process alive for two minutes.
 process.stdout.write('', () => process.exit());

@@ -1,20 +1,32 @@
-/** What a terminal wants: no control characters of strangers, and its cursor back, however we end. */
+/**
+ * Terminal handling: escapes control characters in untrusted text, and restores the cursor that a
+ * progress bar has hidden, however the process exits.
+ */
 import { randomInt } from 'node:crypto';
 import { createRequire } from 'node:module';
 import { format } from 'node:util';
 import type cliProgress from 'cli-progress';
 import pc from 'picocolors';
 
-/** Control characters but for tab and line ends; and those that turn the direction of text. */
+/**
+ * Matches control characters other than tabs and line endings, and Unicode's bidirectional
+ * overrides.
+ */
 const controls = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)/g;
-/** In the colour codes of this process: text of users cannot know it, and terminals pass over it. */
+/**
+ * A random number that marks this process's own colour codes. User data cannot predict it, and
+ * terminals ignore it.
+ */
 const ownNumber = randomInt(100_000, 1_000_000);
 const ownCodes = new RegExp(`\\x1b\\[${ownNumber};(?=\\d{1,2}m)`, 'g');
 const controlsButOwnCodes = new RegExp(`(?!${ownCodes.source})(?:${controls.source})`, 'g');
 
 type Pen = (text: string) => string;
 
-/** For our own words: pens whose codes `visibleInColour` lets pass. */
+/**
+ * Wraps colour functions so that their escape codes are marked as our own, which
+ * `escapeExceptColours` preserves.
+ */
 export function ownPens(
   pens: Record<'bold' | 'cyan' | 'green' | 'red' | 'yellow', Pen>,
 ): typeof pens {
@@ -32,7 +44,10 @@ export function ownPens(
   };
 }
 
-/** Without colours where the terminal or its user wants none. */
+/**
+ * The colour functions for CLI output. They add no colour if the terminal or the user's environment
+ * disables it.
+ */
 export const paint = ownPens(pc);
 
 function escaped(control: string): string {
@@ -43,19 +58,21 @@ function escaped(control: string): string {
 }
 
 /**
- * Text of users or of a server, for people: a key can neither clear the screen nor hide what follows it.
- * Not for raw or JSON output.
+ * Escapes control characters in user data or server messages, so that a key cannot clear the screen
+ * or hide later output. Not used for raw or JSON output.
  */
 export function visible(text: string): string {
   return text.replaceAll(controls, escaped);
 }
 
-/** The same for text that has colours of `paint`. */
+/** Escapes control characters, but preserves the colour codes that `paint` has added. */
 export function visibleInColour(text: string): string {
   return text.replaceAll(controlsButOwnCodes, escaped);
 }
 
-/** JSON with the control characters that it may hold as they are escaped, too: it means the same. */
+/**
+ * Escapes the control characters that JSON allows unescaped. The result parses to the same value.
+ */
 export function visibleJson(json: string): string {
   return json.replaceAll(
     controls,
@@ -64,8 +81,8 @@ export function visibleJson(json: string): string {
 }
 
 /**
- * From here on console.log and console.error show control characters instead of sending them: standard
- * error always, standard output when it is a terminal. A script gets what is stored.
+ * Patches console.error, and console.log on a terminal, to escape control characters. Piped output
+ * stays unchanged, so scripts get the stored bytes.
  */
 export function showControlCharacters(): void {
   for (const name of ['log', 'error'] as const) {
@@ -78,7 +95,7 @@ export function showControlCharacters(): void {
   }
 }
 
-/** Bars on the screen: they have hidden the cursor. */
+/** The progress bars that were started. Each hides the cursor until it is stopped. */
 const bars = new Set<cliProgress.SingleBar>();
 
 export function startBar(
@@ -92,7 +109,7 @@ export function startBar(
   ) as typeof cliProgress;
   const bar = new SingleBar({ hideCursor: true, ...options }, Presets.shades_classic);
   if (bars.size === 0) process.once('exit', stopBars);
-  // Who listens already ends in order, and by that at `exit`.
+  // An existing SIGINT handler shuts down cleanly, and the `exit` listener then stops the bars.
   if (process.listenerCount('SIGINT') === 0) onInterrupt();
   bars.add(bar);
   bar.start(total, 0, payload);
@@ -104,8 +121,8 @@ function stopBars(): void {
 }
 
 /**
- * Tells how far a command came when it is interrupted; then the process ends by the signal, as others do.
- * Returns what takes this back.
+ * On SIGINT or SIGTERM, stops the progress bars, calls `report`, and terminates the process with
+ * the same signal. Returns a function that removes the handlers.
  */
 export function onInterrupt(tell: () => void = () => undefined): () => void {
   const signals = ['SIGINT', 'SIGTERM'] as const;

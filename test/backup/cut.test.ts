@@ -7,7 +7,7 @@ import { KvError, type ErrorCode } from '../../src/errors.js';
 
 type State = Partial<SlotInView>;
 
-/** Views of the shards 1, 2 and so on, with these states of one slot. */
+/** Creates snapshots of shards 1, 2 and so on, each with the given slot states. */
 function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[] {
   return states.map((slots, n) => ({
     shard: n + 1,
@@ -19,13 +19,13 @@ function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[]
   }));
 }
 
-/** Shard from which each slot is read. */
+/** Returns the shard from which each slot is read. */
 function chosen(views: readonly ShardView[]): Readonly<Record<number, number>> | undefined {
   const slots = chooseSlots(views)?.map(({ saved, view }) => [saved.slot, view.shard]);
   return slots && (Object.fromEntries(slots) as Record<number, number>);
 }
 
-describe('the view from which a slot is read', () => {
+describe('the choice of a snapshot for each slot', () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
   const cases: readonly (readonly [string, readonly ShardView[], object | undefined])[] = [
     ['is that of its owner', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
@@ -71,11 +71,14 @@ describe('the view from which a slot is read', () => {
 interface Answers {
   readonly kept?: readonly boolean[];
   readonly failure?: ErrorCode;
-  /** Empty slots of each shard. */
+  /** The number of slots that each shard has never written. */
   readonly untouched?: number;
 }
 
-/** Two shards. `kept`: what each attempt is told of the second one. */
+/**
+ * A fake cluster of two shards. `kept` says, for each attempt, whether the second shard's write
+ * barrier held.
+ */
 class FakeCluster implements ClusterCalls {
   readonly open = new Set<string>();
   attempts = 0;
@@ -132,8 +135,8 @@ async function failureOf(cluster: FakeCluster, perShard = false): Promise<string
   }
 }
 
-describe('one moment for all shards', () => {
-  it('is tried again until every shard has kept it, and leaves no view open', async () => {
+describe('a consistent cut', () => {
+  it("is retried until every shard's write barrier has held, and leaves no snapshot open", async () => {
     const cluster = new FakeCluster({ kept: [false, false, true] });
     const cut = await takeCut(cluster);
     expect([cut.isConsistent, cut.takenMs, cut.heldMs]).to.deep.equal([true, 7, 5]);
@@ -143,7 +146,7 @@ describe('one moment for all shards', () => {
     expect(cluster.open.size).to.equal(0);
   });
 
-  it('is given up after three attempts, and needs not be kept with --per-shard', async () => {
+  it('fails after three attempts, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
     expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not hold.*--per-shard/);
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
@@ -151,20 +154,20 @@ describe('one moment for all shards', () => {
     expect(cut.isConsistent).to.equal(false);
   });
 
-  it('cannot be had without nodes, and the error says just that', async () => {
+  it('fails with the connection error alone if no node is reachable', async () => {
     const cluster = new FakeCluster({});
     cluster.leaders = () => Promise.reject(new Unhealthy('no node listens there'));
     expect(await failureOf(cluster)).to.equal('Unhealthy: no node listens there');
   });
 
-  it('cannot be had while a restore has not brought all slots', async () => {
+  it('fails while a restore has not imported all slots', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     for (const perShard of [false, true])
       expect(await failureOf(cluster, perShard)).to.match(/4 slots are in no shard yet.*restore/);
     expect(cluster.open.size).to.equal(0);
   });
 
-  it('leaves no view of an earlier attempt open when the last one is refused', async () => {
+  it('closes the snapshots of earlier attempts when the last attempt is rejected', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     const ask = cluster.leaders.bind(cluster);
     const refusal = new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
@@ -178,7 +181,7 @@ describe('one moment for all shards', () => {
     ['KV_UNIMPLEMENTED', 1, /knows no backups.*install this program on every node/],
     ['KV_FORBIDDEN', 1, /^KvError KV_FORBIDDEN/],
   ] as const)
-    it(`cannot be had when a node answers ${code}`, async () => {
+    it(`fails when a node replies with ${code}`, async () => {
       const cluster = new FakeCluster({ failure: code });
       expect(await failureOf(cluster)).to.match(message);
       expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, attempts]);

@@ -19,7 +19,7 @@ const small: readonly MadeSlot[] = [
   { slot: slotOfKey.b, pieces: [[text('b', '2')]] },
 ];
 
-describe('the files of backups', () => {
+describe('a backup repository', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
   let count = 0;
   const newFolder = (): BackupFolder =>
@@ -38,7 +38,7 @@ describe('the files of backups', () => {
     }
     return found;
   };
-  /** The message of the error; fails if there is none. */
+  /** Returns the error message of a promise that must reject. */
   const failure = async (work: Promise<unknown>): Promise<string> => {
     const reason: unknown = await work.then(
       () => undefined,
@@ -48,7 +48,7 @@ describe('the files of backups', () => {
     return String(reason);
   };
 
-  it('give back what was written, whatever the sizes', async () => {
+  it('returns the records that were written, for any pack and block size', async () => {
     const record = fc.record({
       kind: fc.constantFrom(KeyKind.value, KeyKind.element, KeyKind.garbage),
       key: fc.uint8Array({ minLength: 1, maxLength: 20 }),
@@ -80,7 +80,7 @@ describe('the files of backups', () => {
     );
   });
 
-  it('divide a slot that is larger than a pack', async () => {
+  it('splits a slot that is larger than a pack', async () => {
     const folder = newFolder();
     const value = randomBytes(1000);
     const sizes = { packBytesMax: 8000, blockBytes: 500 };
@@ -93,7 +93,7 @@ describe('the files of backups', () => {
     expect(manifest.slots[0]?.keys).to.equal(10);
   });
 
-  it('share what has not changed since an earlier backup', async () => {
+  it('shares unchanged slots between an incremental backup and its base', async () => {
     const folder = newFolder();
     await writeBackup(folder, madeCut(small));
     const [a, b] = small as [MadeSlot, MadeSlot];
@@ -113,7 +113,7 @@ describe('the files of backups', () => {
     expect(third.copied.map(({ slot }) => slot)).to.have.members([a.slot, pin.slot]);
   });
 
-  it('copy a slot whose change number came again with other data', async () => {
+  it('copies a slot again if its change number is the same but its data differs', async () => {
     const folder = newFolder();
     await writeBackup(folder, madeCut(small));
     const [a, b] = small as [MadeSlot, MadeSlot];
@@ -122,7 +122,7 @@ describe('the files of backups', () => {
     expect(next.copied.map(({ slot }) => slot)).to.deep.equal([b.slot]);
   });
 
-  it('lose nothing when backups are written and old ones removed at the same time', async () => {
+  it('loses no data when backups and prunes run concurrently', async () => {
     const folder = newFolder();
     const written = Array.from({ length: 5 }, () => writeBackup(folder, madeCut(small)));
     await Promise.all([...written, folder.names().then(() => pruneBackups(folder, 1))]);
@@ -131,7 +131,7 @@ describe('the files of backups', () => {
     await checkBackup(folder, await folder.read());
   });
 
-  it('lose nothing when the same records are written while old files are removed', async () => {
+  it('loses no data when identical records are backed up while a prune deletes their old packs', async () => {
     const folder = newFolder();
     class SlowStore extends FolderStore {
       override async remove(path: string): Promise<void> {
@@ -146,14 +146,14 @@ describe('the files of backups', () => {
     await checkBackup(folder, await folder.read());
   });
 
-  it('are not complete when they were taken for those of a killed process', async () => {
+  it('does not commit a backup that prune has treated as killed', async () => {
     const folder = newFolder();
     const { sources, ...cut } = madeCut(small);
     const backups = join(folder.store.name, 'backups');
     const late = sources.map(({ saved, pieces }) => ({
       saved,
       pieces: async function* () {
-        // As if it had begun two days ago.
+        // Delete the marker, as prune does for a backup that started two days ago.
         for (const name of readdirSync(backups)) await folder.abandon(name.replace('.begun', ''));
         yield* pieces();
       },
@@ -163,7 +163,7 @@ describe('the files of backups', () => {
     expect(readdirSync(backups)).to.deep.equal([]);
   });
 
-  it('name a flipped byte, a missing pack and a newer format', async () => {
+  it('reports a flipped byte, a missing pack and a newer format', async () => {
     const folder = newFolder();
     const { manifest } = await writeBackup(folder, madeCut(small));
     const pack = join(join(folder.store.name, 'data'), manifest.packs[0]?.sha256 ?? '');
@@ -187,7 +187,7 @@ describe('the files of backups', () => {
     expect(await failure(folder.read())).to.match(/format 2, .* a newer one/);
   });
 
-  it('are never those of another cluster, or beside other files', async () => {
+  it('rejects a backup of another cluster, and a directory with unrelated files', async () => {
     const folder = newFolder();
     await writeBackup(folder, madeCut(small));
     const other = writeBackup(folder, madeCut(small, 'other'));
@@ -199,7 +199,7 @@ describe('the files of backups', () => {
     expect(readdirSync(strange.store.name)).to.deep.equal(['raft']);
   });
 
-  it('say what to do when the disk is full, and leave earlier backups as they are', async () => {
+  it('names the remedy when the disk is full, and leaves earlier backups intact', async () => {
     const folder = newFolder();
     await writeBackup(folder, madeCut(small));
     class FullStore extends FolderStore {
@@ -216,7 +216,7 @@ describe('the files of backups', () => {
     await checkBackup(folder, await folder.read());
   });
 
-  it('are removed when a backup fails', async () => {
+  it('keeps neither a manifest nor a marker of a failed backup', async () => {
     const folder = newFolder();
     const cut = madeCut(small);
     const failing = {

@@ -16,7 +16,7 @@ import { MemoryStore } from './support/memory-store.js';
 const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
 const packPath = ({ packs }: Manifest): string => `data/${packs[0]?.sha256 ?? ''}`;
 
-describe('a directory of backups', () => {
+describe('a backup directory', () => {
   let store: MemoryStore;
   let folder: BackupFolder;
   let warnings: string[];
@@ -31,7 +31,7 @@ describe('a directory of backups', () => {
     folder = new BackupFolder(store, (line) => warnings.push(line));
   });
 
-  it('keeps the files of others when it is pruned, and loses its own leftovers (D60)', async () => {
+  it("keeps unrelated files when it is pruned, and loses only Quorate's own leftovers (D60)", async () => {
     const [old, latest] = [await create(), await create()];
     const others = [
       ...['data/customers.csv', 'data/2026/orders.csv', `data/${'a'.repeat(64)}`],
@@ -50,19 +50,19 @@ describe('a directory of backups', () => {
   });
 
   for (const other of ['notes.txt', 'data/customers.csv', 'data/2026/a.csv', 'backups/db.json'])
-    it(`is not begun beside ${other}`, async () => {
+    it(`rejects a first backup if it contains ${other}`, async () => {
       await store.write(other, Buffer.alloc(1));
       await rejects(create(), /has other files and no backups/);
       expect(paths()).to.deep.equal([other]);
     });
 
-  it('is begun beside the packs of a first backup that failed', async () => {
+  it('accepts a first backup if it contains only the packs of a failed one', async () => {
     await store.remove(manifestPath((await create()).id));
     expect((await create()).id).to.equal((await folder.read()).id);
   });
 
   for (const name of ['before-upgrade', '00-kept', '20991231-000000-000-abcdef'])
-    it(`keeps a manifest that was copied to ${name}, and never takes it for the latest (D61)`, async () => {
+    it(`keeps a manifest that was copied to ${name}, and never treats it as the latest backup (D61)`, async () => {
       const old = await create();
       store.copy(manifestPath(old.id), manifestPath(name));
       const latest = await create();
@@ -73,7 +73,7 @@ describe('a directory of backups', () => {
       await checkBackup(folder, await folder.read(latest.id));
     });
 
-  it('takes the new backup for the latest after one from a clock that was ahead (D61)', async () => {
+  it('treats a new backup as the latest even if the previous one came from a fast clock (D61)', async () => {
     const ahead = { ...(await create()), id: '20991231-235959-999-ffffff' };
     await store.write(manifestPath(ahead.id), Buffer.from(encodeManifest(ahead)));
     const latest = await create();
@@ -82,7 +82,7 @@ describe('a directory of backups', () => {
     expect(paths()).to.deep.equal(pathsOf(latest));
   });
 
-  it('loses nothing to prune unless every manifest can be read (D60)', async () => {
+  it('is not pruned unless every manifest can be read (D60)', async () => {
     const [, kept] = [await create(), await create(), await create()];
     await store.write(manifestPath(kept.id), Buffer.from('{'));
     const before = paths();
@@ -98,7 +98,7 @@ describe('a directory of backups', () => {
   });
 
   for (const wrong of [1, 2, 3])
-    it(`keeps the data of a backup that listing ${wrong} of prune leaves out (D60)`, async () => {
+    it(`keeps the packs of a backup that is missing from prune's listing number ${wrong} (D60)`, async () => {
       const [, , latest] = [await create(), await create(), await create()];
       const list = store.list.bind(store);
       let listings = 0;
@@ -113,7 +113,7 @@ describe('a directory of backups', () => {
       await checkBackup(folder, await folder.read(latest.id));
     });
 
-  it('takes backups from credentials that may not delete, and is pruned with others', async () => {
+  it('accepts backups from credentials without delete permission, and can be pruned with other credentials', async () => {
     const remove = store.remove.bind(store);
     store.remove = () => Promise.reject(new Error('403 AccessDenied'));
     const [old, latest] = [await create(), await create()];
@@ -127,7 +127,7 @@ describe('a directory of backups', () => {
     expect(paths()).to.have.members([...pathsOf(latest), markerPath(latest.id)]);
   });
 
-  it('has no marker after a backup was aborted while a node did not answer', async () => {
+  it('keeps no marker of a backup that was aborted while waiting for a node', async () => {
     const controller = new AbortController();
     const sources = cut.sources.map(({ saved }) => ({
       saved,
@@ -144,9 +144,9 @@ describe('a directory of backups', () => {
   });
 
   for (const name of ['gs://bucket/x', 'S3://bucket', 's3:/bucket', 'https://host/x', ''])
-    it(`cannot be named '${name}'`, () => rejects(folderAt(name), /neither a directory nor s3:/));
+    it(`rejects the invalid location '${name}'`, () => rejects(folderAt(name), /neither a directory nor s3:/));
 
-  describe('on disk', () => {
+  describe('on a local disk', () => {
     let directory = '';
     beforeEach(() => {
       directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));

@@ -15,7 +15,7 @@ import { madeCut } from './support/fake-cut.js';
 const change = 1;
 const birth = Buffer.alloc(birthBytes, 7);
 
-/** A large list of two elements. */
+/** Creates the metadata record of a list whose two elements are stored as separate records. */
 function head(): MovedRecord {
   const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
   bytes.writeBigUInt64BE(2n, birthBytes);
@@ -30,13 +30,13 @@ function element(number: number): MovedRecord {
   return { kind: KeyKind.element, key, change, stored };
 }
 
-describe('the keys and values of a backup', () => {
+describe('the dump items of a backup', () => {
   const folder = new BackupFolder(new FolderStore(mkdtempSync(join(tmpdir(), 'quorate-backup-'))));
   after(() => {
     rmSync(folder.store.name, { recursive: true });
   });
 
-  it('have large collections whole, or not at all', async () => {
+  it('contain a large collection completely, or fail if some of its elements are in a pin', async () => {
     const ends = async (...records: readonly MovedRecord[]): Promise<readonly unknown[]> => {
       const { manifest } = await writeBackup(
         folder,
@@ -48,7 +48,7 @@ describe('the keys and values of a backup', () => {
       return found;
     };
     expect(await ends(head(), element(1), element(2))).to.deep.equal([true]);
-    // The other one is in a pin already.
+    // The other element has already moved to a pin.
     const reason: unknown = await ends(head(), element(2)).catch((error: unknown) => error);
     expect(String(reason)).to.match(/^Unhealthy: 'a' was on its way to or from a pin/);
   });

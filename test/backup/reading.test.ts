@@ -60,7 +60,7 @@ describe('reading a backup', () => {
     expect(store.packReads).to.deep.equal(packBytes);
   });
 
-  it('fetches a bounded window ahead, and leaves out large gaps', async () => {
+  it('reads ahead within a bounded window, and skips large gaps', async () => {
     const { packs, slots } = await create([{ slot: 1, pieces: [[text('a', randomBytes(MiB))]] }]);
     const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
     const path = `data/${packs[0]?.sha256 ?? ''}`;
@@ -78,7 +78,7 @@ describe('reading a backup', () => {
     expect(fetched).to.deep.equal([7, 7, 7, 7, 7, 7, 7, 10, 10, 10]);
   });
 
-  it('prints a collection of many short elements in lines that a transaction can hold', async () => {
+  it('splits a collection of many short elements into lines that each fit in one transaction', async () => {
     const [count, change, birth] = [2500, 1, Buffer.alloc(birthBytes, 7)];
     const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
     bytes.writeBigUInt64BE(BigInt(count), birthBytes);
@@ -104,7 +104,7 @@ describe('reading a backup', () => {
       await rejects(checkBackup(folder, { ...manifest, slots }), /slot 1 of backup \S+ has 1 keys/);
     });
 
-  it('fails for a pack that was cut short', async () => {
+  it('fails for a truncated pack', async () => {
     const manifest = await create(one);
     const path = `data/${manifest.packs[0]?.sha256 ?? ''}`;
     await store.write(path, (await store.read(path, { from: 0, length: 30 })) ?? Buffer.alloc(0));
@@ -112,7 +112,7 @@ describe('reading a backup', () => {
     await rejects(create(one), /is missing or incomplete/);
   });
 
-  it('is part of create, which fails if the store has changed a pack', async () => {
+  it('happens during create, which fails if the store has corrupted a pack', async () => {
     const write = store.write.bind(store);
     store.write = (path, bytes) =>
       write(path, path.startsWith('data/') ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
@@ -121,8 +121,11 @@ describe('reading a backup', () => {
   });
 });
 
-describe('reading the view of a node', () => {
-  /** A node whose replies are full after `perReply` slots. It adds each slot that it sends to `sent`. */
+describe("reading a node's snapshot", () => {
+  /**
+   * Creates a cut whose node returns at most `perReply` slots in a reply, and appends each slot
+   * that it sends to `sent`.
+   */
   function cutOf(slots: readonly MadeSlot[], perReply: number, sent: number[]): Cut {
     const reader = new ViewReader(
       slots.map(({ slot }) => slot),

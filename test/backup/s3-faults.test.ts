@@ -15,7 +15,7 @@ const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
 const page = (content: string): string => `<ListBucketResult>${content}</ListBucketResult>`;
 const lastPage = '<IsTruncated>false</IsTruncated>';
 
-describe('the client of S3', () => {
+describe('the S3 client', () => {
   const server = new BucketServer();
   let [service, nowMs] = ['', 0];
   let warnings: string[] = [];
@@ -44,7 +44,7 @@ describe('the client of S3', () => {
     server.close();
   });
 
-  it("signs the example request of S3's documentation", async () => {
+  it('signs the example request from the S3 documentation correctly', async () => {
     const url = new URL('https://examplebucket.s3.amazonaws.com/test.txt');
     const headers = await signRequest(
       { method: 'GET', url, headers: { range: 'bytes=0-9' }, body: undefined },
@@ -61,7 +61,7 @@ describe('the client of S3', () => {
     );
   });
 
-  it('signs the session token into every request, also below a path with special characters', async () => {
+  it('signs the session token in every request, even for paths with special characters', async () => {
     const requests: IncomingMessage[] = [];
     server.fault = (request) => {
       requests.push(request);
@@ -78,7 +78,7 @@ describe('the client of S3', () => {
     }
   });
 
-  it('prefers the more specific variable, and takes an empty one for unset', () => {
+  it('prefers the more specific environment variable, and treats an empty one as unset', () => {
     const url = (environment: object): string => open('s3://bucket', environment).bucketUrl;
     expect(url({ AWS_ENDPOINT_URL_S3: 'http://127.0.0.1:1/' })).to.equal(
       'http://127.0.0.1:1/bucket',
@@ -91,7 +91,7 @@ describe('the client of S3', () => {
     expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
   });
 
-  it('refuses a bucket with other objects', async () => {
+  it('rejects a bucket that contains unrelated objects', async () => {
     server.objects.set('data/2026/orders.csv', Buffer.alloc(1));
     await rejects(
       writeBackup(new BackupFolder(open()), cut),
@@ -121,7 +121,7 @@ describe('the client of S3', () => {
     'no reply': 'reset',
   };
   for (const [name, fault] of Object.entries(transient))
-    it(`completes a backup after two minutes of ${name}, and says that it waits`, async () => {
+    it(`completes a backup after two minutes of ${name}, and warns while it retries`, async () => {
       server.fault = ({ url = '', method }) =>
         method === 'PUT' && url.includes('/data/') && nowMs < 120_000 ? fault : undefined;
       await writeBackup(new BackupFolder(open()), cut);
@@ -129,7 +129,7 @@ describe('the client of S3', () => {
       expect(warnings[0]).to.include(name).and.include('next attempt in 0.1 s');
     });
 
-  it('gives up after five minutes, and does not wait as long again for the cleanup', async () => {
+  it('gives up after five minutes, and uses a shorter retry limit for the cleanup', async () => {
     let isDown = false;
     server.fault = ({ url = '' }) =>
       (isDown ||= url.includes('/data/')) ? transient['SlowDown'] : undefined;
@@ -139,7 +139,7 @@ describe('the client of S3', () => {
     expect(warnings.at(-1)).to.match(/\.begun stays/);
   });
 
-  it('gives up soon on a service that has never answered', async () => {
+  it('gives up early if the service has never replied', async () => {
     server.fault = () => 'reset';
     await rejects(
       open().list('data'),
@@ -163,13 +163,13 @@ describe('the client of S3', () => {
     [{ status: 404, body: errorOf('NoSuchBucket') }, /404 NoSuchBucket: .*create the bucket/],
   ];
   for (const [fault, message] of refusals)
-    it(`reports at once ${message.source}`, async () => {
+    it(`fails without retrying and reports ${message.source}`, async () => {
       server.fault = () => fault;
       await rejects(open().read('backups/x.json'), message);
       expect(warnings).to.deep.equal([]);
     });
 
-  it('names the remedy for a private CA', () => {
+  it("suggests NODE_EXTRA_CA_CERTS when the service's CA is not trusted", () => {
     const cause = Object.assign(new Error('self-signed certificate'), {
       code: 'DEPTH_ZERO_SELF_SIGNED_CERT',
     });

@@ -9,7 +9,7 @@ import { madeCut, text } from './support/fake-cut.js';
 
 const keys = { AWS_ACCESS_KEY_ID: 'S3RVER', AWS_SECRET_ACCESS_KEY: 'S3RVER' };
 
-describe('backups in a bucket', function () {
+describe('backups in an S3 bucket', function () {
   this.timeout(30_000);
   const server = new BucketServer();
   let service = '';
@@ -30,13 +30,13 @@ describe('backups in a bucket', function () {
       },
     );
 
-  it('are written, read, shared and removed as in a folder, though some requests fail', async () => {
+  it('can be written, read, incrementally extended and pruned even though some requests fail', async () => {
     const folder = new BackupFolder(storeOf('s3://bucket/a/path/'));
     const slots = Array.from({ length: 8 }, (_, slot) => ({
       slot,
       pieces: [[text(`key-${slot}`, Buffer.alloc(500, slot))]],
     }));
-    // Each slot has a pack of its own.
+    // These sizes give each slot its own pack.
     const sizes = { packBytesMax: 1, blockBytes: 100 };
     await writeBackup(folder, madeCut(slots), { sizes });
     const next = await writeBackup(folder, madeCut(slots.slice(1)), { since: 'latest', sizes });
@@ -53,7 +53,7 @@ describe('backups in a bucket', function () {
     expect(String(failure)).to.match(/is missing or incomplete/);
   });
 
-  it('need a bucket and keys', async () => {
+  it('require a valid bucket URL and credentials', async () => {
     expect(() => new S3Store('s3://', keys)).to.throw(/must be s3:\/\/BUCKET or/);
     expect(() => new S3Store('s3://bucket', {})).to.throw(/needs AWS_ACCESS_KEY_ID and/);
     const reason: unknown = await storeOf('s3://other')

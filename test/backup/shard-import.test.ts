@@ -14,16 +14,16 @@ import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { TwoShards } from '../shard/two-shards.js';
 import { madeCut, text } from './support/fake-cut.js';
 
-/** A shard that answers some calls, and is then gone until it is called by another client. */
+/** A fake target shard that replies to a limited number of RPCs, and then loses the next reply. */
 class Target {
   readonly shards = new TwoShards([]);
-  /** Calls that are still answered. */
+  /** The number of RPCs that still get a reply. */
   left = 0;
 
   async stepMigration({ steps, slots }: StepMigrationRequest): Promise<StepMigrationReply> {
     const { shards } = this;
     for (const step of steps) await shards.step(shards.target, decodeStep(new ByteReader(step)));
-    // It has done what was asked, and the reply is lost.
+    // The steps have been applied, but the reply is lost.
     if (this.left-- <= 0) throw new Error('interrupted');
     return {
       states: slots.map((slot) => encodeSlotState(shards.stateAt(shards.target, slot as Slot))),
@@ -41,12 +41,12 @@ describe('the import of a slot from a backup', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('continues where it was interrupted, and raises the change number', async () => {
+  it('resumes after interruptions, and raises the change number', async () => {
     const { manifest } = await writeBackup(folder, madeCut([{ slot, pieces: [records] }]));
     const homes = manifest.slots.map((each): SavedHome => ({ ...each, slot, content: each }));
     const target = new Target();
     const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
-    // Two calls are answered each time: too few to bring the slot at once.
+    // Each attempt gets two replies, which is too few to import the slot in one go.
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
       target.left = 2;
@@ -69,7 +69,7 @@ describe('the import of a slot from a backup', () => {
   });
 
   for (const field of ['sum', 'keys'] as const)
-    it(`ends before the slot serves if its content differs in its ${field}`, async () => {
+    it(`fails before activating a slot that differs from the manifest in its ${field}`, async () => {
       const { manifest } = await writeBackup(
         folder,
         madeCut([{ slot, pieces: [records.slice(0, 10)] }]),

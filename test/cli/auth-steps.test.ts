@@ -6,8 +6,8 @@ import { changePermissions } from '../../src/meta/rights.js';
 import type { PermissionCommand } from '../../src/meta/rights-commands.js';
 import { emptyTopology } from '../../src/meta/topology.js';
 
-describe('the first rights of a cluster', () => {
-  it('are completed by a repetition when the first attempt ended halfway', async () => {
+describe('bootstrapping permissions', () => {
+  it('completes on a retry after the first attempt failed halfway', async () => {
     let rights: Permissions = emptyPermissions;
     let failing: PermissionCommand['kind'] | undefined = 'setUser';
     const client: Parameters<typeof startRights>[0] = {
@@ -28,12 +28,12 @@ describe('the first rights of a cluster', () => {
     failing = undefined;
     expect((await startRights(client, 'ann'))?.user).to.equal('ann');
     expect(rights.enabled).to.equal(true);
-    // Who switches them off does not get them back by creating the cluster once more.
+    // After an operator disables permissions, repeating `cluster init` does not enable them again.
     rights = { ...rights, enabled: false };
     expect(await startRights(client, 'ann')).to.equal(undefined);
   });
 
-  it('do not come to a cluster that is in use, where clients have no tokens', async () => {
+  it('is skipped for a cluster that holds keys, because its clients have no tokens', async () => {
     const topology = topologyReply({ ...emptyTopology, level: 4 });
     const shard = { shardId: 1, replicas: [1], nodes: [1], replication: 1 };
     const figures = { keys: 1, bytes: 9, operationsPerSecond: 0, slots: [], exports: [] };

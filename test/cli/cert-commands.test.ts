@@ -25,7 +25,7 @@ describe('quorate cert', function () {
     rmSync(directory, { recursive: true });
   });
 
-  it('makes certificates and says what comes next', async () => {
+  it('creates certificates and prints the next steps', async () => {
     const node = join(directory, 'node-1');
     await command.expect(
       argv`cert node ${node} --ca ${ca}`,
@@ -43,7 +43,7 @@ describe('quorate cert', function () {
     });
   });
 
-  it('refuses wrong input with the limit and the remedy', async () => {
+  it('rejects invalid input, naming the limit and the remedy', async () => {
     const at = argv`${directory}/none --ca ${ca}`;
     await command.expect(argv`cert user Ann ${at}`, 2, /letters \(a to z\).*got 'Ann'/);
     await command.expect(argv`cert node ${at} --host a..b`, 2, /--host must be .*got 'a\.\.b'/);
@@ -53,7 +53,7 @@ describe('quorate cert', function () {
     await command.expect(argv`cert show ${directory}`, 1, /neither tls\.crt nor ca\.crt/);
   });
 
-  it('tells of an expired certificate', async () => {
+  it('reports an expired certificate', async () => {
     const fromMs = Date.now() - 10 * 86_400_000;
     const old = join(directory, 'old');
     await createCa({ directory: `${old}-ca`, fromMs });

@@ -3,7 +3,10 @@ import type { ReplicaHashReply } from '../../proto/messages.js';
 import { Check } from '../../src/cli/cluster/cluster-check.js';
 import type { GroupOverview, NodeStatus } from '../../src/cli/cluster/cluster-overview.js';
 
-/** Checks one replica that is pending for five polls, which is longer than the limit of 10 ms. */
+/**
+ * Checks one replica whose hash stays pending for five polls, which is longer than the timeout of
+ * 10 ms.
+ */
 async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Promise<{
   readonly replica: { hash: string; error: string } | undefined;
   readonly progress: string;
@@ -25,19 +28,19 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
   return { replica: verdict?.replicas[0], progress: run.progress, hashesTaken };
 }
 
-describe('the time limit of cluster check', () => {
-  it('does not count while a replica hashes', async () => {
+describe('the timeout of cluster check', () => {
+  it('does not expire while a replica is hashing', async () => {
     const { replica, progress } = await check((poll) => ({ hashedBytes: poll * 2 ** 20 }));
     expect(replica).to.include({ hash: 'abc', error: '' });
     expect(progress).to.match(/^1 of 1 group checked, 5(\.0)? MiB hashed$/);
   });
 
-  it('does not count while a replica applies its log', async () => {
+  it('does not expire while a replica is applying its log', async () => {
     const { replica } = await check((poll) => ({ appliedIndex: poll }));
     expect(replica).to.include({ hash: 'abc', error: '' });
   });
 
-  it('ends the check of a replica that shows no progress, without another round', async () => {
+  it('fails a replica that makes no progress, without a retry', async () => {
     const { replica, hashesTaken } = await check(() => ({}));
     expect(replica?.error).to.contain('raise --within');
     expect(hashesTaken).to.equal(1);

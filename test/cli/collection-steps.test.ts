@@ -10,7 +10,7 @@ describe('a temporary key', () => {
     expect(copy.subarray(0, key.byteLength).equals(key)).to.equal(true);
   };
 
-  it('begins with the key and has its slot, wherever the key has braces', () => {
+  it('starts with the original key and has the same hash slot, wherever that key has braces', () => {
     for (const key of ['a', '{', '}', '{}', '}{', '{}{a}', 'a{b', 'a}b', 'x{tag}y', '{a}{'])
       expectSameSlot(Buffer.from(key));
     const pieces = fc.constantFrom('{', '}', 'a', 'b', '\xff');

@@ -12,7 +12,7 @@ describe('an interrupted dump', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('continues after the last complete line, wherever it was cut', () => {
+  it('resumes after the last complete line, wherever the file was truncated', () => {
     const lines = fc.array(
       fc.record({ key: fc.uint8Array({ minLength: 1 }), value: fc.uint8Array() }),
       { maxLength: 8 },
@@ -36,7 +36,7 @@ describe('an interrupted dump', () => {
     );
   });
 
-  it('finds the last key even before a value of many megabytes', () => {
+  it('finds the last key even if its value has many megabytes', () => {
     const big = formatLine({ key: Buffer.from('big'), value: Buffer.alloc(5_000_000, 'x') });
     writeFileSync(
       file,

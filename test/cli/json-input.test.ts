@@ -7,7 +7,7 @@ import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 
-describe('JSON from users', () => {
+describe('JSON input', () => {
   for (const [what, json, message] of [
     ['a misnamed condition', '{"if":[],"then":[]}', /field "if".*compare/],
     [
@@ -49,12 +49,12 @@ describe('JSON from users', () => {
     ['a repeated list', '{"then":[],"then":[]}', /"then" twice/],
     ['no list', '{"then":{}}', /"then" must be a list/],
   ] as const) {
-    it(`is refused by txn if it has ${what}`, () => {
+    it(`is rejected by txn if it has ${what}`, () => {
       expect(() => parseTxn(json)).to.throw(UsageError, message);
     });
   }
 
-  it('can have every condition and option of the service for txn', () => {
+  it('for txn supports every condition and option of the service', () => {
     const put = { key: 'a', value: 'é', ttl_ms: 5, if_revision: 7 };
     const { then, compare } = parseTxn(
       JSON.stringify({
@@ -82,19 +82,19 @@ describe('JSON from users', () => {
     ['a whole array', '[{"key":"k","value":"v"}]', /line 3 starts a JSON array/],
     ['half a surrogate pair', '{"key":"k","value":"a\\ud83d"}', /surrogate/],
   ] as const) {
-    it(`is refused by load, with its line, if it has ${what}`, () => {
+    it(`is rejected by load, with its line number, if it has ${what}`, () => {
       expect(() => parseLine(line, 3)).to.throw(UsageError, message);
     });
   }
 
-  it('can have base64 that is URL-safe, unpadded or wrapped', () => {
+  it('may use URL-safe, unpadded or line-wrapped base64', () => {
     for (const coded of ['/+8=', '/+8', '_-8=', '_-8', '/+\n8=\n']) {
       const { value } = parseLine(JSON.stringify({ key: 'k', value_base64: coded }), 1);
       expect([...value], coded).to.deep.equal([0xff, 0xef]);
     }
   });
 
-  it('can be the output of scan for load, even with field names inside of values', () => {
+  it('for load may be the output of scan, even if values contain field names', () => {
     const line =
       '{"key":"k","value":"{\\"key\\": 1, \\"key\\": 2}","revision":4,"expires_at_ms":9}';
     const { value, expiresAtMs } = parseLine(line, 1);
@@ -104,7 +104,7 @@ describe('JSON from users', () => {
     expect(parseLine(formatLine(back), 1).expiresAtMs).to.equal(9);
   });
 
-  it('can have a value of 1 MiB of quotes', () => {
+  it('may have a value that consists of 1 MiB of quotes', () => {
     const value = bytes('"\\'.repeat(524_288));
     const back = parseLine(formatLine({ key: bytes('k'), value }), 1).value;
     expect(Buffer.compare(back, value)).to.equal(0);
@@ -119,7 +119,7 @@ describe('JSON from users', () => {
     }
   });
 
-  it('is split only at newlines, wherever the input is cut', async () => {
+  it('is split into lines only at newlines, regardless of chunk boundaries', async () => {
     const text = bytes('a\u2028b\r\n\nü\u2029\nlast');
     for (let size = 1; size <= text.length; size++) {
       const pieces = Array.from({ length: Math.ceil(text.length / size) }, (_, n) =>

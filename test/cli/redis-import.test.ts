@@ -17,7 +17,7 @@ import {
 
 type Answer = string | number | readonly Answer[];
 
-/** What LedisDB answers, as its documentation and its server's code say. */
+/** The replies of a fake LedisDB server, based on LedisDB's documentation and source code. */
 const ledisAnswers: Readonly<Record<string, Answer>> = {
   info: '# Server\r\nos:linux\r\nprocess_id:7\r\n',
   'XSCAN KV  COUNT 1000': ['b', ['both', 'b']],
@@ -68,8 +68,8 @@ async function withLedis(run: (store: Store, url: string) => Promise<void>): Pro
   }
 }
 
-describe('an import', () => {
-  it('reads LedisDB, where each type has keys of its own', () =>
+describe('quorate redis import', () => {
+  it('reads from LedisDB, which has a separate keyspace for each type', () =>
     withLedis(async (store) => {
       const keys: string[] = [];
       for await (const page of store.keys()) keys.push(...page.map(String));
@@ -93,7 +93,7 @@ describe('an import', () => {
       expect(problem).to.have.property('message', 'type string and list');
     }));
 
-  it('writes to nothing but Quorate', () =>
+  it('rejects a target that is not a Quorate node', () =>
     withLedis(async (_, url) => {
       const source = serverOf(url, 5000);
       const terms = { pattern: undefined, concurrency: 1, copies: true, replaces: true };
@@ -104,7 +104,7 @@ describe('an import', () => {
         .that.matches(/^--to: .* is no node of Quorate$/);
     }));
 
-  it('takes the server from a URL', () => {
+  it('parses the source server from a redis:// URL', () => {
     expect(serverOf('redis://me:p%40ss@[::1]/2', 1)).to.deep.equal({
       ...{ host: '::1', port: 6379, username: 'me', password: 'p@ss', database: 2 },
       ...{ isEncrypted: false, timeoutMs: 1 },

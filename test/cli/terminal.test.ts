@@ -3,7 +3,7 @@ import pc from 'picocolors';
 import { ownPens, visible, visibleInColour, visibleJson } from '../../src/cli/terminal.js';
 
 describe('user data on a terminal', () => {
-  it('has visible escapes instead of control characters', () => {
+  it('is shown with its control characters escaped', () => {
     expect(visible('\x1b[2J\x1b]0;title\x07\b\x9b\r.\u202e')).to.equal(
       '\\x1b[2J\\x1b]0;title\\x07\\x08\\x9b\\x0d.\\u202e',
     );
@@ -14,7 +14,7 @@ describe('user data on a terminal', () => {
     expect(visible(text)).to.equal(text);
   });
 
-  it('keeps the colours of this program, but no other escape code', () => {
+  it("keeps the CLI's own colour codes, but no other escape sequence", () => {
     const { bold, red } = ownPens(pc.createColors(true));
     const text = bold(red('slot'));
     expect(text).to.match(/^\x1b.*slot\x1b/);
@@ -24,7 +24,7 @@ describe('user data on a terminal', () => {
     expect(visible(text)).to.not.include('\x1b');
   });
 
-  it('is the same when it is parsed as JSON', () => {
+  it('parses to the same JSON value after escaping', () => {
     const value = { key: '\x1b[2J\x9b2J\u202eä' };
     const json = visibleJson(JSON.stringify(value));
     expect(json).to.equal('{"key":"\\u001b[2J\\u009b2J\\u202eä"}');

@@ -4,8 +4,8 @@ import { formatLine, parseLine } from '../../src/cli/kv/load-dump.js';
 import { formatBytes, UsageError } from '../../src/cli/output.js';
 import { splitWords } from '../../src/cli/kv/shell.js';
 
-describe('lines of load and dump', () => {
-  it('preserve any bytes', () => {
+describe('dump lines', () => {
+  it('round-trip arbitrary bytes', () => {
     const bytes = fc.uint8Array({ maxLength: 40 });
     fc.assert(
       fc.property(bytes, bytes, (key, value) => {
@@ -15,7 +15,7 @@ describe('lines of load and dump', () => {
     );
   });
 
-  it('show text as text', () => {
+  it('store UTF-8 as plain text instead of base64', () => {
     const line = formatLine({ key: Buffer.from('k'), value: Buffer.from('ü\n') });
     expect(line).to.equal('{"key":"k","value":"ü\\n"}');
   });
@@ -32,7 +32,7 @@ describe('lines of load and dump', () => {
   }
 });
 
-describe('the words of a shell line', () => {
+describe('a line in kv shell', () => {
   for (const [line, words] of [
     ['get a', ['get', 'a']],
     ['  put  k  "two words" ', ['put', 'k', 'two words']],
@@ -42,14 +42,14 @@ describe('the words of a shell line', () => {
     ['put k x"y z"w', ['put', 'k', 'xy zw']],
     ['', []],
   ] as const) {
-    it(`are split: ${JSON.stringify(line)}`, () => {
+    it(`is split into arguments: ${JSON.stringify(line)}`, () => {
       expect(splitWords(line)).to.deep.equal(words);
     });
   }
 });
 
-describe('sizes in messages', () => {
-  it('have a suitable unit', () => {
+describe('byte sizes in messages', () => {
+  it('are formatted with a suitable unit', () => {
     expect([0, 1023, 1024, 1_572_864].map(formatBytes)).to.deep.equal([
       '0 B',
       '1023 B',

@@ -1,4 +1,4 @@
-/** Reads the replies of S3: pages of a listing, and errors with their remedies. */
+/** Parses S3 replies: pages of an object listing, and errors, to which it adds remedies. */
 import { messageOf } from '../../errors.js';
 
 export interface Reply {
@@ -7,7 +7,7 @@ export interface Reply {
   readonly body: Buffer;
 }
 
-/** A request that has failed. */
+/** Reports a failed S3 request. */
 export class S3Failure extends Error {
   override readonly name = 'S3Failure';
   /** True if the same request may succeed later. */
@@ -20,13 +20,16 @@ export class S3Failure extends Error {
 }
 
 export interface Page {
-  /** Keys with their lengths, and common prefixes with the length 0. */
+  /** Object keys with their sizes, and common prefixes with size 0. */
   readonly entries: readonly (readonly [key: string, bytes: number])[];
-  /** The continuation token; undefined on the last page. */
+  /** The continuation token, or undefined on the last page. */
   readonly next: string | undefined;
 }
 
-/** Throws unless the reply is a whole page of ListObjectsV2. Proxies send errors with status 200, too (D60). */
+/**
+ * Parses a ListObjectsV2 page, and throws if it is incomplete. Proxies may send errors with status
+ * 200 (D60).
+ */
 export function parsePage(reply: Reply): Page {
   const xml = reply.body.toString();
   if (reply.status !== 200 || errorCode(reply) !== undefined) throw serviceFailure(reply);
@@ -52,7 +55,7 @@ export function errorCode({ body }: Reply): string | undefined {
 
 const transientCodes: ReadonlySet<string | undefined> = new Set([
   ...['RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted'],
-  // The body was damaged on its way.
+  // The following codes mean that the request body was corrupted in transit.
   ...['BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch'],
 ]);
 
@@ -66,12 +69,12 @@ const remedies: ReadonlyMap<string | undefined, string> = new Map([
   ['AccessDenied', 'check the credentials, and their permissions (docs/backup.md)'],
 ]);
 
-/** Describes a reply that is an error, with the service's code and message, and the remedy. */
+/** Converts an error reply to an S3Failure with the service's code and message, and a remedy. */
 export function serviceFailure(reply: Reply): S3Failure {
   const { status, headers } = reply;
   const [xml, code] = [reply.body.toString(), errorCode(reply)];
   const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
-  // S3 names the region in other replies, too.
+  // The region alone does not prove a wrong region, because S3 includes it in other replies too.
   const isElsewhere = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
   const remedy = isElsewhere
     ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`
@@ -82,7 +85,10 @@ export function serviceFailure(reply: Reply): S3Failure {
   return new S3Failure(parts.filter((part) => (part ?? '') !== '').join(': '), isTransient);
 }
 
-/** Describes a request without a reply. `fetch` says only "fetch failed", and has the reason in `cause`. */
+/**
+ * Converts a network error to an S3Failure. `fetch` only says "fetch failed", and puts the reason
+ * in `cause`.
+ */
 export function networkFailure(error: unknown, origin: string): S3Failure {
   const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
   const code = String((cause as NodeJS.ErrnoException).code);
@@ -92,7 +98,9 @@ export function networkFailure(error: unknown, origin: string): S3Failure {
   return new S3Failure(reason, !/CERT|WRONG_VERSION_NUMBER/.test(code));
 }
 
-/** Returns the content of each element with this name. S3 nests no element in one of the same name. */
+/**
+ * Returns the content of each XML element with this name. S3 never nests elements of the same name.
+ */
 function findElements(xml: string, name: string): readonly string[] {
   const element = new RegExp(`<${name}(?:\\s[^>]*)?>(.*?)</${name}>`, 'gs');
   return Array.from(xml.matchAll(element), ([, content = '']) => content);

@@ -5,20 +5,20 @@ import { AwsV4Signer } from 'aws4fetch';
 export interface Credentials {
   readonly accessKeyId: string;
   readonly secretAccessKey: string;
-  /** Belongs to temporary credentials. */
+  /** Set only for temporary AWS credentials. */
   readonly sessionToken: string | undefined;
   readonly region: string;
 }
 
 export interface UnsignedRequest {
   readonly method: string;
-  /** Its path and query are escaped with `escapeUri`. */
+  /** The URL, whose path and query must already be escaped with `escapeUri`. */
   readonly url: URL;
   readonly headers: Readonly<Record<string, string>>;
   readonly body: Uint8Array | undefined;
 }
 
-/** Returns the headers to send. The signature covers all of them, and the body. */
+/** Returns the signed headers to send. The signature covers all headers and the body. */
 export async function signRequest(
   { method, url, headers, body }: UnsignedRequest,
   { sessionToken = '', ...credentials }: Credentials,

@@ -1,4 +1,4 @@
-/** Backups in a bucket of S3, or of a service with the same protocol. */
+/** Stores backups in a bucket of Amazon S3 or of an S3-compatible service. */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { UsageError } from '../../command-errors.js';
@@ -13,17 +13,20 @@ import {
 import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
 import type { Store } from './store.js';
 
-/** A request is repeated for so long after its first failure. */
+/** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;
-/** The limit while the service has never answered, and for the cleanup after a request was given up. */
+/**
+ * A shorter retry limit, used before the service has ever replied, and for cleanup after a request
+ * has been abandoned.
+ */
 const shortRetryMsMax = 10_000;
 const [firstPauseMs, pauseMsMax] = [100, 15_000];
-/** Then a request counts as lost. */
+/** The timeout of a single HTTP request. */
 const requestMsMax = 120_000;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
-/** What retries need of the outside. */
+/** The clock, timer and warning output that the retry loop uses. Tests replace them. */
 export interface RetryHost {
   monotonicMs(): number;
   pause(ms: number): Promise<void>;
@@ -38,7 +41,7 @@ const realHost: RetryHost = {
 
 interface Request {
   readonly method: 'GET' | 'PUT' | 'DELETE';
-  /** A file below the store's path, or the directory that `query` lists. */
+  /** A file path relative to the store, or the directory that `query` lists. */
   readonly path: string;
   readonly query?: Readonly<Record<string, string>>;
   readonly headers?: Readonly<Record<string, string>>;
@@ -48,17 +51,20 @@ interface Request {
 export class S3Store implements Store {
   readonly name: string;
   readonly bucketUrl: string;
-  /** Begins the names of all objects; empty, or it ends with a slash. */
+  /** The prefix of all object keys. It is empty or ends with a slash. */
   private readonly prefix: string;
   private readonly credentials: Credentials;
   private readonly host: RetryHost;
   private hasAnswered = false;
   private hasGivenUp = false;
 
-  /** `name`: s3://BUCKET/PATH. Throws UsageError for another one, and without credentials in the environment. */
+  /**
+   * `name` is s3://BUCKET/PATH. Throws UsageError if it is malformed, or if the environment has no
+   * credentials.
+   */
   constructor(name: string, environment: Environment, host = realHost) {
     const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(name) ?? [];
-    // A URL resolves '.' and '..', and a listing does not.
+    // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
     if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
       throw new UsageError(`'${name}' must be s3://BUCKET or s3://BUCKET/PATH`);
     const firstSet = (...names: readonly string[]): string | undefined =>
@@ -100,7 +106,7 @@ export class S3Store implements Store {
           throw new S3Failure('the reply is not the list that was asked for', true);
         return page;
       });
-      // Consoles create an empty object with the name of the directory.
+      // Skip the empty object that web consoles create to represent a directory.
       for (const [key, bytes] of entries)
         if (key !== prefix) found.set(key.slice(prefix.length), bytes);
       if (next === undefined) return found;
@@ -116,9 +122,9 @@ export class S3Store implements Store {
     const headers = part === undefined ? {} : { range: `bytes=${from}-${from + length - 1}` };
     return this.ask({ method: 'GET', path, headers }, (reply) => {
       if (reply.status === 206) return reply.body;
-      // A proxy may ignore the range.
+      // A proxy may ignore the Range header and return the whole object.
       if (reply.status === 200) return reply.body.subarray(from, from + length);
-      // The object ends before this part.
+      // Status 416 means that the object ends before the requested range.
       if (reply.status === 416) return Buffer.alloc(0);
       if (isAbsent(reply)) return undefined;
       throw serviceFailure(reply);
@@ -126,7 +132,7 @@ export class S3Store implements Store {
   }
 
   write(path: string, body: Uint8Array): Promise<void> {
-    // Buckets with Object Lock refuse an upload without this checksum.
+    // Buckets with Object Lock reject an upload without this checksum.
     const md5 = createHash('md5').update(body).digest('base64');
     const headers = { 'content-md5': md5, 'content-type': 'application/octet-stream' };
     return this.ask({ method: 'PUT', path, headers, body }, requireSuccess);
@@ -138,7 +144,10 @@ export class S3Store implements Store {
     });
   }
 
-  /** Repeats a request after transient failures, with exponential backoff. Each request may be carried out twice. */
+  /**
+   * Sends a request and retries transient failures with exponential backoff. The service may
+   * execute a request twice.
+   */
   private async ask<T>(request: Request, accept: (reply: Reply) => T): Promise<T> {
     const { host } = this;
     const action = request.query === undefined ? request.method : 'LIST';
@@ -173,7 +182,8 @@ export class S3Store implements Store {
         method,
         headers: signed,
         body: body ?? null,
-        // The signature holds for one host, and the session token must not reach another.
+        // Redirects are not followed: the signature is valid for one host, and the session token
+        // must not reach another.
         redirect: 'manual',
         signal: AbortSignal.timeout(requestMsMax),
       });

@@ -1,17 +1,23 @@
-/** Where the files of backups are. Each appears whole or not at all, so a program that is killed leaves nothing half. */
+/**
+ * The storage interface for backup files, and its implementation for a local directory. Writes are
+ * atomic, so a killed process never leaves a partial file under its final name.
+ */
 import { randomBytes } from 'node:crypto';
 import { lstat, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 
 export interface Store {
-  /** As the user has named it. */
+  /** The store's path or URL, as the user gave it. */
   readonly name: string;
   /**
-   * Lengths of the files directly in a directory ('' is the top one), by their names. The name of a subdirectory ends
+   * Returns the size of each entry in a directory ('' is the root), by name. Subdirectory names end
    * with a slash. Rejects unless the listing is complete.
    */
   list(folder: string): Promise<ReadonlyMap<string, number>>;
-  /** A part of a file that may end before its `length`, or all of it; undefined: there is no such file. */
+  /**
+   * Reads a whole file or a range of it, which is cut short at the end of the file. Returns
+   * undefined if the file does not exist.
+   */
   read(
     path: string,
     part?: { readonly from: number; readonly length: number },
@@ -23,7 +29,10 @@ export interface Store {
 /** Backups hold every key and value, so only their owner may read them. */
 const [fileMode, directoryMode] = [0o600, 0o700];
 
-/** Returns the name that a temporary file gets when it is complete. Other names stay as they are. */
+/**
+ * Returns the name that a temporary file gets when it is complete. Other names are returned
+ * unchanged.
+ */
 export function finalName(name: string): string {
   return name.replace(/\.[0-9a-f]{12}\.part$/, '');
 }
@@ -40,7 +49,8 @@ export class FolderStore implements Store {
     const names = (await ifThere(readdir(path))) ?? [];
     const sizes = names.map(async (name): Promise<readonly [string, number][]> => {
       const file = join(path, name);
-      // A link whose target is missing is listed, too: it may be a manifest on a disk that is not mounted.
+      // A dangling symbolic link is listed too, because it may point to a manifest on a disk that
+      // is not mounted.
       const found = (await ifThere(stat(file))) ?? (await ifThere(lstat(file)));
       return found === undefined ? [] : [[found.isDirectory() ? `${name}/` : name, found.size]];
     });

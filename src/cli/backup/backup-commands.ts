@@ -1,4 +1,4 @@
-/** `quorate backup ...`: backups of a whole cluster in a folder. */
+/** Defines `quorate backup` and its subcommands. */
 import { Command } from 'commander';
 import type * as reports from './repository-commands.js';
 import type { CreateFlags } from './create-command.js';
@@ -7,7 +7,7 @@ import { parseForm, withClientFlags } from '../options.js';
 
 type Reports = typeof reports;
 
-/** Server code: other commands need not wait for it. */
+/** Imported lazily, because the backup code loads server modules that `--help` does not need. */
 const load = (): Promise<Reports> => import('./repository-commands.js');
 
 export function backupCommand(): Command {
@@ -69,7 +69,7 @@ If all nodes have TLS, users need permissions from the start: the first user has
     );
 }
 
-/** They need no cluster. */
+/** Adds the subcommands that work on a backup repository alone, without a cluster. */
 function addFolderCommands(backup: Command): void {
   withForm(backup.command('list <folder>'))
     .description('list the backups of a folder')

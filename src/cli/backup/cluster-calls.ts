@@ -1,4 +1,7 @@
-/** The nodes of a cluster as `quorate backup create` calls them. */
+/**
+ * Implements the ClusterCalls interface for `quorate backup create`, with a real client and real
+ * timers.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { readOverview } from '../cluster/cluster-overview.js';

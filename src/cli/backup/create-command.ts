@@ -1,4 +1,4 @@
-/** `quorate backup create`: writes a backup of a cluster that serves. */
+/** Implements `quorate backup create`, which backs up a running cluster. */
 import type { QuorateClient } from '../../client/index.js';
 import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
@@ -54,8 +54,9 @@ export async function create(path: string, flags: CreateFlags): Promise<void> {
 }
 
 /**
- * Turns SIGINT and SIGTERM into an abort, so that the backup removes its marker and closes its views. The process then
- * ends by that signal, as its parent expects. A second signal ends it at once.
+ * Turns SIGINT and SIGTERM into an abort, so that the backup deletes its marker and closes its
+ * snapshots. The process then terminates with that signal, as its parent expects. A second signal
+ * terminates it immediately.
  */
 async function withCleanStop<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController();

@@ -1,4 +1,6 @@
-/** The commands of `quorate backup`. */
+/**
+ * Implements the backup commands that need no cluster: `list`, `show`, `verify`, `cat` and `prune`.
+ */
 import { once } from 'node:events';
 import { parseInteger } from '../options.js';
 import {
@@ -20,13 +22,16 @@ import { savedItems } from '../../backup/read-items.js';
 import { checkBackup } from '../../backup/verify.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
-/** `path`: a directory, or s3://BUCKET/PATH. Throws UsageError for any other URL. */
+/**
+ * Opens the repository at a directory or at s3://BUCKET/PATH. Throws UsageError for any other URL.
+ */
 export async function folderAt(path: string): Promise<BackupFolder> {
   if (path.startsWith('s3://')) {
     const { S3Store } = await import('../../backup/stores/s3-store.js');
     return new BackupFolder(new S3Store(path, process.env));
   }
-  // An unset shell variable gives an empty path, and programs that normalize paths turn s3:// into s3:/.
+  // An unset shell variable gives an empty path, and tools that normalize paths turn s3:// into
+  // s3:/.
   if (path === '' || /^([a-z][a-z0-9+.-]*:\/\/|s3:)/i.test(path))
     throw new UsageError(
       `'${path}' is neither a directory nor s3://BUCKET/PATH: for another service with the protocol of S3, use s3:// ` +
@@ -173,7 +178,7 @@ export async function cat(
 export async function prune(path: string, flags: { readonly keep: string }): Promise<void> {
   const keep = parseInteger('--keep', flags.keep, 1, 100_000);
   const folder = await folderAt(path);
-  // Its error names the folder.
+  // Reading the latest manifest fails with a helpful error if the repository has no backup.
   await folder.read();
   const { backups, packs, running } = await pruneBackups(folder, keep);
   console.log(`${backups.length} backups and ${packs} files removed`);

@@ -1,6 +1,6 @@
 /**
- * `quorate backup restore`. A backup has no users, so on nodes with TLS the command sets up permissions as `cluster init`
- * does, before the first slot serves.
+ * Implements `quorate backup restore`. A backup contains no users, so on nodes with TLS the command
+ * sets up permissions as `cluster init` does, before the first slot serves requests.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError, type QuorateClient } from '../../client/index.js';
@@ -13,7 +13,10 @@ import { startBar } from '../terminal.js';
 import { barOptions, folderAt, summaryOf } from './repository-commands.js';
 import { createCluster, restoreBackup } from '../../backup/restore.js';
 
-/** A change of permissions reaches each node within 2 s, and a node that fails is marked as down. */
+/**
+ * The timeout for all nodes to enforce permissions. A change normally reaches each node within 2 s,
+ * and a failed node is marked as down.
+ */
 const waitMsMax = 60_000;
 const askEveryMs = 100;
 const replyMsMax = 3000;
@@ -43,7 +46,8 @@ export async function restore(
           return startNewRights(client, userOf(tls) ?? 'admin', { evenWithTokens: true });
         })
       : undefined;
-  // The token is shown at once, because a caller without a certificate needs it to continue an interrupted restore.
+  // The token is printed immediately, because a user without a certificate needs it to continue an
+  // interrupted restore.
   if (first !== undefined) (flags.output === 'json' ? console.error : console.log)(describe(first));
   const login = { ...flags, ...(first && { authToken: first.token }) };
   const { clusterId } = await withClient(login, async (client) => {
@@ -74,7 +78,10 @@ function describe({ user, token }: MadeToken): string {
   return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
 }
 
-/** Waits until every node that is not down enforces permissions. One that does not would serve restored keys to anyone. */
+/**
+ * Waits until every node that is not down enforces permissions. A node that does not would serve
+ * restored keys to anyone.
+ */
 async function awaitEnforcement(client: QuorateClient): Promise<void> {
   const deadlineMs = performance.now() + waitMsMax;
   const enforcing = new Set<number>();
@@ -99,7 +106,7 @@ async function enforces(client: QuorateClient, address: string): Promise<boolean
     const { document } = await client.at(address, rpc.getRights, {}, { timeoutMs: replyMsMax });
     return (JSON.parse(document) as { readonly enabled: boolean }).enabled;
   } catch (error) {
-    // The node does not listen yet, or is still fetching the permissions.
+    // The node is not listening yet, or is still fetching the permissions.
     if (error instanceof KvError) return false;
     throw error;
   }

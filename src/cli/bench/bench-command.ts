@@ -1,4 +1,7 @@
-/** `quorate bench`: the core workloads of YCSB against a running cluster, through the client. */
+/**
+ * Defines `quorate bench`, which runs the YCSB core workloads against a cluster through the client
+ * library.
+ */
 import { Command } from 'commander';
 import { ReadLevel } from '../../../proto/messages.js';
 import {
@@ -72,7 +75,7 @@ export function benchCommand(): Command {
     .option('--clean', 'remove the records at the end')
     .action(async (flags: BenchFlags) => {
       const options = parseFlags(flags);
-      // Other commands need not wait for what measures.
+      // Imported lazily, so that `--help` does not load the histogram library.
       const { runBench } = await import('./bench.js');
       const { batching } = flags;
       return withClient(flags, (client) => runBench(client, options, flags), { batching });

@@ -1,4 +1,4 @@
-/** A run of `quorate bench`: its phases, and what they measure. */
+/** Runs the load, run and clean phases of `quorate bench`, and reports their results. */
 import { setMaxListeners } from 'node:events';
 import { ReadLevel } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -23,7 +23,10 @@ export type Phase = 'load' | 'run' | 'clean';
 
 export interface BenchOptions {
   readonly workload: Workload;
-  /** Undefined: as many as are loaded, or the default. */
+  /**
+   * The number of records. If undefined, the load phase uses the default and the run phase uses
+   * those already loaded.
+   */
   readonly records: number | undefined;
   readonly valueBytes: number;
   readonly reads: ReadForm;
@@ -32,16 +35,16 @@ export interface BenchOptions {
   readonly drive: Omit<DriveOptions, 'stop'>;
 }
 
-/** One run of the command. */
 export async function runBench(
   client: QuorateClient,
   options: BenchOptions,
   flags: ClientFlags,
 ): Promise<void> {
   const stop = new AbortController();
-  // Each client that waits for its operation to be due listens.
+  // Every client that waits for its next scheduled operation listens on this signal, so the
+  // listener limit is lifted.
   setMaxListeners(0, stop.signal);
-  // Once: a second Ctrl-C stops without waiting for what is in flight.
+  // The handler runs only once, so a second Ctrl-C exits without waiting for operations in flight.
   process.once('SIGINT', () => {
     process.stderr.write('\nstopping; press Ctrl-C again to stop at once\n');
     stop.abort();
@@ -92,7 +95,10 @@ class Bench {
     this.stop = stop;
   }
 
-  /** What a phase has measured is shown as soon as it has ended. */
+  /**
+   * Runs the load and run phases, and calls `onPhase` with the results of each as soon as it
+   * finishes.
+   */
   async measure(onPhase: (figures: PhaseFigures) => void): Promise<readonly PhaseFigures[]> {
     const { phases, valueBytes } = this.options;
     let loaded: Loaded = (await this.records.loaded()) ?? { records: 0, valueBytes };
@@ -114,7 +120,8 @@ class Bench {
   }
 
   private async load(count: number, loaded: Loaded): Promise<PhaseFigures> {
-    // Before the first record: whatever happens, the next run knows whose they are.
+    // The marker is written before the first record, so that after an interruption the next run
+    // recognizes the records as its own.
     await this.records.mark(loaded);
     const loading = new Loading(this.subject(this.options.valueBytes));
     const { drive } = this.options;

@@ -1,7 +1,7 @@
 /**
- * Carries operations out and measures them. Closed loop: each client begins its next operation when the
- * last has ended. Open loop: operations are due at a fixed rate, whatever became of those before them,
- * and the latency counts from then: what waits for a slow one is slow itself (no coordinated omission).
+ * Executes benchmark operations and measures their latency. In a closed loop, each client starts
+ * its next operation when the previous one finishes. In an open loop, operations are scheduled at a
+ * fixed rate and latency counts from the scheduled time, which avoids coordinated omission.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { build, type Histogram } from 'hdr-histogram-js';
@@ -9,45 +9,54 @@ import { SessionToken, type OperationOptions } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import type { Action, Kind } from './workload.js';
 
-/** An hour: no operation takes longer, no backlog is waited for so long. */
+/** The histogram's upper bound is one hour, which exceeds any realistic latency or backlog. */
 const latencyUsMax = 3_600_000_000;
 
 export interface DriveOptions {
-  /** At most so many operations at a time. */
+  /** The maximum number of concurrent operations. */
   readonly clients: number;
-  /** Begins no more than so many; Infinity: no limit. */
+  /** The maximum number of operations to start, or Infinity. */
   readonly operations: number;
-  /** Begins none later; Infinity: no limit. */
+  /** No operation starts after this many seconds. Infinity disables the limit. */
   readonly seconds: number;
-  /** Operations that are due each second; 0: closed loop. */
+  /** The number of operations scheduled per second in an open loop, or 0 for a closed loop. */
   readonly ratePerSecond: number;
-  /** Each client is a session of its own, with a token. */
+  /** If true, each client uses its own session token. */
   readonly sessions: boolean;
-  /** Nothing more is begun; what was begun is waited for. */
+  /** When this signal aborts, no new operation starts, and those in flight are awaited. */
   readonly stop: AbortSignal;
 }
 
-/** Figures of the operations of one kind. Latencies are in microseconds and count successes only. */
+/**
+ * Statistics for one kind of operation. Latencies are in microseconds and cover successful
+ * operations only.
+ */
 export class KindFigures {
   readonly latencyUs: Histogram = newHistogram();
   errors = 0;
-  /** A record it asked for was not there. */
+  /** The number of operations that did not find their record. */
   missing = 0;
 }
 
 export interface FailureCount {
   count: number;
-  /** Message of the first failure. */
+  /** The message of the first failure with this error code. */
   readonly message: string;
 }
 
 export interface DriveFigures {
   readonly kinds: ReadonlyMap<Kind, KindFigures>;
-  /** By error code. */
+  /** The failures, grouped by error code. */
   readonly failures: ReadonlyMap<string, FailureCount>;
-  /** Open loop: from when an operation was due until it was begun, us. */
+  /**
+   * In an open loop, the delay between each operation's scheduled time and its start, in
+   * microseconds.
+   */
   readonly lateUs: Histogram;
-  /** Open loop: were due, and not begun before the end. */
+  /**
+   * In an open loop, the number of operations that were due but had not started when the phase
+   * ended.
+   */
   readonly notBegun: number;
   readonly seconds: number;
   readonly interrupted: boolean;
@@ -65,7 +74,7 @@ export class Drive {
   readonly kinds = new Map<Kind, KindFigures>();
   readonly failures = new Map<string, FailureCount>();
   readonly lateUs = newHistogram();
-  /** Ended, well or not. */
+  /** The number of finished operations, including failed ones. */
   ended = 0;
   private readonly next: () => Action;
   private readonly options: DriveOptions;
@@ -78,7 +87,10 @@ export class Drive {
     this.options = options;
   }
 
-  /** Rejects with what is no failure of an operation. */
+  /**
+   * Runs all clients to completion. A KvError is counted as a failed operation; any other error
+   * rejects.
+   */
   async run(): Promise<DriveFigures> {
     const { clients, operations, sessions, stop } = this.options;
     this.startedMs = performance.now();
@@ -101,7 +113,7 @@ export class Drive {
     return this.startedMs + this.options.seconds * 1000;
   }
 
-  /** One client, until there is nothing more to begin. */
+  /** Runs the loop of one client until no more operations may start. */
   private async work(session: OperationOptions): Promise<void> {
     for (;;) {
       const dueMs = this.take();
@@ -110,7 +122,9 @@ export class Drive {
     }
   }
 
-  /** When the next operation is due; undefined: there is none. */
+  /**
+   * Claims the next operation and returns its scheduled time, or undefined if the phase is over.
+   */
   private take(): number | undefined {
     const { operations, ratePerSecond, stop } = this.options;
     const nowMs = performance.now();

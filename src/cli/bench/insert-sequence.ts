@@ -1,6 +1,6 @@
-/** Numbers of the records that a workload inserts, and up to where they may be asked for. */
+/** Allocates record numbers for inserts, and tracks up to which number the records may be read. */
 export class InsertSequence {
-  /** Every record below it has been written or has failed. */
+  /** Every insert with a lower record number has succeeded or failed. */
   acknowledged: number;
   private begun: number;
   private readonly ended = new Set<number>();
@@ -15,7 +15,7 @@ export class InsertSequence {
     return this.begun++;
   }
 
-  /** `written`: it is there; otherwise it may be or not. */
+  /** Marks an insert as finished. If `written` is false, the record may or may not exist. */
   end(record: number, written: boolean): void {
     if (!written) this.failures.add(record);
     this.ended.add(record);

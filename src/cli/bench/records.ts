@@ -1,6 +1,6 @@
 /**
- * The records of the benchmark and their place: a prefix that holds nothing else, which a record of its
- * own, the marker, says.
+ * Manages the benchmark's keys. They share a prefix that holds no other data, and a marker key
+ * records that the prefix belongs to the benchmark.
  */
 import { z } from 'zod';
 import type { OperationMessage } from '../../../proto/messages.js';
@@ -35,7 +35,10 @@ export class Records {
   readonly keyOf = (record: number): Uint8Array =>
     Buffer.from(`${this.shown}user${String(record).padStart(digits, '0')}`, 'utf8');
 
-  /** What was loaded; undefined: the prefix is empty. Throws when it holds what is not the benchmark's. */
+  /**
+   * Returns what the marker says is loaded, or undefined if the prefix is empty. Throws if the
+   * prefix holds other data.
+   */
   async loaded(): Promise<Loaded | undefined> {
     const { kv } = await this.client.get({ key: this.marker });
     if (kv) return this.parse(kv.value);
@@ -61,13 +64,19 @@ export class Records {
     }
   }
 
-  /** Says that the prefix is the benchmark's, and what it holds. */
+  /**
+   * Writes the marker key, which claims the prefix for the benchmark and records how much is
+   * loaded.
+   */
   async mark(loaded: Loaded): Promise<void> {
     const value = Buffer.from(JSON.stringify({ benchmark: 'quorate bench', ...loaded }));
     await this.client.put({ key: this.marker, value });
   }
 
-  /** Removes every record, and the marker last: what is interrupted can be done again. */
+  /**
+   * Deletes every record. The marker is deleted last, so that an interrupted cleanup can be
+   * repeated.
+   */
   async remove(): Promise<number> {
     const prefix = Buffer.from(`${this.shown}user`, 'utf8');
     const begin = this.prefix.byteLength;

@@ -1,4 +1,4 @@
-/** What was measured, for people and for programs. */
+/** Prints benchmark results as a table or as JSON. */
 import type { Histogram } from 'hdr-histogram-js';
 import { formatCount, printTable } from '../output.js';
 import type { DriveFigures, KindFigures } from './driver.js';
@@ -17,7 +17,8 @@ function latencies(histogram: Histogram): readonly number[] {
   // An empty histogram would report its bounds.
   if (histogram.totalCount === 0) return [];
   const max = histogram.maxValue;
-  // A percentile is the upper bound of its bucket.
+  // A percentile is the upper bound of its histogram bucket, so it is capped at the observed
+  // maximum.
   return [...quantiles.map((at) => Math.min(max, histogram.getValueAtPercentile(at))), max];
 }
 
@@ -25,7 +26,7 @@ function rate(count: number, seconds: number): number {
   return seconds > 0 ? Math.round((count / seconds) * 10) / 10 : 0;
 }
 
-/** In the same order every time. */
+/** Sorts the statistics by operation name, so that the output order is stable. */
 function byName(kinds: DriveFigures['kinds']): [Kind, KindFigures][] {
   return [...kinds].sort(([a], [b]) => (a < b ? -1 : 1));
 }
@@ -70,7 +71,7 @@ export function printPhase(figures: PhaseFigures): void {
     console.log(`${code}: ${formatCount(failure.count)}, the first: ${failure.message}`);
 }
 
-/** Latencies in microseconds. */
+/** Converts the results of a phase to JSON, with latencies in microseconds. */
 export function phaseJson(figures: PhaseFigures): Record<string, unknown> {
   const { phase, kinds, seconds, failures, lateUs, notBegun, interrupted } = figures;
   const count = succeeded(figures);
@@ -86,7 +87,7 @@ export function phaseJson(figures: PhaseFigures): Record<string, unknown> {
   };
 }
 
-/** Null when nothing was counted. */
+/** Converts a histogram to its percentiles and maximum, or to null if it is empty. */
 function quantilesJson(histogram: Histogram): Record<string, number> | null {
   const [p50, p95, p99, p999, max] = latencies(histogram);
   if (max === undefined) return null;

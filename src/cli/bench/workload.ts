@@ -1,4 +1,7 @@
-/** The core workloads of YCSB: which operations, in which shares, on which records. */
+/**
+ * The YCSB core workloads: the mix of operations in each, and the distribution of the records that
+ * they access.
+ */
 import { randomBytes } from 'node:crypto';
 import type { GetRequest, ScanRequest } from '../../../proto/messages.js';
 import type { OperationOptions, QuorateClient } from '../../client/index.js';
@@ -9,12 +12,12 @@ export type Kind = 'insert' | 'read' | 'update' | 'scan' | 'read-modify-write';
 export type Distribution = 'zipfian' | 'uniform' | 'latest';
 
 export interface Workload {
-  /** Percent of the operations; 100 in all. */
+  /** The percentage of each kind of operation. The percentages add up to 100. */
   readonly shares: readonly (readonly [Kind, number])[];
   readonly keys: Distribution;
 }
 
-/** Number of records that are loaded without --records. */
+/** The number of records that are loaded without --records. */
 export const recordsDefault = 10_000;
 
 export const workloads: Readonly<Record<string, Workload>> = {
@@ -56,10 +59,10 @@ export const workloads: Readonly<Record<string, Workload>> = {
   },
 };
 
-/** Records of one scan: from 1 to this, each number as often as the others. */
+/** A scan's length is drawn uniformly from 1 to this limit. */
 const scanLengthMax = 100;
 
-/** One operation. `run` resolves to whether every record it asked for was there. */
+/** One benchmark operation. `run` resolves to false if the record that it reads is missing. */
 export interface Action {
   readonly kind: Kind;
   readonly run: (options: OperationOptions) => Promise<boolean>;
@@ -68,7 +71,7 @@ export interface Action {
 export interface Subject {
   readonly client: Pick<QuorateClient, 'get' | 'put' | 'scan'>;
   readonly keyOf: (record: number) => Uint8Array;
-  /** All keys begin with it. */
+  /** The prefix of all benchmark keys. */
   readonly prefix: Uint8Array;
   readonly valueBytes: number;
 }
@@ -78,7 +81,7 @@ export interface ReadForm {
   readonly maxStalenessMs: number;
 }
 
-/** Writes record after record, from the first. */
+/** Generates the inserts of the load phase, in order of record number. */
 export class Loading {
   private readonly subject: Subject;
   private readonly value: () => Uint8Array;
@@ -96,7 +99,7 @@ export class Loading {
   }
 }
 
-/** Draws the operations of a workload over `records` records that are there. */
+/** Generates the random operations of a workload over records that are already loaded. */
 export class Running {
   private readonly subject: Subject;
   private readonly shares: Workload['shares'];
@@ -161,7 +164,10 @@ export class Running {
     return true;
   }
 
-  /** As in YCSB two operations of one client: others may write in between. */
+  /**
+   * As in YCSB, the read and the write are separate operations, so other clients may write in
+   * between.
+   */
   private async readModifyWrite(options: OperationOptions): Promise<boolean> {
     const key = this.subject.keyOf(this.choose());
     const found = await this.read(key, options);
@@ -180,7 +186,7 @@ export class Running {
     }
   }
 
-  /** Behind a record, in the order in which this store scans: by slot, then by key. */
+  /** Scans from a random record onwards, in Quorate's scan order: by slot, then by key. */
   private async scan(options: OperationOptions): Promise<boolean> {
     const { client, keyOf, prefix } = this.subject;
     const limit = 1 + Math.floor(Math.random() * scanLengthMax);
@@ -191,7 +197,10 @@ export class Running {
   }
 }
 
-/** `latest`: the newer a record, the more often; the other two draw from those there at first. */
+/**
+ * Returns a function that draws record numbers. `latest` favours recent inserts; `uniform` and
+ * `zipfian` draw only from the initially loaded records.
+ */
 function chooser(keys: Distribution, records: number, inserts: InsertSequence): () => number {
   if (keys === 'uniform') return () => Math.floor(Math.random() * records);
   if (keys === 'zipfian') {
@@ -208,7 +217,9 @@ function chooser(keys: Distribution, records: number, inserts: InsertSequence): 
   };
 }
 
-/** Values that do not compress, each another piece of the same bytes. */
+/**
+ * Returns a function that produces incompressible values, each a random slice of one shared buffer.
+ */
 function values(length: number): () => Uint8Array {
   const pool = randomBytes(length * 2);
   return () => {

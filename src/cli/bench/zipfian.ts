@@ -1,17 +1,27 @@
 /**
- * Zipfian numbers as YCSB draws them: Gray, Sundaresan, Englert, Baclawski, Weinberger, "Quickly
- * generating billion-record synthetic databases", SIGMOD 1994; constants and scrambling as in YCSB
- * (Cooper et al., "Benchmarking cloud serving systems with YCSB", SoCC 2010).
+ * Generates Zipfian-distributed numbers as YCSB does. The algorithm is from Gray, Sundaresan,
+ * Englert, Baclawski, Weinberger, "Quickly generating billion-record synthetic databases", SIGMOD
+ * 1994. Constants and scrambling follow YCSB (Cooper et al., "Benchmarking cloud serving systems
+ * with YCSB", SoCC 2010).
  */
 
-/** How steep: the item of rank k (from 0) is drawn in proportion to 1 / (k + 1) ** theta. */
+/**
+ * The skew of the distribution: the item of rank k (from 0) is drawn in proportion to 1 / (k + 1)
+ * ** theta.
+ */
 export const theta = 0.99;
-/** Ranks that are scrambled over the records: YCSB's, so that its figures can be compared. */
+/**
+ * The number of ranks that are hashed onto the records. It is the same as in YCSB, so that results
+ * are comparable.
+ */
 const scrambledItems = 1e10;
-/** Terms of the series that are added one by one; the rest is within 1e-14 by the formula below. */
+/** The number of terms that `zeta` adds exactly. It approximates the rest to within 1e-14. */
 const exactTerms = 1000;
 
-/** The sum of 1 / k ** theta over k = 1 .. items, by Euler and Maclaurin's formula. */
+/**
+ * Computes the sum of 1 / k ** theta for k = 1 .. items, using the Euler-Maclaurin formula for the
+ * tail.
+ */
 export function zeta(items: number): number {
   const exact = Math.min(items, exactTerms);
   let sum = 0;
@@ -30,7 +40,7 @@ export class Zipfian {
   private zetaItems = 0;
   private eta = 0;
 
-  /** `random`: from 0 to less than 1. */
+  /** `random` must return numbers in [0, 1). */
   constructor(items: number, random: () => number = Math.random) {
     this.random = random;
     this.resize(items);
@@ -53,7 +63,9 @@ export class Zipfian {
   }
 }
 
-/** Draws records from 0 to `records` - 1, the frequent ones scattered among them. */
+/**
+ * Draws record numbers from 0 to `records` - 1, with the popular records scattered over that range.
+ */
 export class ScrambledZipfian {
   private readonly ranks: Zipfian;
   private readonly records: number;
@@ -71,7 +83,10 @@ export class ScrambledZipfian {
 const offsetBasis = 0xcbf29ce484222325n;
 const prime = 1099511628211n;
 
-/** The record that has a rank: FNV-1a of its 8 bytes, lowest first, without its sign as in YCSB. */
+/**
+ * Maps a rank to a record number as YCSB does: the absolute value of the FNV-1a hash of its 8
+ * little-endian bytes, modulo `records`.
+ */
 export function scramble(rank: number, records: number): number {
   let hash = offsetBasis;
   let rest = BigInt(rank);

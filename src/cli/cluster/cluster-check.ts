@@ -1,7 +1,7 @@
 /**
- * `quorate cluster check`: are all replicas of every group equal? Each group logs a command, which all
- * its replicas meet at the same index; there each takes the hash of its state. So they can be compared
- * while writes go on.
+ * Implements `quorate cluster check`, which verifies that all replicas of every Raft group are
+ * identical. Each group logs a command that makes its replicas hash their state at the same log
+ * index, so the hashes are comparable while writes continue.
  */
 import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -17,18 +17,24 @@ import type { ClientFlags } from '../options.js';
 import { ExitCode, formatBytes, formatCount, printJson } from '../output.js';
 import { paint } from '../terminal.js';
 
-/** Groups that are hashed at one time: each costs every replica a pass over its data. */
+/**
+ * The number of groups that are hashed concurrently. Each costs every replica a full pass over its
+ * data.
+ */
 const atOnceMax = 4;
 const pollMs = 50;
 const progressEveryMs = 500;
 const noProgress =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
-/** A replica that comes past the index by a snapshot has no hash of it: then there is another one. */
+/**
+ * The maximum attempts per group. A replica that skips the log index by installing a snapshot has
+ * no hash for it, so the check is retried.
+ */
 const roundsMax = 3;
 
 interface ReplicaVerdict {
   readonly node: number;
-  /** Empty when there is none: `error` says why. */
+  /** The replica's state hash. It is empty if `error` is set. */
   readonly hash: string;
   readonly keys: number;
   readonly error: string;
@@ -37,14 +43,14 @@ interface ReplicaVerdict {
 interface GroupVerdict {
   readonly id: number;
   readonly name: string;
-  /** 0: no leader took the command. */
+  /** The log index of the hashes, or 0 if no leader accepted the command. */
   readonly index: number;
   readonly error: string;
   readonly replicas: readonly ReplicaVerdict[];
 }
 
 export interface CheckFlags extends ClientFlags {
-  /** Seconds for which a replica may make no progress. */
+  /** The duration for which a replica may make no progress. */
   readonly within: string;
 }
 
@@ -70,7 +76,10 @@ export async function clusterCheck(
   console.log(lastLine(overview, verdicts, problems.length === 0));
 }
 
-/** Runs the check, and shows on a terminal how far it is. In a pipe or a log that would be noise. */
+/**
+ * Runs the check and shows its progress, but only on a terminal, because it would clutter a pipe or
+ * a log.
+ */
 async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
   if (!process.stderr.isTTY) return check.all();
   const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
@@ -83,14 +92,17 @@ async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
   }
 }
 
-/** Until its operation has ended, the replica that is replaced counts as one of its node. */
+/**
+ * Lists running replica replacements as problems, because the replica that is being replaced still
+ * counts for its node.
+ */
 function unfinished({ topology }: Overview): readonly string[] {
   return topology.operations
     .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
 }
 
-/** Warns when some nodes have a port for clients of Redis Cluster, and others have none. */
+/** Returns a warning for each node without a Redis port, if other nodes have one. */
 function withoutRedis({ nodes }: Overview): readonly string[] {
   const answering = nodes.filter(({ reply }) => reply !== undefined);
   const without = answering.filter(({ reply }) => !reply?.redisAddress);
@@ -109,7 +121,9 @@ export class Check {
   private readonly verdicts: GroupVerdict[] = [];
   private hashedBytes = 0;
 
-  /** `withinMs` limits only the time in which a replica neither applies nor hashes anything. */
+  /**
+   * `withinMs` limits only the time during which a replica neither applies entries nor hashes data.
+   */
   constructor(client: Check['client'], overview: Check['overview'], withinMs: number) {
     this.client = client;
     this.overview = overview;
@@ -195,7 +209,7 @@ function problemsOf({ name, index, error, replicas }: GroupVerdict): readonly st
   return [`${name} DIFFERS at index ${index}: ${each.join(', ')}`, ...missing];
 }
 
-/** What a person pastes. */
+/** Formats the one-line summary that ends the output. */
 function lastLine(
   { topology, groups }: Overview,
   verdicts: readonly GroupVerdict[],
@@ -203,7 +217,8 @@ function lastLine(
 ): string {
   const shards = verdicts.filter(({ id }) => id > 0);
   const replicas = shards.flatMap((verdict) => verdict.replicas);
-  // A group that took no command has named no replicas.
+  // A group that did not accept the hash command reports no replicas, so its assigned nodes are
+  // counted instead.
   const all = shards.reduce(
     (sum, { id, replicas: named }) =>
       sum + (named.length || (groups.find((group) => group.id === id)?.nodes.length ?? 0)),
@@ -231,14 +246,14 @@ function isDiffering({ replicas }: GroupVerdict): boolean {
   return new Set(replicas.map(({ hash }) => hash).filter((hash) => hash !== '')).size > 1;
 }
 
-/** One hash for all groups. */
+/** Combines the state hashes of all groups into one hash for the cluster. */
 function combined(verdicts: readonly GroupVerdict[]): string {
   const hash = createHash('sha256');
   for (const { id, replicas } of verdicts) hash.update(`${id} ${replicas[0]?.hash ?? ''}\n`);
   return hash.digest('hex');
 }
 
-/** '1 key', '1,234 keys'. */
+/** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
 function counted(count: number, what: string): string {
   return `${formatCount(count)} ${what}${count === 1 ? '' : 's'}`;
 }

@@ -1,4 +1,7 @@
-/** `quorate cluster ...`: making a cluster, and looking at it as a whole. */
+/**
+ * Defines `quorate cluster`, whose subcommands create, inspect and configure the cluster as a
+ * whole.
+ */
 import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';

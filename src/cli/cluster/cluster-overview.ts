@@ -1,6 +1,6 @@
 /**
- * The cluster as the metadata group wants it, beside what every node says of itself: what the commands
- * for operators show, and what is not well.
+ * Combines the topology, which is the desired state, with the status that each node reports, and
+ * derives the cluster's health problems. The operator commands display this overview.
  */
 import type {
   GroupStatusMessage,
@@ -13,49 +13,55 @@ import type { QuorateClient } from '../../client/index.js';
 import { KvError } from '../../errors.js';
 import { Unhealthy } from '../output.js';
 
-/** Group id of the metadata group; shards have the ids from 1 on. */
+/** The group id of the metadata group. Shard ids start at 1. */
 export const metadataGroup = 0;
 
-/** A node is asked for its status this long, ms. */
+/** The timeout for a node's status request. */
 const statusMs = 3000;
 
 export interface NodeStatus {
   readonly node: NodeInfo;
-  /** Undefined: it did not answer, `error` says why. */
+  /** The node's status. It is undefined if the node did not reply, and `error` then says why. */
   readonly reply: StatusReply | undefined;
   readonly error: string;
 }
 
 export interface GroupOverview {
   readonly id: number;
-  /** 'shard 3', 'metadata'. */
+  /** The display name, such as 'shard 3' or 'metadata'. */
   readonly name: string;
-  /** Nodes that are to have a replica, and how many it is to have. */
+  /**
+   * The nodes that the topology assigns a replica to. `replication` is the desired number of
+   * replicas.
+   */
   readonly nodes: readonly number[];
   readonly replication: number;
-  /** The leading node and its status; undefined if no node reports to lead. */
+  /** The leader's node and status, or undefined if no node claims leadership. */
   readonly leader: { readonly node: number; readonly status: GroupStatusMessage } | undefined;
-  /** Replicas by node, of the nodes that answered. */
+  /** The status of each replica by node id, for the nodes that replied. */
   readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
-  /** Nodes whose replica votes and is whole. */
+  /** The nodes whose replica is a voter and is not being rebuilt from a snapshot. */
   readonly present: readonly number[];
-  /** Why it is not well, for people; empty when it is. */
+  /** A description of why the group is unhealthy, or '' if it is healthy. */
   readonly problem: string;
 }
 
 export interface Overview {
   readonly topology: TopologyReply;
-  /** Not the removed ones. */
+  /** All nodes except the removed ones. */
   readonly nodes: readonly NodeStatus[];
-  /** The metadata group first. */
+  /** All Raft groups, with the metadata group first. */
   readonly groups: readonly GroupOverview[];
-  /** Everything that is not well, a sentence each. */
+  /** One sentence for each problem that makes the cluster unhealthy. */
   readonly problems: readonly string[];
-  /** What nodes ask their operator to do soon; the cluster is well. */
+  /**
+   * Warnings from the nodes. They need an operator's attention, but do not make the cluster
+   * unhealthy.
+   */
   readonly warnings: readonly string[];
 }
 
-/** The topology of a cluster that there is; rejects with Unhealthy when there is none yet. */
+/** Fetches the topology. Rejects with Unhealthy if the cluster has not been initialized. */
 export async function topologyOf(client: QuorateClient): Promise<TopologyReply> {
   const topology = await client.topology();
   if (topology.version > 0) return topology;
@@ -64,7 +70,9 @@ export async function topologyOf(client: QuorateClient): Promise<TopologyReply> 
   );
 }
 
-/** Asks every node once; rejects when no topology can be had. */
+/**
+ * Fetches the topology and the status of every node. Rejects only if the topology is unavailable.
+ */
 export async function readOverview(client: QuorateClient): Promise<Overview> {
   const topology = await topologyOf(client);
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
@@ -140,7 +148,9 @@ function groupOverview(
   };
 }
 
-/** Chooses the leader with the highest term, if several replicas report to lead. */
+/**
+ * Returns the leader with the highest term, because a deposed leader may still claim leadership.
+ */
 function leaderAmong(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOverview['leader'] {
   let leader: GroupOverview['leader'];
   for (const [node, status] of replicas) {
@@ -181,7 +191,7 @@ function stateOf(replica: GroupStatusMessage | undefined, leader: GroupStatusMes
   return leader.learners.length > 0 ? 'is catching up with the leader' : 'does not vote yet';
 }
 
-/** Slots as people write them: '0-4095 8192'. */
+/** Formats the slot ranges of a shard, such as '0-4095 8192'. */
 export function slotsOf({ slots }: TopologyReply, shard: number): string {
   return slots
     .filter(({ shardId }) => shardId === shard)
@@ -189,7 +199,7 @@ export function slotsOf({ slots }: TopologyReply, shard: number): string {
     .join(' ');
 }
 
-/** Throws with the ids that there are. */
+/** Returns the node with this id, or throws an error that lists the existing ids. */
 export function nodeIn({ topology }: Pick<Overview, 'topology'>, id: number): NodeInfo {
   const found = topology.nodes.find(({ nodeId }) => nodeId === id);
   if (found !== undefined) return found;
@@ -199,7 +209,7 @@ export function nodeIn({ topology }: Pick<Overview, 'topology'>, id: number): No
   );
 }
 
-/** Throws with the ids that there are. */
+/** Returns the shard with this id, or throws an error that says which shards exist. */
 export function shardIn({ topology }: Pick<Overview, 'topology'>, id: number): ShardInfo {
   const found = topology.shards.find(({ shardId }) => shardId === id);
   if (found !== undefined) return found;

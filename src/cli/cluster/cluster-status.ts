@@ -1,4 +1,7 @@
-/** `quorate cluster status|version`: the whole cluster on one screen. */
+/**
+ * Implements `quorate cluster status` and `cluster version`, which summarize the whole cluster on
+ * one screen.
+ */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { slotsOf, readOverview, type GroupOverview, type Overview } from './cluster-overview.js';
@@ -7,7 +10,7 @@ import type { ClientFlags } from '../options.js';
 import { ExitCode, formatAge, formatBytes, formatCount, printJson, printTable } from '../output.js';
 import { paint } from '../terminal.js';
 
-/** With more shards than these, those that are well are only counted. */
+/** With more groups than this, the table omits the healthy shards. */
 const shardsShownMax = 32;
 
 export async function clusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
@@ -106,7 +109,7 @@ function printGroups(overview: Overview): void {
   if (hidden > 0) console.log(`and ${hidden} more shards (quorate shard list)`);
 }
 
-/** group, slots, leader, nodes, replicas that are there, entries behind, keys. */
+/** Formats a group's table row: name, slots, leader, nodes, available replicas, lag and keys. */
 export function groupRow(group: GroupOverview, slots: string): string[] {
   const { id, name, leader, nodes, present, replication, problem } = group;
   const there = `${present.length} of ${replication}`;
@@ -121,7 +124,7 @@ export function groupRow(group: GroupOverview, slots: string): string[] {
   ];
 }
 
-/** Entries that the slowest replica has still to apply. */
+/** Returns the number of committed entries that the slowest replica has not applied yet. */
 function behind({ leader, replicas }: GroupOverview): number {
   const commit = leader?.status.commitIndex ?? 0;
   return Math.max(0, ...[...replicas.values()].map(({ appliedIndex }) => commit - appliedIndex));

@@ -1,4 +1,7 @@
-/** `quorate cluster upgrade`: raises the cluster's level once every node runs a program that knows it. */
+/**
+ * Implements `quorate cluster upgrade`, which raises the cluster level once every node runs a
+ * version that supports it.
+ */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { readOverview, type NodeStatus } from './cluster-overview.js';
@@ -14,11 +17,14 @@ interface Candidate {
   readonly node: number;
   readonly version: string | null;
   readonly level: number | null;
-  /** Why the node is in the way; empty: it is not. */
+  /** The reason why this node blocks the upgrade, or '' if it does not. */
   readonly problem: string;
 }
 
-/** Rejects with Unhealthy when nodes are in the way. The metadata leader checks them again itself. */
+/**
+ * Raises the cluster level. Rejects with Unhealthy if nodes block the upgrade. The metadata leader
+ * repeats this check.
+ */
 export async function upgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
   const has = decodeClusterLevel(topology.level);

@@ -1,4 +1,7 @@
-/** One command of the metadata group from the command line, and what became of it. */
+/**
+ * Submits commands to the metadata group for the CLI, and follows the long-running operations that
+ * they start.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { OperationInfo } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -8,7 +11,10 @@ import type { IssuedIds } from '../../../proto/issued-ids.js';
 
 const pollMs = 500;
 
-/** `ifVersion`: only at this version of the map; 0: at any. Says what came of it, and gives the ids. */
+/**
+ * Submits a metadata command, prints the result, and returns the ids that it issued. A non-zero
+ * `ifVersion` makes the command conditional on that map version.
+ */
 export async function carryOut(
   client: QuorateClient,
   flags: ClientFlags,
@@ -22,25 +28,31 @@ export async function carryOut(
     return ids;
   }
   const given = Object.entries(ids).map(([name, id]) => `, ${name} ${briefIds(id)}`);
-  // A repetition whose first answer was lost is no refusal.
+  // An unchanged map with an operation id means that this is a retry of a command whose first reply
+  // was lost.
   const begun = ids.operation === undefined ? 'nothing to change' : 'ok, started before';
   console.log(`${changed ? 'ok' : begun}, map version ${version}${given.join('')}`);
   return ids;
 }
 
-/** '3', '3 to 9', '1, 4, 5'. */
+/** Formats ids compactly, such as '3', '3 to 9' or '1, 4, 5'. */
 function briefIds(ids: number | readonly number[]): string {
   if (typeof ids === 'number') return String(ids);
   const [first = 0, last = first] = [ids[0], ids.at(-1)];
   return ids.length > 3 && last - first === ids.length - 1 ? `${first} to ${last}` : ids.join(', ');
 }
 
-/** The same where the ids do not matter. */
+/**
+ * Submits a metadata command and prints the result, for callers that do not need the issued ids.
+ */
 export async function change(...given: Parameters<typeof carryOut>): Promise<void> {
   await carryOut(...given);
 }
 
-/** Says each step of an operation until it has ended. Rejects (exit code 3) when it did not end well. */
+/**
+ * Prints the progress of an operation until it finishes. Rejects with Unhealthy (exit code 3)
+ * unless it succeeds.
+ */
 export async function follow(
   client: QuorateClient,
   flags: ClientFlags,

@@ -1,4 +1,7 @@
-/** `quorate node add`: a node joins by being started; this says how. */
+/**
+ * Implements `quorate node add`. A node joins the cluster when it starts, so this command only
+ * prints the command line that starts it.
+ */
 import type { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import { parseAddress } from '../../config/address.js';
@@ -13,7 +16,7 @@ import {
 import { printJson, UsageError } from '../output.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
-/** Nodes named after --join: any one that answers will do. */
+/** The maximum number of addresses printed after --join. One reachable node is enough to join. */
 const joinMax = 3;
 
 interface AddFlags extends ClientFlags {

@@ -1,4 +1,4 @@
-/** `quorate node ...`: the nodes of a cluster, one by one. */
+/** Defines `quorate node`, whose subcommands inspect, add, drain, replace and remove nodes. */
 import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -117,7 +117,9 @@ shard lag or are lost, acknowledged writes are lost. The node's id is never used
     );
 }
 
-/** On standard error, before it is done. */
+/**
+ * Warns on standard error about the replicas that a forced removal of the node is about to discard.
+ */
 function warnOfLoss({ shards, metadataNodes }: TopologyReply, id: number): void {
   const left = shards.filter(({ nodes }) => nodes.includes(id));
   const lost = [

@@ -1,11 +1,14 @@
-/** `quorate recover ...`: groups that lost their majority for good. */
+/**
+ * Defines `quorate recover`, the forced recovery of Raft groups that have permanently lost their
+ * quorum.
+ */
 import { Command } from 'commander';
 import { parseForm } from '../options.js';
 import type * as recovery from './recovery.js';
 
 type Recovery = typeof recovery;
 
-/** Server code: other commands need not wait for it. */
+/** Imported lazily, because `--help` does not need the recovery code. */
 const load = (): Promise<Recovery> => import('./recovery.js');
 
 export function recoverCommand(): Command {

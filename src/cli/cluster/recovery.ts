@@ -1,4 +1,7 @@
-/** What `quorate recover ...` does with the data directories of nodes that do not run. */
+/**
+ * Implements `quorate recover list`, `plan` and `apply`, which work on the data directories of
+ * stopped nodes.
+ */
 import { randomInt } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { z } from 'zod';
@@ -150,7 +153,7 @@ export async function apply(flags: {
         `this is cluster '${identity.clusterId}', the plan is for '${clusterId}'`,
       );
     const own = recoveries.filter((each) => each.node === identity.nodeId);
-    // All of them are looked at before the first is changed.
+    // A dry run validates every recovery before the first replica is changed.
     for (const each of own) await node.recover(each, true);
     for (const each of own) {
       const verdict = await node.recover(each, dryRun);

@@ -1,4 +1,7 @@
-/** `quorate status`: what every node says of itself and its groups, in one table. */
+/**
+ * Implements `quorate status`, which prints the status that each node reports for itself and its
+ * Raft groups.
+ */
 import { Command } from 'commander';
 import type { GroupStatusMessage, StatusReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -19,7 +22,7 @@ export interface NodeAnswer {
   readonly error: string | undefined;
 }
 
-/** Asks every endpoint, and every peer these name, each once. */
+/** Fetches the status of every endpoint, and then of every other peer that they report. */
 export async function askAll(
   client: QuorateClient,
   endpoints: readonly string[],
@@ -62,7 +65,7 @@ function groupRow(answer: NodeAnswer, reply: StatusReply, group: GroupStatusMess
   ];
 }
 
-/** The table of all groups on all nodes. */
+/** Prints a table with one row for each replica on each node. */
 export function printStatus(answers: readonly NodeAnswer[]): void {
   const head = [
     'node',
@@ -86,7 +89,7 @@ export function printStatus(answers: readonly NodeAnswer[]): void {
     head,
     rows.sort(
       (a, b) =>
-        // shard 2 before shard 10
+        // Numeric collation sorts shard 2 before shard 10.
         String(a[2]).localeCompare(String(b[2]), 'en', { numeric: true }) ||
         String(a[1]).localeCompare(String(b[1])),
     ),
@@ -103,7 +106,7 @@ export function printStatus(answers: readonly NodeAnswer[]): void {
   }
 }
 
-/** Every group that some node reports has a leader and a reachable majority. */
+/** Returns true if every node replied, no disk is full, and every reported group has a leader. */
 export function isHealthy(answers: readonly NodeAnswer[]): boolean {
   if (answers.some((answer) => answer.reply === undefined || answer.reply.diskFull)) return false;
   const groups = new Map<number, boolean>();

@@ -1,6 +1,8 @@
 /**
- * Large collections in a dump: each has several lines, one behind the other. Their elements are in the form of the Redis
- * protocol, `$LENGTH\r\nBYTES\r\n` for each word.
+ * Dumps and loads large collections. Each one is split into parts on consecutive lines, and a part
+ * holds its elements as RESP bulk strings (`$LENGTH\r
+ * BYTES\r
+ * `).
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -23,26 +25,32 @@ interface PartItem {
   readonly key: Uint8Array;
   readonly value: Uint8Array;
   readonly part: Part;
-  /** Milliseconds since 1970; absent or 0: never. */
+  /** The expiry in Unix milliseconds. If it is absent or 0, the key never expires. */
   readonly expiresAtMs?: number;
 }
 
 const scans = { hash: 'HSCAN', set: 'SSCAN', zset: 'ZSCAN' } as const;
 const lineEnd = '\r\n';
-/** Each element takes a byte at least: such a collection has few enough for one RESTORE. */
+/**
+ * The largest collection that is dumped as one line. Each element takes at least one byte, so one
+ * RESTORE can write it.
+ */
 const singleBytesMax = 5000;
 
 export function isCollectionType(type: string): type is CollectionType {
   return type === 'list' || Object.hasOwn(scans, type);
 }
 
-/** Tells whether a collection needs several lines. */
+/** Returns true if a collection is too large for a single dump line. */
 export async function isLarge(client: QuorateClient, key: Uint8Array): Promise<boolean> {
   const reply = Buffer.from(await client.command(key, ['MEMORY', 'USAGE', key])).toString();
   return Number(reply.slice(1)) - key.byteLength > singleBytesMax;
 }
 
-/** The pages of a collection. They are not one view if it changes meanwhile. */
+/**
+ * Reads a large collection page by page. The pages are not a consistent snapshot if the collection
+ * changes meanwhile.
+ */
 export async function* partsOf(
   client: QuorateClient,
   { key, expiresAtMs }: Pick<KeyValueMessage, 'key' | 'expiresAtMs'>,
@@ -57,7 +65,8 @@ export async function* partsOf(
     try {
       return wordsOf(checked(key, await client.command(key, words)));
     } catch (error) {
-      // These elements are much larger than those of the page before, which chose the length.
+      // The page length was estimated from the previous page. If these elements are much larger,
+      // retry with a shorter page.
       if (!(error instanceof KvError && error.code === 'KV_TOO_LARGE') || length === 1) throw error;
       length = Math.ceil(length / 32);
       return readPage();
@@ -73,7 +82,7 @@ export async function* partsOf(
   }
 }
 
-/** Writes parts in the order in which it gets them. */
+/** Loads the parts of large collections sequentially, in the order of the `write` calls. */
 export class PartWriter {
   private readonly client: QuorateClient;
   private done: Promise<unknown> = Promise.resolve();
@@ -83,7 +92,7 @@ export class PartWriter {
     this.client = client;
   }
 
-  /** Resolves with whether a collection is complete now. */
+  /** Queues a part for writing. Resolves to true if this part completed its collection. */
   write(item: PartItem): Promise<boolean> {
     const written = this.done.then(() => this.add(item));
     this.done = written;
@@ -122,7 +131,7 @@ export class PartWriter {
   }
 }
 
-/** Throws UsageError for a reply that is an error. */
+/** Returns a RESP reply as a Buffer. Throws UsageError if it is an error reply. */
 export function checked(key: Uint8Array, reply: Uint8Array): Buffer {
   const bytes = Buffer.from(reply);
   if (bytes[0] === 0x2d)
@@ -134,7 +143,10 @@ function nameOf(key: Uint8Array): string {
   return visible(Buffer.from(key).toString());
 }
 
-/** All words of a reply, whatever lists they are in. Throws UsageError for bytes that are none. */
+/**
+ * Extracts all bulk strings from RESP data, flattening arrays. Throws UsageError for malformed
+ * input.
+ */
 export function wordsOf(bytes: Buffer): Buffer[] {
   const words: Buffer[] = [];
   for (let at = 0; at < bytes.byteLength;) {

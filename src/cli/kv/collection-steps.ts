@@ -1,6 +1,8 @@
 /**
- * Writes a collection of any size: step by step under another key, which then takes the place of the real one. So readers
- * see the old value until the new one is whole. The commands of a step belong in one transaction, which may be repeated.
+ * Builds the Redis commands that replace a collection of any size atomically. Elements are appended
+ * in steps to a temporary key, which is then renamed to the real key, so readers see the old value
+ * until the new one is complete. The commands of a step run in one transaction, which is safe to
+ * retry.
  */
 import { slotOf } from '../../slots/slot.js';
 import type { CollectionType } from '../../backup/dump-item.js';
@@ -11,27 +13,33 @@ export const addCommands: Readonly<Record<CollectionType, string>> = {
   ...{ list: 'RPUSH', hash: 'HSET', set: 'SADD', zset: 'ZADD' },
 };
 
-/** What an interrupted copy leaves behind expires. */
+/** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
 const temporaryMs = 10 * 60_000;
 export const expiredText = `no step for ${temporaryMs / 60_000} minutes: start again`;
 
-/** Nothing is known of the elements yet. Each may have 1 MiB, and a reply has up to 8 MiB. */
+/**
+ * The first page is short, because the element size is still unknown: an element may have 1 MiB,
+ * and a reply at most 8 MiB.
+ */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;
 const pageBytes = 2 ** 20;
 
-/** How many elements to read next, judged by the page before. */
+/** Estimates how many elements to read next, from the average element size of the previous page. */
 export function nextPageLength(page: readonly Buffer[]): number {
   const average = bytesOf(page) / page.length || 1;
   return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
 }
 
-/** One step writes no more, unless it is one pair of words. */
+/** The maximum number of bytes in one step, unless a single pair of arguments is larger. */
 export const stepBytesMax = 2 ** 20;
-/** The number is even, because hashes and sorted sets have pairs. */
+/**
+ * The maximum number of arguments in one step. It is even, because hashes and sorted sets take
+ * pairs.
+ */
 export const stepWordsMax = 4000;
 
-/** Splits any number of words into steps that one command can take. Pairs stay together. */
+/** Splits a page of elements into steps that each fit in one command. Pairs stay together. */
 export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> {
   let [from, bytes] = [0, 0];
   for (let at = 0; at < page.length; at += 2) {
@@ -50,12 +58,14 @@ export function bytesOf(words: readonly Buffer[]): number {
 }
 
 /**
- * The same key always has the same one. It is in the same hash slot, so that RENAME can bring one to the other, and in
- * the same pin if that is for a prefix: it begins with the key, and has a number that leads to the slot.
+ * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
+ * slot, so the name starts with the key, which keeps it in the same prefix pin, and ends with a
+ * hash tag that maps to the key's hash slot.
  */
 export function temporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
-  // The first number does if the key has a tag. For others some 16,384 are tried.
+  // If the key already has a hash tag, the first candidate matches. Otherwise about 16,384
+  // candidates are tried on average.
   for (let number = 0; ; number++) {
     const name = Buffer.concat([key, Buffer.from(`{${number}}copy`)]);
     if (slotOf(name) === slot) return name;
@@ -63,8 +73,9 @@ export function temporaryKey(key: Uint8Array): Buffer {
 }
 
 /**
- * Adds elements, as LRANGE and the scans read them, behind `place` words. If `place` is not 0, the first reply must be 1:
- * the others have expired otherwise.
+ * Builds the commands that append elements, as LRANGE or a scan returned them, to the temporary
+ * key. `offset` counts the strings appended so far. If it is not 0, the first reply must be 1;
+ * otherwise the temporary key has expired.
  */
 export function additionTo(
   copy: Buffer,
@@ -73,18 +84,21 @@ export function additionTo(
   place: number,
 ): readonly CommandWords[] {
   const isFirst = place === 0;
-  // ZSCAN brings names before scores, ZADD wants scores first.
+  // ZSCAN returns each member before its score, but ZADD takes the score first.
   const added = type === 'zset' ? words.map((word, at) => words[at ^ 1] ?? word) : words;
   return [
     [isFirst ? 'DEL' : 'EXISTS', copy],
-    // What an earlier attempt has added goes.
+    // LTRIM discards the list elements that an earlier attempt of this step has appended.
     ...(type === 'list' && !isFirst ? [['LTRIM', copy, '0', String(place - 1)] as const] : []),
     [addCommands[type], copy, ...added],
     ['PEXPIRE', copy, String(temporaryMs)],
   ];
 }
 
-/** `expiresAtMs`: 0: never. The second reply is an error if the value has expired, or an earlier attempt succeeded. */
+/**
+ * Builds the commands that set the expiry (0 for none) and rename the temporary key to the real
+ * one. The RENAME fails if the value has expired, or if an earlier attempt already succeeded.
+ */
 export function replacementOf(
   key: Buffer,
   copy: Buffer,

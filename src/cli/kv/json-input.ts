@@ -1,13 +1,16 @@
 /**
- * JSON that people write: every word of it counts. What is not known, said twice, or would be stored as
- * other bytes than were given is refused by name.
+ * Strict parsing of JSON that users write. Unknown fields, duplicate fields, and text that cannot
+ * be stored byte for byte are rejected with an error that names the field.
  */
 import { UsageError } from '../output.js';
 
 const byteOrderMark = /^\uFEFF/;
 const strictUtf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
 
-/** Bytes as text, without a byte order mark. Throws UsageError that begins with `where`. */
+/**
+ * Decodes UTF-8 and strips a byte order mark. Throws a UsageError that starts with `where` for
+ * other encodings.
+ */
 export function textOf(bytes: Uint8Array, where: string): string {
   const [first, second] = bytes;
   const isUtf16 = (first === 0xff && second === 0xfe) || (first === 0xfe && second === 0xff);
@@ -27,7 +30,10 @@ export function textOf(bytes: Uint8Array, where: string): string {
   }
 }
 
-/** Throws UsageError that begins with `where`, also when an object has a name twice. */
+/**
+ * Parses JSON. Throws a UsageError that starts with `where` if the text is invalid or an object has
+ * a duplicate field.
+ */
 export function parseJson(text: string, where: string): unknown {
   let parsed: unknown;
   try {
@@ -40,7 +46,10 @@ export function parseJson(text: string, where: string): unknown {
   return parsed;
 }
 
-/** The first name, in quotes, that one object has twice; JSON.parse would take the last of its values. */
+/**
+ * Returns the first duplicate field name of any object, with its quotes. JSON.parse would silently
+ * keep the last value.
+ */
 function repeatedName(json: string): string | undefined {
   const open: Set<string>[] = [];
   for (const [token, name] of json.matchAll(
@@ -57,16 +66,22 @@ function repeatedName(json: string): string | undefined {
   return undefined;
 }
 
-/** Accepts the standard and the URL-safe alphabet, with or without padding and line breaks. */
+/**
+ * Decodes standard or URL-safe base64, with or without padding and line breaks. Returns undefined
+ * for invalid input.
+ */
 function decodeBase64(coded: string): Buffer | undefined {
   const standard = coded.replace(/\s/g, '').replaceAll('-', '+').replaceAll('_', '/');
   const bytes = Buffer.from(standard, 'base64');
-  // Node skips what it cannot decode, so the bytes must encode to the same text again.
+  // Node silently skips invalid characters, so the input is validated by encoding the bytes again.
   const padded = bytes.toString('base64');
   return standard === padded || standard === padded.replaceAll('=', '') ? bytes : undefined;
 }
 
-/** The fields of one JSON object. Each method throws UsageError that names the field. */
+/**
+ * Gives typed access to the fields of a JSON object. A field of the wrong type causes a UsageError
+ * that names it.
+ */
 export class JsonFields {
   private readonly fields: Readonly<Record<string, unknown>>;
   private readonly where: string;
@@ -88,19 +103,22 @@ export class JsonFields {
     return this.fields[name] !== undefined;
   }
 
-  /** The object under this name. */
+  /** Returns the nested object in the field `name`, which may only have the `known` fields. */
   inner(name: string, known: readonly string[]): JsonFields {
     return new JsonFields(this.fields[name], `"${name}"`, known);
   }
 
-  /** From `name` (text) or `name_base64`; undefined without both. */
+  /**
+   * Reads bytes from the text field `name` or from `name_base64`. Returns undefined if both are
+   * absent.
+   */
   optionalBytes(name: string): Uint8Array | undefined {
     const [text, coded] = [this.fields[name], this.fields[`${name}_base64`]];
     if (text === undefined && coded === undefined) return undefined;
     if (text !== undefined && coded !== undefined)
       throw new UsageError(`${this.where} has both "${name}" and "${name}_base64": use one`);
     if (typeof text === 'string') {
-      // Half a surrogate pair has no UTF-8 form.
+      // A lone surrogate cannot be encoded as UTF-8.
       if (/\p{Surrogate}/u.test(text))
         throw new UsageError(
           `${this.where}: "${name}" has half a surrogate pair, which is not valid text: use "${name}_base64"`,
@@ -141,7 +159,7 @@ export class JsonFields {
     );
   }
 
-  /** Empty when it is missing. */
+  /** Returns the array in the field `name`, or an empty array if the field is absent. */
   list(name: string): readonly unknown[] {
     const value = this.fields[name] ?? [];
     if (Array.isArray(value)) return value;

@@ -25,7 +25,7 @@ interface TokenFlags extends ClientFlags {
   readonly token?: string;
 }
 
-/** What the client takes as options of a call. */
+/** The per-request client options that carry the session token, if the user gave one. */
 interface UnderToken {
   readonly token?: SessionToken;
 }
@@ -97,7 +97,10 @@ function tokenJson({ token }: UnderToken): Record<string, string> {
   return token === undefined ? {} : { token: token.toString() };
 }
 
-/** Not where a script looks for the value. */
+/**
+ * Prints the session token to standard error, so that scripts find only the value on standard
+ * output.
+ */
 function printToken({ token }: UnderToken): void {
   if (token !== undefined) console.error(`token: ${token.toString()}`);
 }
@@ -321,7 +324,7 @@ export function scanCommand(): Command {
         const scan = {
           prefix: bytes(flags.prefix),
           slot: flags.slot === undefined ? null : parseInteger('--slot', flags.slot, 0, 16_383),
-          // One more than is shown tells whether there are more.
+          // One extra key is requested to find out whether more keys exist.
           limit: limit + 1,
           ...readOf(flags),
           keysOnly: flags.keysOnly ?? false,

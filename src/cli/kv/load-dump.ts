@@ -1,9 +1,11 @@
 /**
- * `quorate kv load` and `dump`: JSON lines in and out, with progress, to be gone on with by key.
+ * Implements `quorate kv load` and `kv dump`, which read and write JSON Lines. Both show progress
+ * and can resume after a key.
  *
- * A line is {"key": ..., "value": ...} with text, or {"key_base64": ..., "value_base64": ...}, and
- * "expires_at_ms" when the key expires. A collection of Redis clients has a "type" and a "dump_base64" in place of
- * its value, or several lines if it is large: each has a "part", "elements_base64", and "more" unless it is the last one.
+ * A line is {"key": ..., "value": ...} for text, or {"key_base64": ..., "value_base64": ...}, plus
+ * "expires_at_ms" if the key expires. A Redis collection has "type" and "dump_base64" instead of a
+ * value. A large collection takes several lines, each with "part" and "elements_base64", and with
+ * "more" on all but the last.
  */
 import {
   closeSync,
@@ -33,17 +35,23 @@ const batchBytes = 512 * 1024;
 const batchesInFlight = 4;
 const newline = 0x0a;
 const tailBytes = 64 * 1024;
-/** Standard output is not opened again by its path: that fails for a socket or another user's pipe, and truncates a file. */
+/**
+ * These paths select standard output, which is not reopened: that would fail for a socket or
+ * another user's pipe, and would truncate a redirected file.
+ */
 const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']);
 
-/** What a line may also have, as `kv scan -o json` prints it: a load gives each key a new revision. */
+/**
+ * The fields that a line may have. "revision" is accepted because `kv scan -o json` prints it, but
+ * a load assigns new revisions.
+ */
 const lineNames = [
   ...['key', 'key_base64', 'value', 'value_base64'],
   ...['expires_at_ms', 'ttl_ms', 'revision', 'type', 'dump_base64'],
   ...['part', 'elements_base64', 'more'],
 ];
 
-/** One line of a dump. Throws UsageError that names the line. */
+/** Parses one line of a dump. Throws a UsageError with the line number if it is invalid. */
 export function parseLine(line: string, number: number): Item {
   const where = `line ${number}`;
   if (line.trimStart().startsWith('['))
@@ -71,7 +79,7 @@ function contentIn(fields: JsonFields, where: string): Omit<Item, 'key'> {
   return { value: fields.bytes('elements'), type, part };
 }
 
-/** One line for an item, without the newline. */
+/** Formats an item as a dump line, without the newline. */
 export function formatLine({ key, value, type, part, expiresAtMs = 0 }: Item): string {
   return JSON.stringify({
     ...textOrBase64('key', key),
@@ -86,12 +94,15 @@ function contentOf(value: Uint8Array, part: Part | undefined): object {
   return { part: part.number, ...(part.isLast ? {} : { more: true }), elements_base64: coded };
 }
 
-/** Tells whether nothing more follows for its key. */
+/** Returns true if the item is the last or only line of its key. */
 function isEnd({ part }: Item): boolean {
   return part?.isLast !== false;
 }
 
-/** Lines end with a newline and nothing else: `node:readline` ends them at U+2028, too, from Node 24 on. */
+/**
+ * Splits a stream at newline bytes only. `node:readline` is unsuitable, because from Node 24 on it
+ * also splits at U+2028.
+ */
 export async function* linesOf(input: Readable): AsyncGenerator<Buffer> {
   let begun: Buffer[] = [];
   for await (const piece of input as AsyncIterable<Buffer>) {
@@ -108,22 +119,25 @@ export async function* linesOf(input: Readable): AsyncGenerator<Buffer> {
 }
 
 export interface LoadProgress {
-  /** Records written so far, all of them acknowledged. */
+  /** The number of records that the cluster has acknowledged so far. */
   readonly records: number;
-  /** Records that were left out, because their time has passed. */
+  /** The number of records that were skipped because they had already expired. */
   readonly expired: number;
   readonly bytesRead: number;
-  /** Everything up to and including this key's line is written. */
+  /** All lines up to and including this key have been written, so a load can resume after it. */
   readonly lastKey: Uint8Array | undefined;
 }
 
 export interface LoadOptions {
-  /** Skip lines up to and including the one with this key. */
+  /** Skips all lines up to and including the one with this key. */
   readonly after?: Uint8Array | undefined;
   readonly onProgress?: (progress: LoadProgress) => void;
 }
 
-/** Writes every line; several batches in flight, acknowledged in order. Rejects at the first failure. */
+/**
+ * Loads every line of a dump, with several batches in flight. Progress is reported in input order.
+ * Rejects at the first failure.
+ */
 export async function load(
   client: QuorateClient,
   input: Readable,
@@ -154,7 +168,8 @@ export async function load(
     }
     await Promise.all(flying);
   } finally {
-    // A line that is wrong loses nothing of those before it, and what is told of them is true.
+    // After an invalid line, wait for the batches in flight, so that they complete and the reported
+    // progress is accurate.
     await Promise.allSettled(flying);
   }
   return progress;
@@ -192,11 +207,11 @@ async function* batches(
   if (items.length > 0) yield { items, bytesRead };
 }
 
-/** Writes batches; what has a moment of expiry gets the rest of its time. */
+/** Writes batches of dump items, converting each absolute expiry to the remaining time to live. */
 class Writer {
   private readonly client: QuorateClient;
   private readonly parts: PartWriter;
-  /** The cluster's time less this process's; asked for once. */
+  /** The cluster's time minus this process's monotonic clock. It is fetched once. */
   private offset: Promise<number> | undefined;
 
   constructor(client: QuorateClient) {
@@ -205,8 +220,8 @@ class Writer {
   }
 
   /**
-   * Resolves with how many keys were written: all but those that have expired. Operations that failed for a
-   * passing reason are sent once more each, then it fails.
+   * Writes a batch and returns the number of keys written, which excludes expired keys. A put that
+   * fails with a transient error is retried once.
    */
   async write(items: readonly Item[]): Promise<number> {
     const parts = items.flatMap(({ part, ...item }) =>
@@ -235,7 +250,7 @@ class Writer {
       const error = errorOfDetail(result.error);
       if (put === undefined || error.code === 'KV_TOO_LARGE' || error.code === 'KV_INVALID')
         throw error;
-      // A put of the same value may be repeated whatever became of the first one.
+      // Repeating a put of the same value is safe, whatever the outcome of the first attempt.
       await this.client.put(put);
     }
     return alive.length;
@@ -254,7 +269,9 @@ class Writer {
   }
 }
 
-/** Where lines go: a file, or standard output. Resolves when it can take more. */
+/**
+ * Writes dump lines to a file or to standard output. Resolves when the destination can accept more.
+ */
 type WriteText = (text: string) => Promise<void>;
 
 export interface DumpOptions {
@@ -263,7 +280,10 @@ export interface DumpOptions {
   readonly onProgress?: (records: number) => void;
 }
 
-/** Writes every key and value as a line. Each page is one consistent view; pages are not one view. */
+/**
+ * Writes every key and value as a dump line. Each scan page is a consistent snapshot, but the dump
+ * as a whole is not.
+ */
 export async function dump(
   client: QuorateClient,
   write: WriteText,
@@ -289,7 +309,10 @@ export async function dump(
   return records;
 }
 
-/** A scan names collections, and their contents are read one by one. None: it has gone meanwhile. */
+/**
+ * Returns the dump items of a scanned key. A scan returns only the names of collections, so their
+ * contents are read here. A collection that was deleted meanwhile has no items.
+ */
 async function itemsOf(
   client: QuorateClient,
   kv: KeyValueMessage,
@@ -336,13 +359,13 @@ export function addLoadAndDump(kv: Command): void {
     );
 }
 
-/** A key as --after takes it: as text, or `base64:...` as it is shown when it is none. */
+/** Parses the value of `--after`, which is text, or `base64:...` for a binary key. */
 function keyOf(text: string): Uint8Array {
   const [, coded] = /^base64:([A-Za-z0-9+/]+=*)$/.exec(text) ?? [];
   return coded === undefined ? Buffer.from(text, 'utf8') : Buffer.from(coded, 'base64');
 }
 
-/** As a shell reads it, and `keyOf`. */
+/** Formats a key as a shell-quoted value for `--after`. */
 function afterWord(key: Uint8Array): string {
   const text = Buffer.from(key).toString('utf8');
   const isText = Buffer.from(text, 'utf8').equals(key) && visible(text) === text;
@@ -365,7 +388,7 @@ async function runLoad(
   if (file !== undefined && statSync(file).isDirectory())
     throw new UsageError(`${file} is a directory: name a file`);
   const input = file === undefined ? process.stdin : createReadStream(file);
-  // On a terminal only: in a pipe or a log it would be noise.
+  // The progress bar is shown only on a terminal, because it would clutter a pipe or a log.
   const bar =
     file === undefined || !process.stderr.isTTY
       ? undefined
@@ -401,8 +424,8 @@ async function runLoad(
 }
 
 /**
- * Where an interrupted dump ended: the key of its last whole line, undefined without one. A line
- * that was being written when it ended is cut off, and so are the parts of a collection that is not complete.
+ * Truncates an interrupted dump after its last complete key, and returns that key, or undefined if
+ * there is none. This removes a partial last line and the parts of an incomplete collection.
  */
 export function cutToWholeLines(file: string): Uint8Array | undefined {
   const descriptor = openSync(file, 'r+');
@@ -420,12 +443,16 @@ export function cutToWholeLines(file: string): Uint8Array | undefined {
   }
 }
 
-/** The last whole line among the first `size` bytes, and where it begins and ends; without one both are 0. */
+/**
+ * Finds the last complete line in the first `size` bytes of a file, with its byte offsets. Both
+ * offsets are 0 if there is none.
+ */
 function lastLine(
   descriptor: number,
   size: number,
 ): { readonly begin: number; readonly end: number; readonly item?: Item } {
-  // From the end backwards until a whole line is in sight; a line is at most a few MiB.
+  // Read a growing tail of the file until it contains a complete line. A line has at most a few
+  // MiB.
   for (let length = Math.min(size, tailBytes); ; length = Math.min(size, length * 2)) {
     const tail = Buffer.alloc(length);
     readSync(descriptor, tail, 0, length, size - length);

@@ -1,4 +1,7 @@
-/** `quorate kv shell`: the kv commands at a prompt, one connection for all of them. */
+/**
+ * Implements `quorate kv shell`, which runs `kv` commands from an interactive prompt or from a
+ * script on standard input.
+ */
 import { createInterface } from 'node:readline/promises';
 import { CommanderError, type Command } from 'commander';
 import { textOf } from './json-input.js';
@@ -7,7 +10,10 @@ import { reportError } from '../output.js';
 import type { ClientFlags } from '../options.js';
 import { paint } from '../terminal.js';
 
-/** Splits a line into words; single and double quotes keep spaces, backslash escapes. */
+/**
+ * Splits a line into arguments. Single and double quotes preserve spaces, and a backslash escapes
+ * the next character.
+ */
 export function splitWords(line: string): string[] {
   const words: string[] = [];
   const pattern = /"((?:[^"\\]|\\.)*)"|'([^']*)'|((?:[^\s"'\\]|\\.)+)/g;
@@ -26,7 +32,10 @@ export function splitWords(line: string): string[] {
   return words;
 }
 
-/** Reads lines until `exit` or the end of input; `commands` builds a fresh command tree for each. */
+/**
+ * Executes lines until `exit` or the end of input. `createCommand` builds a fresh command tree for
+ * each line.
+ */
 export async function runShell(flags: ClientFlags, commands: () => Command): Promise<void> {
   for await (const line of process.stdin.isTTY ? promptedLines(flags) : scriptLines()) {
     const words = splitWords(line);
@@ -66,7 +75,7 @@ async function runLine(
   try {
     await command.parseAsync([String(name), ...inherited, ...rest], { from: 'user' });
   } catch (error) {
-    // Commander has printed its own message (usage, help) already.
+    // Commander has already printed its own usage error or help text.
     if (!(error instanceof CommanderError)) reportError(error, flags.output);
   }
 }
@@ -86,7 +95,10 @@ function formatClientFlags(flags: ClientFlags): string[] {
   );
 }
 
-/** A wrong command must not end the shell. */
+/**
+ * Makes commander throw instead of exiting, so that an invalid command does not terminate the
+ * shell.
+ */
 function quiet(command: Command): void {
   command.exitOverride();
   for (const sub of command.commands) quiet(sub);

@@ -1,4 +1,4 @@
-/** `quorate kv txn`: a transaction as JSON. */
+/** Implements `quorate kv txn`, which executes a transaction that is given as JSON. */
 import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import type { OperationMessage, OperationResultMessage } from '../../../proto/messages.js';
@@ -43,7 +43,10 @@ function resultJson(result: OperationResultMessage): Record<string, unknown> {
   return { increment: { value: result.increment?.value } };
 }
 
-/** Throws UsageError that names what is wrong. */
+/**
+ * Parses a transaction from JSON. Throws a UsageError that describes the problem and shows the
+ * expected format.
+ */
 export function parseTxn(text: string): Txn {
   try {
     const parsed = parseJson(text, 'the transaction');

@@ -1,4 +1,7 @@
-/** Connections to servers that speak the protocol of Redis, alone or as a cluster. */
+/**
+ * An ioredis connection to the source or target of an import, which may be a single server or a
+ * Redis Cluster.
+ */
 import { setTimeout } from 'node:timers/promises';
 import type { ConnectionOptions } from 'node:tls';
 import { Cluster, Redis } from 'ioredis';
@@ -11,19 +14,22 @@ export interface Server extends Address {
   readonly password?: string;
   readonly database: number;
   readonly isEncrypted: boolean;
-  /** Whom this side trusts, and its own certificate; those of the system if absent. */
+  /** The trusted CAs and the client certificate. If absent, the system's CAs are trusted. */
   readonly tls?: ConnectionOptions;
-  /** For each command. */
+  /** The timeout for connecting, and for each command. */
   readonly timeoutMs: number;
 }
 
 export type Reply = Buffer | number | null | readonly Reply[];
 export type Words = readonly [command: string, ...words: (string | Buffer | number)[]];
 
-/** The other side refuses this key, or cannot hold it; others may do. */
+/**
+ * Reports that one key cannot be copied, because a server rejects it or cannot store it. The import
+ * continues with other keys.
+ */
 export class Refused extends Error {
   override readonly name = 'Refused';
-  /** The same for all keys that have the same problem. */
+  /** The category of the problem, by which the report groups keys. */
   readonly kind: string;
 
   constructor(kind: string, detail = kind) {
@@ -33,14 +39,20 @@ export class Refused extends Error {
 }
 
 const reconnectionsMax = 10;
-/** WRONGTYPE: the key got another type while it was read. */
+/**
+ * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
+ * was being read.
+ */
 const refusing = /^(ERR|EXECABORT|WRONGTYPE) /;
-/** Quorate had no leader for the key in time, or does not know whether it has applied the write. */
+/**
+ * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
+ * applied the write.
+ */
 const passing = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN) /;
 const triesMax = 10;
 
 export class Connection {
-  /** What INFO says. */
+  /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
   private readonly client: Redis | Cluster;
   private readonly name: string;
@@ -60,7 +72,8 @@ export class Connection {
       ...(isEncrypted ? { tls } : {}),
     };
     let isOpen = false;
-    // A wrong address or password is told at once; a connection that has worked may come back.
+    // The first connection is not retried, so a wrong address or password fails immediately. An
+    // established connection reconnects.
     const retry = (times: number): number | null =>
       isOpen && times <= reconnectionsMax ? times * 100 : null;
     const single = new Redis({ ...options, host, port, db: database, retryStrategy: retry });
@@ -81,12 +94,14 @@ export class Connection {
     return new Connection(cluster, name, info);
   }
 
-  /** Rejects with Refused if the problem is this key or command. */
+  /**
+   * Executes one command. Rejects with KeyRejected if the error concerns only this key or command.
+   */
   ask(...[command, ...words]: Words): Promise<Reply> {
     return this.attempt(() => this.client.callBuffer(command, words) as Promise<Reply>);
   }
 
-  /** Carries out all commands as one transaction: no reader sees a part of a value. */
+  /** Executes the commands in one MULTI transaction, so that no reader sees a partial value. */
   askTogether(commands: readonly Words[]): Promise<readonly unknown[]> {
     return this.attempt(async () => {
       const transaction = this.client.multi();
@@ -97,12 +112,12 @@ export class Connection {
     });
   }
 
-  /** Asks each server that has keys of its own for its current INFO. */
+  /** Fetches the current INFO of each primary. */
   readInfos(): Promise<readonly string[]> {
     return Promise.all(this.masters().map((each) => each.attempt(() => each.client.info())));
   }
 
-  /** Each server that has keys of its own. */
+  /** Returns a connection to each primary of a cluster, or this connection for a single server. */
   masters(): readonly Connection[] {
     if (!(this.client instanceof Cluster)) return [this];
     return this.client.nodes('master').map((node) => new Connection(node, this.name, this.info));
@@ -112,7 +127,10 @@ export class Connection {
     this.client.disconnect();
   }
 
-  /** May carry out a command twice: each of them leaves the same behind then. */
+  /**
+   * Retries `run` after transient errors. A command may execute twice, so all commands of an import
+   * are idempotent.
+   */
   private async attempt<T>(run: () => Promise<T>): Promise<T> {
     for (let tries = 1; ; tries++) {
       try {
@@ -128,7 +146,10 @@ export class Connection {
   }
 }
 
-/** ioredis ignores a SELECT that fails while it connects, and stays in database 0. */
+/**
+ * Verifies that the database can be selected. ioredis ignores a SELECT that fails while it
+ * connects, and stays in database 0.
+ */
 async function checkDatabase(client: Redis, name: string, database: number): Promise<void> {
   if (database === 0) return;
   try {
@@ -141,7 +162,7 @@ async function checkDatabase(client: Redis, name: string, database: number): Pro
 
 async function connect(client: Redis | Cluster, name: string): Promise<void> {
   let reason: Error | undefined;
-  // It says why; the rejection says only that the connection is closed.
+  // The error event carries the real cause; the rejection only says that the connection is closed.
   client.on('error', (error: Error) => (reason = error));
   try {
     await client.connect();

@@ -1,25 +1,40 @@
-/** Redis and LedisDB speak one protocol; what differs for an import stands here. */
+/**
+ * The differences between Redis versions and LedisDB that matter for an import. All of them speak
+ * RESP, but their commands differ.
+ */
 import type { Connection, Reply } from './connection.js';
 
 export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset';
 
 export interface Dialect {
-  /** Pages of keys; a key may come twice. */
+  /** Yields the server's keys page by page. A key may appear twice. */
   readonly keys: (connection: Connection, pattern?: string) => AsyncGenerator<readonly Buffer[]>;
-  /** `none`: there is no such key. LedisDB may have several, `string and list`. */
+  /**
+   * Returns a key's type, or `none` if it does not exist. In LedisDB a key can have several types,
+   * such as `string and list`.
+   */
   readonly typeOf: (connection: Connection, key: Buffer) => Promise<string>;
-  /** Milliseconds since 1970; 0 or less: the key does not expire. */
+  /**
+   * Returns a key's expiry in Unix milliseconds. A result of 0 or less means that the key does not
+   * expire.
+   */
   readonly expiryOf: (connection: Connection, key: Buffer, type: ValueType) => Promise<number>;
-  /** How far a moment of expiry may be off: some servers tell only the time that is left. */
+  /**
+   * The possible error of an expiry time, because some servers report only the remaining time to
+   * live.
+   */
   readonly toleranceMs: number;
-  /** HSCAN, SSCAN and ZSCAN: what stands before their names, and the cursor at which they begin and end. */
+  /**
+   * The name prefix of the HSCAN, SSCAN and ZSCAN commands, and the cursor with which a scan starts
+   * and ends.
+   */
   readonly scan: { readonly prefix: string; readonly end: string };
 }
 
 const pageLength = 1000;
 const roughMs = 5000;
 
-/** Follows cursors of a scan from its beginning to its end. */
+/** Yields all pages of a cursor-based scan. */
 export async function* pagesOf(
   ask: (cursor: Buffer) => Promise<Reply>,
   end: string,
@@ -48,7 +63,7 @@ const redis: Dialect = {
   scan: { prefix: '', end: '0' },
 };
 
-/** Before Redis 7.0. */
+/** Redis before 7.0 lacks PEXPIRETIME, so the expiry is derived from PTTL. */
 const olderRedis: Dialect = {
   ...redis,
   expiryOf: async (connection, key) => momentOf(Number(await connection.ask('PTTL', key)), 1),
@@ -56,14 +71,14 @@ const olderRedis: Dialect = {
 };
 
 interface LedisType {
-  /** For XSCAN. */
+  /** The type's name in the XSCAN command. */
   readonly name: string;
   readonly exists: string;
-  /** Tells the seconds that are left. */
+  /** The command that returns the remaining time to live in seconds. */
   readonly ttl: string;
 }
 
-/** Each type has keys of its own. */
+/** LedisDB has a separate keyspace, with separate commands, for each type. */
 const ledisTypes: Readonly<Record<ValueType, LedisType>> = {
   string: { name: 'KV', exists: 'EXISTS', ttl: 'TTL' },
   list: { name: 'LIST', exists: 'LKEYEXISTS', ttl: 'LTTL' },

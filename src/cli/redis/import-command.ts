@@ -1,4 +1,7 @@
-/** `quorate redis import` from its beginning to its report. */
+/**
+ * Implements `quorate redis import`: connects to both servers, copies and compares the keys, and
+ * prints the report.
+ */
 import { formatAddress } from '../../config/address.js';
 import {
   formatCount,
@@ -18,12 +21,15 @@ export interface ImportRequest extends Terms {
   readonly source: Server;
   readonly target: Server;
   readonly isJson: boolean;
-  /** The user accepts that other databases and functions stay behind. */
+  /**
+   * True with `--partial`: the user accepts that other databases and Redis functions are not
+   * imported.
+   */
   readonly isPartial?: boolean;
 }
 
 interface Result {
-  /** Undefined: the import only compares. */
+  /** The result of the first copy pass. It is undefined with `--verify-only`. */
   readonly first: Tally | undefined;
   readonly last: Tally;
 }
@@ -60,7 +66,10 @@ export async function runImport(request: ImportRequest): Promise<void> {
   }
 }
 
-/** Quorate has one database, so the keys that only it has may come from an import of another one. */
+/**
+ * Rejects `--delete` if the source has other databases. Quorate has only one, so its extra keys may
+ * come from importing another.
+ */
 function checkDeletion({ databases }: LeftBehind, { deletes, isPartial }: ImportRequest): void {
   if (!deletes || isPartial === true || databases.length === 0) return;
   const numbers = databases.map(({ database }) => database).join(', ');
@@ -70,7 +79,9 @@ function checkDeletion({ databases }: LeftBehind, { deletes, isPartial }: Import
   );
 }
 
-/** Throws Unhealthy unless programs can switch over to Quorate. */
+/**
+ * Throws Unhealthy unless the import is complete, so that applications can switch over to Quorate.
+ */
 function checkComplete({ problems }: Tally, left: LeftBehind, request: ImportRequest): void {
   const source = formatAddress(request.source);
   const missing = request.isPartial === true ? '' : describeLeftBehind(left).join(', ');
@@ -88,7 +99,7 @@ function leftBehindJson({ databases, functions, isStaleReplica }: LeftBehind): o
 }
 
 async function copyAndCompare(from: Store, to: Store, terms: Terms): Promise<Result> {
-  // On a terminal only: in a pipe or a log it would be noise.
+  // Progress is shown only on a terminal, because it would clutter a pipe or a log.
   const isShown = process.stderr.isTTY;
   let step = '';
   const run = new Import(from, to, terms, (count) => {
@@ -145,7 +156,10 @@ function jsonOf({ first, last }: Result): object {
   };
 }
 
-/** The first keys of a group; their details, if they have any. */
+/**
+ * Formats the example keys of a sample with their details, followed by the number of remaining
+ * keys.
+ */
 function namesOf({ count, examples }: Group): string {
   const names = examples.map(
     ({ key, detail }) => `${showBytes(key)}${detail === '' ? '' : ` (${detail})`}`,

@@ -1,23 +1,23 @@
 /**
- * Copies keys from one store to another. A pass compares all keys and copies what differs, so each further pass brings
- * both sides closer, and the last one tells whether they are equal.
+ * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
+ * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
 import { Refused } from './connection.js';
 import type { Store, Value } from './store.js';
 
 export interface Terms {
-  /** Selects keys, as MATCH of SCAN does; undefined: all. */
+  /** A glob pattern that selects keys, as in SCAN's MATCH. If undefined, all keys are selected. */
   readonly pattern: string | undefined;
   readonly concurrency: number;
-  /** Copies what the target does not have. */
+  /** Whether to copy keys that the target lacks. */
   readonly copies: boolean;
-  /** Copies over other values, too. */
+  /** Whether to also overwrite keys that have a different value in the target. */
   readonly replaces: boolean;
-  /** Deletes keys that the source does not have. */
+  /** Whether to delete target keys that the source lacks. */
   readonly deletes: boolean;
 }
 
-/** Keys with something in common: their number, and the first of them. */
+/** Counts the keys of one category in the report, and keeps the first few as examples. */
 export class Group {
   count = 0;
   readonly examples: { readonly key: Buffer; readonly detail: string }[] = [];
@@ -34,9 +34,9 @@ export class Tally {
   equal = 0;
   copied = 0;
   readonly different = new Group();
-  /** Keys that only the target has. */
+  /** The keys that exist only in the target. */
   readonly extra = new Group();
-  /** By kind of problem. */
+  /** The keys that could not be copied, by category of problem. */
   readonly refused = new Map<string, Group>();
 
   refuse(key: Buffer, { kind, message }: Refused): void {
@@ -63,7 +63,10 @@ export class Import {
     this.onProgress = onProgress;
   }
 
-  /** Compares all keys of the source, and copies as the terms allow. `checks`: reads again what it has copied. */
+  /**
+   * Compares every source key with the target, and copies it if the options allow. With `verifies`,
+   * each copied key is read back.
+   */
   async copy(checks: boolean): Promise<Tally> {
     const tally = new Tally();
     await this.forEachKey(this.source, async (key) => {
@@ -79,10 +82,10 @@ export class Import {
     return tally;
   }
 
-  /** Finds keys that only the target has, and deletes them as the terms allow. */
+  /** Finds the keys that exist only in the target, and deletes them if the options allow. */
   async findExtra(tally: Tally): Promise<void> {
     const isEmpty = tally.equal + tally.copied + tally.problems === 0;
-    // It is more likely the wrong server or database than one whose keys are all deleted.
+    // An empty source more likely means a wrong server or database than a wish to delete every key.
     if (this.terms.deletes && isEmpty)
       throw new Error('--delete would delete all: the source has no such keys');
     await this.forEachKey(this.target, async (key) => {
@@ -122,11 +125,15 @@ export class Import {
       );
     const { source, target } = this;
     const lengths = await Promise.all([source.length(key, type), target.length(key, type)]);
-    // Names are unique: if the numbers are equal, and the target has all of the source, it has no others.
+    // Fields and members are unique, so if the lengths match and the target contains every source
+    // element, the collections are equal.
     return lengths[0] === lengths[1] && target.hasAll(key, type, source.pages(key, type));
   }
 
-  /** It expires about now: one side may still have it. */
+  /**
+   * Returns true if the value expires about now, in which case it may already be gone on only one
+   * side.
+   */
   private isDue({ expiresAtMs }: Value): boolean {
     return expiresAtMs !== 0 && expiresAtMs <= Date.now() + this.source.toleranceMs;
   }
@@ -134,7 +141,7 @@ export class Import {
   private async forEachKey(store: Store, act: (key: Buffer) => Promise<void>): Promise<void> {
     let done = 0;
     for await (const page of store.keys(this.terms.pattern)) {
-      // All workers take from one iterator.
+      // All workers share one iterator, so each key is processed once.
       const keys = page.values();
       const work = async (): Promise<void> => {
         for (const key of keys) await act(key);

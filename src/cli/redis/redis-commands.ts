@@ -1,4 +1,4 @@
-/** `quorate redis ...`: moves data in from servers that speak the protocol of Redis. */
+/** Defines `quorate redis import`, which copies data from Redis-compatible servers into Quorate. */
 import { Command } from 'commander';
 import { defaultNodeName } from '../../auth/identity.js';
 import { filesIn } from '../../client/tls.js';
@@ -24,7 +24,7 @@ interface ImportFlags extends ClientFlags {
   readonly concurrency: string;
 }
 
-/** From the port of gRPC clients down to the one of Redis clients, unless --redis-address says otherwise. */
+/** By default, a node's Redis port is this much lower than its gRPC client port. */
 const portDistance = 21;
 
 export function redisCommand(): Command {
@@ -67,17 +67,17 @@ async function importAll(url: string, flags: ImportFlags): Promise<void> {
     isPartial: flags.partial === true,
     ...{ replaces: replace, deletes, isJson: output === 'json' },
   };
-  // Other commands need not wait for the client library.
+  // Imported lazily, so that `--help` does not load ioredis.
   const { runImport } = await import('./import-command.js');
   await runImport(request);
 }
 
-/** Reads redis://[[user]:password@]host[:port][/database]; rediss: with TLS. */
+/** Parses redis://[[user]:password@]host[:port][/database]. The scheme rediss:// selects TLS. */
 export function serverOf(text: string, timeoutMs: number): Server {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   const [, database] = /^\/?(\d*)$/.exec(url?.pathname ?? '') ?? [];
   if (!/^rediss?:$/.test(url?.protocol ?? '') || !url?.hostname || database === undefined)
-    // Its text may have a password.
+    // The error does not quote the URL, because it may contain a password.
     throw new UsageError(
       'the URL must be redis://[user:password@]host:port[/database], or rediss://',
     );
@@ -99,7 +99,10 @@ function decoded(text: string): string {
   }
 }
 
-/** The node, with the access that its other clients have. */
+/**
+ * Returns the connection settings for the Quorate node's Redis port, with the same TLS files and
+ * token as other commands.
+ */
 function targetOf(flags: ImportFlags, timeoutMs: number): Server {
   const { tls, tlsName = defaultNodeName, token } = accessOf(flags);
   return {

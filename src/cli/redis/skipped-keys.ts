@@ -1,15 +1,21 @@
-/** Finds data of the source that an import does not copy, and that a comparison of keys cannot reveal. */
+/** Finds source data that an import does not copy, and that comparing keys cannot reveal. */
 import { formatCount } from '../output.js';
 
 export interface LeftBehind {
-  /** The databases with keys, other than the imported one. */
+  /** The non-empty databases other than the imported one. */
   readonly databases: readonly { readonly database: number; readonly keys: number }[];
   readonly functions: number;
-  /** The source is a replica without a link to its primary, so it lacks the latest writes. */
+  /**
+   * True if the source is a replica whose link to its primary was down, so that it may lack the
+   * latest writes.
+   */
   readonly isStaleReplica: boolean;
 }
 
-/** Reads replies to INFO: from each server of the source, at the start and at the end of the import. */
+/**
+ * Finds skipped data in the INFO replies of all source servers, taken at the start and at the end
+ * of the import.
+ */
 export function findLeftBehind(infos: readonly string[], imported: number): LeftBehind {
   const text = infos.join('\n');
   const keys = new Map(
@@ -27,7 +33,10 @@ export function findLeftBehind(infos: readonly string[], imported: number): Left
   };
 }
 
-/** Names the databases and functions, for example '2 keys in database 1' and '1 function'. */
+/**
+ * Describes the skipped databases and functions, for example '2 keys in database 1' and '1
+ * function'.
+ */
 export function describeLeftBehind({ databases, functions }: LeftBehind): readonly string[] {
   return [
     ...databases.map(({ database, keys }) => `${countNoun(keys, 'key')} in database ${database}`),
@@ -35,7 +44,7 @@ export function describeLeftBehind({ databases, functions }: LeftBehind): readon
   ];
 }
 
-/** Returns for example '1 key' or '1,234 keys'. */
+/** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
 export function countNoun(count: number, noun: string): string {
   return `${formatCount(count)} ${noun}${count === 1 ? '' : 's'}`;
 }

@@ -1,4 +1,7 @@
-/** Keys and values at either side of an import, whatever their types and the commands for them are. */
+/**
+ * Reads, writes and compares keys of any type on one side of an import, hiding the type-specific
+ * Redis commands.
+ */
 import { formatBytes } from '../output.js';
 import {
   addCommands,
@@ -19,15 +22,18 @@ import type { CollectionType } from '../../backup/dump-item.js';
 export interface Value {
   readonly type: ValueType;
   /**
-   * Bytes as latin1, in the order in which `add` takes them; two values are equal if these are. Sets, hashes and
-   * sorted sets are in the order of their names. Undefined: they are more than one step writes, and stay in their pages.
+   * The value's content as latin1 strings, in the argument order of the command that writes it.
+   * Sets, hashes and sorted sets are sorted by member, so equal values have equal arrays. It is
+   * undefined if the value is too large for one step and must be read in pages.
    */
   readonly words: readonly string[] | undefined;
-  /** Milliseconds since 1970; 0: never. */
+  /** The expiry in Unix milliseconds, or 0 if the key never expires. */
   readonly expiresAtMs: number;
 }
 
-/** Elements of a collection, as they are read: hashes and sorted sets have two words for each. */
+/**
+ * The elements of a collection, page by page. Hashes and sorted sets have two strings per element.
+ */
 export type Pages = AsyncIterable<readonly Buffer[]>;
 
 interface Form {
@@ -36,7 +42,7 @@ interface Form {
 }
 
 interface CollectionForm extends Form {
-  /** Reads elements by name. */
+  /** The command that looks up several fields or members by name. */
   readonly find: string;
 }
 
@@ -67,7 +73,7 @@ export class Store {
     this.toleranceMs = this.dialect.toleranceMs;
   }
 
-  /** Pages of keys; a key may come twice. */
+  /** Yields the matching keys page by page. A key may appear twice. */
   keys(pattern?: string): AsyncGenerator<readonly Buffer[]> {
     return this.dialect.keys(this.connection, pattern);
   }
@@ -76,7 +82,10 @@ export class Store {
     return (await this.dialect.typeOf(this.connection, key)) !== 'none';
   }
 
-  /** Rejects with Refused if Quorate has no such values. */
+  /**
+   * Reads a key's type, content and expiry. Rejects with KeyRejected if Quorate does not support
+   * its type or size.
+   */
   async read(key: Buffer): Promise<Value | undefined> {
     const type = await this.dialect.typeOf(this.connection, key);
     if (type === 'none') return undefined;
@@ -85,14 +94,14 @@ export class Store {
       this.words(key, type),
       this.dialect.expiryOf(this.connection, key, type),
     ]);
-    // A key that was deleted meanwhile reads like an empty one.
+    // A key that was deleted after its type was read looks like an empty value.
     if (words?.join('') === '' && !(await this.has(key))) return undefined;
     return { type, words, expiresAtMs: Math.max(0, moment) };
   }
 
   /**
-   * Writes the whole value at once. Without `replaces` a string that has appeared meanwhile stays. `pages`: for a value
-   * without words.
+   * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is
+   * kept. `pages` supplies the elements of a large collection.
    */
   async write(key: Buffer, value: Value, replaces: boolean, pages: Pages): Promise<void> {
     const { type, expiresAtMs } = value;
@@ -112,12 +121,15 @@ export class Store {
     ]);
   }
 
-  /** Number of elements. */
+  /** Returns the number of elements in a collection, or of bytes in a string. */
   async length(key: Buffer, type: ValueType): Promise<number> {
     return Number(await this.connection.ask(forms[type].length, key));
   }
 
-  /** Tells whether the collection has all these elements; those of a list at the same places. */
+  /**
+   * Returns true if the collection contains all these elements. List elements must be at the same
+   * indexes.
+   */
   async hasAll(key: Buffer, type: ValueType, pages: Pages): Promise<boolean> {
     let place = 0;
     for await (const page of pages)
@@ -170,7 +182,10 @@ export class Store {
     return type === 'string' || type === 'list' ? words : inOrder(type, words);
   }
 
-  /** Readers see the old value until the new one is whole. Any step may be carried out twice. */
+  /**
+   * Writes a large collection to a temporary key and renames it, so readers never see a partial
+   * value. Every step is safe to retry.
+   */
   private async writeInSteps(
     key: Buffer,
     type: CollectionType,
@@ -189,7 +204,8 @@ export class Store {
         }
       await this.connection.askTogether(replacementOf(key, copy, expiresAtMs));
     } catch (error) {
-      // The value has expired or gone meanwhile, or an earlier attempt has renamed it: a comparison finds out.
+      // The temporary key has expired, or an earlier attempt has renamed it. The comparison pass
+      // detects any difference.
       if (error instanceof Refused && error.message === 'no such key') return;
       if (error instanceof Refused) await this.delete(copy);
       throw error;
@@ -238,7 +254,10 @@ function sameWords(words: readonly Buffer[], found: Reply): boolean {
   );
 }
 
-/** A scan may bring an element twice, and each server has an order of its own. */
+/**
+ * Sorts and deduplicates scanned elements, because a scan may return duplicates and each server has
+ * its own order.
+ */
 function inOrder(type: NamedType, words: readonly string[]): readonly string[] {
   if (type === 'set') return [...new Set(words)].sort();
   const values = new Map<string, string>();
@@ -249,7 +268,7 @@ function inOrder(type: NamedType, words: readonly string[]): readonly string[] {
   });
 }
 
-/** Versions of Redis write the same number in several ways. */
+/** Normalizes a score, because Redis versions format the same number differently. */
 function scoreText(score: string): string {
   return score.endsWith('inf') ? score : String(Number(score));
 }

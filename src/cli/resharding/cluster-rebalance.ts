@@ -1,4 +1,7 @@
-/** `quorate cluster rebalance`: every shard gets its share of the slots. */
+/**
+ * Implements `quorate cluster rebalance`, which migrates slots until every shard has its weighted
+ * share.
+ */
 import type {
   PlannedMove,
   PlanRebalanceReply,
@@ -41,7 +44,8 @@ export async function rebalance(client: QuorateClient, flags: RebalanceFlags): P
   if (isDry && flags.output === 'json') printJson(plan);
   if (isDry) return;
   const { leftOff } = plan;
-  // What is 0 in a message is no field of its own, and would be missing in the command.
+  // The fields are copied one by one, because JSON would omit the fields of a decoded protobuf
+  // message that are 0.
   const moves = plan.moves.map(({ slots, source, target }) => ({
     slots: joinSpans(slots),
     source,
@@ -51,14 +55,15 @@ export async function rebalance(client: QuorateClient, flags: RebalanceFlags): P
     if (flags.output === 'json') printJson({ changed: false, issued: {} });
     return;
   }
-  // Each move names its source: what has changed hands since the plan was made is refused.
+  // Each move names its source shard, so the command is rejected if a slot has changed its owner
+  // since the plan was made.
   const { migrations = [] } = await carryOut(client, flags, { kind: 'startMigrations', moves });
   if (leftOff > 0)
     console.error(`${formatCount(leftOff)} moves remain: rebalance again when these have ended`);
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
-/** '1=100,2=50'. */
+/** Parses the value of `--weights`, such as '1=100,2=50'. */
 function weightsOf(text: string | undefined): ShardWeight[] {
   if (text === undefined) return [];
   return text.split(',').map((part) => {
@@ -72,7 +77,10 @@ function weightsOf(text: string | undefined): ShardWeight[] {
   });
 }
 
-/** Asks the leaders of the sources for the bytes of each move; undefined if one does not answer. */
+/**
+ * Fetches the size in bytes of each move from the leader of its source shard. A size is undefined
+ * if that leader does not reply.
+ */
 async function bytesOf(
   client: QuorateClient,
   moves: readonly PlannedMove[],
@@ -83,7 +91,7 @@ async function bytesOf(
       const { slots } = await client.shardFigures({ shardId, withSlots: true });
       sizes.set(shardId, slots);
     } catch (error) {
-      // A shard has no leader now: the plan is shown without its bytes.
+      // If a shard has no leader, the plan is shown without its sizes.
       if (!(error instanceof KvError)) throw error;
     }
   }
@@ -96,10 +104,15 @@ async function bytesOf(
   });
 }
 
-/** What a slot costs besides its bytes, ms: 4,096 of them took 2 to 5 s. */
+/**
+ * The fixed cost of migrating one slot, apart from its data. Measured: 4,096 slots took 2 to 5 s.
+ */
 const slotMs = 1;
 
-/** At the rate that one migration keeps to; migrations of different shards run at the same time. */
+/**
+ * Estimates the duration of one migration at its rate limit. Migrations of different shards run
+ * concurrently.
+ */
 function durationOf(slots: number, bytes: number, rate: number): string {
   return `about ${formatAge(slots * slotMs + (1000 * bytes) / Math.max(1, rate))}`;
 }

@@ -1,4 +1,7 @@
-/** `quorate migration ...`: slots that change from one shard to another while clients go on. */
+/**
+ * Defines `quorate migration`, whose subcommands start, inspect and control the live migration of
+ * slots between shards.
+ */
 import { Command } from 'commander';
 import type { ExportFigures, MigrationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
@@ -47,7 +50,7 @@ interface ReasonFlags extends ClientFlags {
 }
 
 const idMax = 0xffff_ffff;
-/** Ended ones that `list` shows without --all. */
+/** The number of finished migrations that `list` shows without --all. */
 const endedShown = 10;
 
 const idOf = (text: string): number => parseInteger('migration', text, 1, Number.MAX_SAFE_INTEGER);
@@ -116,7 +119,10 @@ async function start(
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
-/** One move for each shard that has some of them, but for the target itself. */
+/**
+ * Groups the slots into one move for each current owner, skipping the slots that the target already
+ * owns.
+ */
 function movesByOwner(
   { slots: map, pins }: TopologyReply,
   slots: readonly SlotSpan[],
@@ -157,7 +163,7 @@ function addLooks(migration: Command): void {
       withClient(flags, async (client) => {
         const found = migrationIn(await topologyOf(client), idOf(id));
         const live = (await liveFigures(client, [found])).get(found.migrationId);
-        // Not spread: what is 0 is not among a message's own fields, and would be missing.
+        // The messages are not spread, because that would drop protobuf fields whose value is 0.
         if (flags.output === 'json') printJson({ migration: found, live: live ?? null });
         else show(found, live);
       }),
@@ -236,9 +242,11 @@ function show(migration: MigrationInfo, live: ExportFigures | undefined): void {
   for (const [name, value] of rows) console.log(`${name.padEnd(13)}${value}`);
 }
 
-/** As the source's leader knows it, since it leads. */
+/**
+ * Formats the live statistics of a migration. The source shard's leader has collected them since it
+ * became leader.
+ */
 function liveRows(migration: MigrationInfo, live: ExportFigures): readonly [string, string][] {
-  // Field by field: what is 0 is not among an object's own fields.
   const { slotsLeft, keysLeft, bytesLeft } = live;
   const eta = remainingMs(migration, bytesLeft);
   return [
@@ -302,7 +310,9 @@ function rateOf(text: string): number {
   );
 }
 
-/** Throws with the ids that there are. */
+/**
+ * Returns the migration with this id, or throws an error that explains how to list the known ones.
+ */
 function migrationIn({ migrations }: TopologyReply, id: number): MigrationInfo {
   const found = migrations.find(({ migrationId }) => migrationId === id);
   if (found !== undefined) return found;

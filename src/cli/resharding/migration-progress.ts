@@ -1,4 +1,7 @@
-/** How far migrations are, for people who wait: a bar on a terminal, lines elsewhere. */
+/**
+ * Displays the progress of migrations, as a progress bar on a terminal and as plain lines
+ * elsewhere.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { SingleBar } from 'cli-progress';
 import type { ExportFigures, MigrationInfo } from '../../../proto/messages.js';
@@ -8,12 +11,18 @@ import { formatAge, formatBytes, formatCount, Unhealthy } from '../output.js';
 import { startBar, visible } from '../terminal.js';
 
 const pollMs = 500;
-/** Time in ms for which the asked node may not know a new migration yet. */
+/**
+ * How long to wait for a new migration to appear in the topology, because the queried node may lag
+ * behind.
+ */
 const unheardMs = 10_000;
 
-/** What an empty slot costs, in bytes that could be copied instead. */
+/**
+ * The fixed cost of migrating a slot, expressed as the number of bytes that could be copied in the
+ * same time.
+ */
 const emptySlotBytes = 4096;
-/** Figures that come later are not waited for, ms. */
+/** The timeout for fetching live statistics. After it, progress is shown without them. */
 const liveMsMax = 1000;
 
 const endings: readonly string[] = ['done', 'cancelled', 'failed'];
@@ -23,15 +32,15 @@ export function isOpen({ state }: MigrationInfo): boolean {
 }
 
 export interface MigrationProgress {
-  /** Slots, and those that were handed over. */
+  /** The total number of slots. `moved` counts those that have been handed over. */
   readonly slots: number;
   readonly moved: number;
-  /** What went with them. */
+  /** The number of keys in the moved slots. `bytes` is their size. */
   readonly keys: number;
   readonly bytes: number;
 }
 
-/** Sums up the progress of migrations. All displays of progress use it. */
+/** Adds up the progress of several migrations. */
 export function progressOf(migrations: readonly MigrationInfo[]): MigrationProgress {
   const sum = (of: (migration: MigrationInfo) => number): number =>
     migrations.reduce((total, each) => total + of(each), 0);
@@ -44,8 +53,8 @@ export function progressOf(migrations: readonly MigrationInfo[]): MigrationProgr
 }
 
 /**
- * Asks the leaders of the sources for the figures of the open migrations. These include slots that are
- * being copied and are not handed over yet.
+ * Fetches the live statistics of unfinished migrations from their source shards' leaders. They
+ * include slots that are being copied and have not been handed over yet.
  */
 export async function liveFigures(
   client: QuorateClient,
@@ -57,7 +66,7 @@ export async function liveFigures(
       try {
         return (await client.shardFigures({ shardId }, { timeoutMs: liveMsMax })).exports;
       } catch (error) {
-        // The source has no leader now: show what is known without it.
+        // If the source shard has no leader, progress is shown without its statistics.
         if (error instanceof KvError) return [];
         throw error;
       }
@@ -66,7 +75,10 @@ export async function liveFigures(
   return new Map(replies.flat().map((figures) => [figures.migrationId, figures]));
 }
 
-/** By what has moved so far; undefined: too little to tell. */
+/**
+ * Estimates a migration's remaining time from its speed so far. Returns undefined until the first
+ * slot has moved.
+ */
 export function remainingMs(
   { moved, slotCount, bytes, sinceMs }: MigrationInfo,
   bytesLeft: number,
@@ -77,16 +89,16 @@ export function remainingMs(
   return ((Date.now() - sinceMs) * left) / done;
 }
 
-/** '12 of 100 (12 %)'. */
+/** Formats the number of moved slots, such as '12 of 100 (12 %)'. */
 export function movedText({ slots, moved }: MigrationProgress): string {
-  // 100 % is said of nothing that is not whole.
+  // Round down, so that 100 % is shown only when every slot has moved.
   const percent = slots === 0 ? 100 : Math.floor((100 * moved) / slots);
   return `${formatCount(moved)} of ${formatCount(slots)} (${percent} %)`;
 }
 
 /**
- * Shows the progress until all of them have ended. Rejects with Unhealthy (exit code 3) when one was
- * cancelled or failed.
+ * Shows progress until all the given migrations have finished. Rejects with Unhealthy (exit code 3)
+ * if one was cancelled or failed.
  */
 export async function followMigrations(
   client: QuorateClient,
@@ -134,7 +146,7 @@ class Bar {
     this.bar ??= startBar(progress.slots, barOptions, { rest: '' });
     this.bar.setTotal(progress.slots);
     this.bar.update(progress.moved, {
-      // The bar writes by itself.
+      // The bar bypasses the patched console, so control characters are escaped here.
       rest: visible(restText(migrations, progress, live)),
     });
   }
@@ -149,7 +161,7 @@ const barOptions = {
   stream: process.stderr,
 };
 
-/** One for each change: for logs and programs. */
+/** Prints one line whenever the progress changes, for logs and scripts. */
 class Lines {
   private readonly isJson: boolean;
   private last = '';

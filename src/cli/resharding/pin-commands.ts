@@ -1,4 +1,7 @@
-/** `quorate slot pin|unpin`: a busy key, or keys with a prefix, as a slot of their own. */
+/**
+ * Implements `quorate slot pin` and `slot unpin`. A pin gives a hot key, or all keys with a prefix,
+ * a slot of their own.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Command } from 'commander';
 import type { MigrationInfo, PinInfo, TopologyReply } from '../../../proto/messages.js';
@@ -17,7 +20,10 @@ import {
 } from '../output.js';
 
 const pollMs = 200;
-/** Time in ms for which the asked node may not know a new pin yet. */
+/**
+ * How long to wait for a new pin to appear in the topology, because the queried node may lag
+ * behind.
+ */
 const unheardMs = 10_000;
 
 interface PinFlags extends ClientFlags {
@@ -83,7 +89,10 @@ function isThere(pin: PinInfo | undefined, shard: number): boolean {
   return pin?.state === 'pinned' && pin.shardId === shard;
 }
 
-/** Rejects (exit code 3) when nothing is under way any more that would lead there. */
+/**
+ * Polls until the pin satisfies `isDone`. Rejects with Unhealthy (exit code 3) if nothing in
+ * progress can lead to that state.
+ */
 async function settled(
   client: QuorateClient,
   slot: number | undefined,
@@ -108,7 +117,7 @@ function problemOf(
   if (pin === undefined) return 'the pin no longer exists: it was unpinned meanwhile';
   const { slot, state, shardId, hashSlot } = pin;
   const home = slots.find(({ first, last }) => hashSlot >= first && hashSlot <= last);
-  // Its shard is at work on it, or a migration is.
+  // The pin's shard is still moving keys into or out of the pin, so there is no problem yet.
   if (state === 'pinning' || (state === 'unpinning' && shardId === home?.shardId)) return undefined;
   const ofPin = migrations.filter((each) => holds(each, slot));
   if (ofPin.some(isOpen)) return undefined;
@@ -125,7 +134,10 @@ function holds({ slots }: MigrationInfo, slot: number): boolean {
   return slots.some(({ first, last }) => slot >= first && slot <= last);
 }
 
-/** A pin as it is shown, with the content that the leader of its shard reports; null: no report. */
+/**
+ * A pin as the CLI displays it. `keys` and `bytes` come from its shard's leader, and are null if
+ * that leader did not report them.
+ */
 export interface ShownPin {
   readonly slot: number;
   readonly key: string;
@@ -163,7 +175,10 @@ export async function shownPins(
   });
 }
 
-/** Gets the reports of the shards' leaders; a shard without a leader now has none. */
+/**
+ * Fetches the per-slot statistics from a shard's leader. Returns an empty list if the leader is
+ * unavailable.
+ */
 async function slotsOf(
   client: QuorateClient,
   shardId: number,
@@ -192,7 +207,7 @@ export function printPins(pins: readonly ShownPin[]): void {
   );
 }
 
-/** The pin that a key belongs to. */
+/** Returns the pin that a key belongs to, if any. */
 export function pinOfKey({ pins }: TopologyReply, key: Uint8Array): PinInfo | undefined {
   return pins.find(({ key: pinned, prefix }) => {
     const part = prefix ? key.subarray(0, pinned.byteLength) : key;

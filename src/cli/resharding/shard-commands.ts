@@ -1,4 +1,7 @@
-/** `quorate shard ...`: the shards of a cluster, their replicas and leaders. */
+/**
+ * Defines `quorate shard`, whose subcommands inspect and manage shards, their replicas and their
+ * leaders.
+ */
 import { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
 import {
@@ -147,7 +150,8 @@ async function transfer(client: QuorateClient, id: number, flags: TransferFlags)
   const topology = await topologyOf(client);
   const { nodes, replicas } = shardIn({ topology }, id);
   const to = flags.to === undefined ? 0 : nodeOf('--to', flags.to);
-  // First what stays: the shard would hand leadership back to the one that was named before.
+  // Record the preferred leader first. Otherwise the shard would transfer leadership back to the
+  // previously preferred node.
   if (to > 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: to });
   const toReplica = to > 0 ? (replicas[nodes.indexOf(to)] ?? 0) : 0;
   const { leaderNode } = await client.transferLeader({ groupId: id, toReplica });

@@ -1,4 +1,7 @@
-/** `quorate slot ...`: which shard a key belongs to, and who has it. */
+/**
+ * Defines `quorate slot`, whose subcommands show which shard owns a slot or key, list hot slots,
+ * and pin keys.
+ */
 import { Command } from 'commander';
 import type { SlotRangeInfo } from '../../../proto/messages.js';
 import { pinSlotMax, slotCount, slotOf } from '../../slots/slot.js';

@@ -1,11 +1,14 @@
-/** Slots as people write them on a command line and read them in a table. */
+/** Parses slot ranges from the command line and formats them for tables. */
 import { joinSpans, problemOfSpans, textOfSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { UsageError } from '../output.js';
 
-/** Ranges that a table shows. */
+/** The maximum number of ranges in one table cell. */
 const shownMax = 6;
 
-/** '0-99,200' in any order; ascending ranges that do not touch. Throws UsageError. */
+/**
+ * Parses a list such as '0-99,200', in any order, into sorted and merged ranges. Throws UsageError
+ * if it is invalid.
+ */
 export function parseSlots(name: string, text: string): readonly SlotSpan[] {
   const spans = text.split(',').map((part) => {
     const [, first, last = first] = /^\s*(\d{1,9})(?:-(\d{1,9}))?\s*$/.exec(part) ?? [];
@@ -18,7 +21,7 @@ export function parseSlots(name: string, text: string): readonly SlotSpan[] {
   return joinSpans(spans);
 }
 
-/** '0-99, 200 and 12 ranges more'. */
+/** Formats slot ranges for a table cell, such as '0-99, 200 and 12 more ranges'. */
 export function briefSlots(spans: readonly SlotSpan[]): string {
   const shown = textOfSpans(spans.slice(0, shownMax));
   const more = spans.length - shownMax;

@@ -1,4 +1,4 @@
-/** `quorate shard split|merge|remove`: more shards, fewer shards. */
+/** Implements `quorate shard split`, `merge` and `remove`, which change the number of shards. */
 import type { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
 import { carryOut, change, follow } from '../cluster/metadata-change.js';

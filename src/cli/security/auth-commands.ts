@@ -1,4 +1,7 @@
-/** `quorate auth ...`: users, what they may do, and the tokens by which the cluster knows them. */
+/**
+ * Defines `quorate auth`, whose subcommands manage users, roles, permissions and authentication
+ * tokens.
+ */
 import { Command } from 'commander';
 import { UserPermissions } from '../../auth/access.js';
 import type { Permissions, Role } from '../../auth/permissions.js';
@@ -69,7 +72,10 @@ function addSwitches(auth: Command): void {
   );
 }
 
-/** Without one, only the folder of a node would help later. */
+/**
+ * Throws unless some user has the `operate` permission. Otherwise only a node's certificate could
+ * administer the cluster once permissions are enabled.
+ */
 function checkOperator(rights: Permissions): void {
   if (
     rights.users.some(({ name }) =>
@@ -148,7 +154,7 @@ function addTokens(token: Command): void {
   withClientFlags(token.command('revoke <id>').description('end a token, also on open connections'))
     .addHelpText('after', '\nThe id is the part between the first two dashes: qt-ID-...')
     .action((text: string, flags: ClientFlags) => {
-      // Who has a leaked token at hand may give it whole.
+      // Accept the whole token as well as its id, which is convenient for revoking a leaked token.
       const [, id = text] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
       return withClient(flags, (client) => change(client, flags, { kind: 'removeToken', id }));
     });
@@ -175,7 +181,10 @@ function addTest(auth: Command): void {
     );
 }
 
-/** Throws with the text that the user would get. */
+/**
+ * Throws Unhealthy, with the message that the user would receive, unless the user has the
+ * permission.
+ */
 function checkRight(access: UserPermissions, right: string, key: string | undefined): void {
   const isOfKey = right === 'read' || right === 'write';
   const isOther = right === 'backup' || right === 'operate';

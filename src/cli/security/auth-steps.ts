@@ -1,4 +1,7 @@
-/** What several commands do with users and tokens. */
+/**
+ * Creates tokens and bootstraps permissions. `cluster init`, `backup restore` and `auth` share
+ * these steps.
+ */
 import { randomBytes, X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +12,7 @@ import { isSecondaryInstance } from '../../config/instance-label.js';
 import { dayMs } from '../duration.js';
 
 const firstTokenDays = 365;
-/** Rights are stored from this cluster level on. */
+/** The lowest cluster level that can store permissions. */
 const levelMin = 4;
 
 export interface MadeToken {
@@ -28,7 +31,10 @@ export interface BootstrapOptions {
   readonly evenWithTokens?: boolean;
 }
 
-/** The secret is made here, and the cluster gets only its hash. */
+/**
+ * Creates a token for a user. The secret is generated locally, and the cluster stores only its
+ * hash.
+ */
 export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
   user: string,
@@ -42,12 +48,16 @@ export async function addToken(
   return { id, user, token, expiresAtMs };
 }
 
-/** Finds nodes where a token could be read on its way. Without TLS nodes cannot know one another, either. */
+/**
+ * Returns the nodes that do not require TLS. Tokens sent to them could be intercepted, and they
+ * cannot authenticate their peers.
+ */
 export async function nodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
   const { nodes } = await client.topology();
-  // Instance 1 answers for its host. Right after `cluster init` the others have joined, but may not listen yet.
+  // Instance 1 represents its host. Right after `cluster init`, the other instances have joined but
+  // may not be listening yet.
   const present = nodes.filter(
     ({ state, labels }) => state !== 'removed' && !isSecondaryInstance(labels),
   );
@@ -61,8 +71,9 @@ export async function nodesWithoutTls(
 }
 
 /**
- * Makes users need rights in a cluster whose nodes all have TLS. The first user gets all of them. Returns its token;
- * undefined: the cluster has no such nodes, or had rights before.
+ * Creates a first user with all permissions, enables permission checks, and returns that user's
+ * token. Returns undefined and changes nothing if the cluster level is too low, a node does not
+ * require TLS, or permissions were set up before.
  */
 export async function startRights(
   client: Pick<QuorateClient, 'topology' | 'status' | 'rights' | 'changeCluster'>,
@@ -83,8 +94,8 @@ export async function startRights(
 }
 
 /**
- * The same once a cluster is created. A repetition may meet one that is in use without rights, and its clients have no
- * tokens: with keys it stays as it is.
+ * Bootstraps permissions, unless the cluster already holds keys. A repeated `cluster init` may find
+ * a cluster that is in use without permissions, and enabling them would lock out its clients.
  */
 export async function startNewRights(
   client: Parameters<typeof startRights>[0] & Pick<QuorateClient, 'shardFigures'>,
@@ -96,7 +107,10 @@ export async function startNewRights(
   return figures.some(({ keys }) => keys > 0) ? undefined : startRights(client, user, options);
 }
 
-/** The user of a folder with a certificate; undefined: it has none, or that of a node. */
+/**
+ * Returns the user that the certificate in a TLS directory identifies, or undefined if there is no
+ * user certificate.
+ */
 export function userOf(directory: string): string | undefined {
   const file = join(directory, 'tls.crt');
   if (!existsSync(file)) return undefined;

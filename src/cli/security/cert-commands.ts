@@ -1,4 +1,7 @@
-/** `quorate cert ...`: makes the certificates of a cluster and of its users, and shows them. */
+/**
+ * Defines `quorate cert`, which creates and inspects the TLS certificates of a cluster's CA, nodes
+ * and users.
+ */
 import { X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { isIP } from 'node:net';
@@ -33,12 +36,12 @@ interface NodeFlags extends SignedFlags {
 }
 
 const daysMax = 36_500;
-/** As the cluster's users are called, too. */
+/** A certificate's user name follows the same rule as the names of the cluster's users. */
 const userName = /^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$/;
 const hostName =
   /^(?=.{1,253}$)[a-z0-9_]([a-z0-9_-]{0,61}[a-z0-9_])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$/i;
 
-/** Other commands need not wait for the packages that make certificates. */
+/** Imported lazily, because the packages that issue certificates are slow to load. */
 const load = (): Promise<typeof issue> => import('../../auth/issue.js');
 
 export function certCommand(): Command {
@@ -135,9 +138,9 @@ function tell(directory: string, certificate: string, others: string): void {
 interface Facts {
   readonly identity: string;
   readonly issuer: string;
-  /** The earliest expiry in the chain. */
+  /** The earliest expiry in the certificate chain. */
   readonly ends: Date;
-  /** The CA that expires then; undefined: the certificate itself. */
+  /** The name of the CA that expires first, or undefined if the certificate itself does. */
   readonly limitedBy: string | undefined;
 }
 
@@ -159,7 +162,7 @@ function factsOf(path: string): Facts {
 function read(path: string): [X509Certificate, ...X509Certificate[]] {
   try {
     const bytes = readFileSync(path);
-    // A file without a PEM block may be in DER.
+    // A file without a PEM block may be DER-encoded.
     const [first = bytes, ...rest] = splitPem(bytes.toString());
     return [new X509Certificate(first), ...rest.map((block) => new X509Certificate(block))];
   } catch (cause) {

@@ -1,4 +1,4 @@
-/** A bucket as S3 has it, in memory. Some requests fail, as they do under load. */
+/** An in-memory S3 server with one bucket. Some requests fail, as they do under load. */
 import { createHash } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
@@ -7,13 +7,13 @@ import { buffer } from 'node:stream/consumers';
 
 const pageLength = 3;
 
-/** A reply instead of the bucket's own; 'reset' closes the connection. */
+/** An injected reply that replaces the normal one. 'reset' closes the connection instead. */
 export type Fault =
   | { readonly status: number; readonly body: string; readonly headers?: Record<string, string> }
   | 'reset';
 
 export class BucketServer {
-  /** Chooses the requests that fail. */
+  /** Decides which requests get an injected fault. */
   fault = (_: IncomingMessage): Fault | undefined =>
     ++this.requests % 7 === 0 ? { status: 503, body: errorOf('SlowDown') } : undefined;
   readonly objects = new Map<string, Buffer>();
@@ -47,7 +47,7 @@ export class BucketServer {
     else if (request.headers.authorization?.startsWith('AWS4-HMAC-SHA256 ') !== true)
       end(403, errorOf('AccessDenied'));
     else if (bucket !== 'bucket') end(404, errorOf('NoSuchBucket'));
-    // A bucket with Object Lock demands the checksum.
+    // A bucket with Object Lock requires the MD5 checksum.
     else if (request.method === 'PUT' && request.headers['content-md5'] !== md5)
       end(400, errorOf('InvalidRequest'));
     else if (request.method === 'PUT') {

@@ -1,4 +1,4 @@
-/** A cluster that exists only in a test, for the writer of backups. */
+/** Builds in-memory cuts, so that the backup writer can be tested without a cluster. */
 import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
 import { contentOf } from '../../../src/backup/records.js';
@@ -9,7 +9,7 @@ import { encodeValue } from '../../../src/shard/apply/value-codec.js';
 export interface MadeSlot extends Omit<SavedSlot, 'epoch' | 'change' | 'shardSum' | 'logTimeMs'> {
   readonly epoch?: number;
   readonly change?: number;
-  /** Records of each piece. */
+  /** The slot's records, grouped into chunks. */
   readonly pieces: readonly (readonly MovedRecord[])[];
 }
 

@@ -1,10 +1,10 @@
-/** A store in memory that counts what is read. */
+/** An in-memory backup store that records its reads. */
 import type { Store } from '../../../src/backup/stores/store.js';
 
 export class MemoryStore implements Store {
   readonly name = 'memory';
   readonly files = new Map<string, Buffer>();
-  /** The length of each read of a pack. */
+  /** The length in bytes of each read from a pack. */
   packReads: number[] = [];
 
   list(folder: string): Promise<ReadonlyMap<string, number>> {

@@ -7,10 +7,12 @@ import { BackupFolder } from '../../../src/backup/repository.js';
 import { FolderStore } from '../../../src/backup/stores/store.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
-/** One backup of each format, and the keys and values that it has. */
+/**
+ * This directory has one recorded backup of each format, and the keys and values that it contains.
+ */
 const records = join(projectRoot, 'test/data/backups');
 
-describe('the commands for backups', function () {
+describe('the backup commands', function () {
   this.timeout(30_000);
   const quorate = new QuorateCommand();
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
@@ -32,7 +34,7 @@ describe('the commands for backups', function () {
       expect(some).to.match(/^\{"key":"\{t\}free".*\n\{"key":"\{t\}pinned".*\n$/);
     });
 
-  it('keep the latest backups, and refuse what is none', async () => {
+  it('prune all but the latest backups, and reject invalid arguments', async () => {
     const folder = join(directory, 'copy');
     cpSync(join(records, 'format-1'), folder, { recursive: true });
     await Promise.all([

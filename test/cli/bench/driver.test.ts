@@ -33,7 +33,7 @@ describe('the driver of quorate bench', () => {
     expect({ notBegun, interrupted }).to.deep.equal({ notBegun: 0, interrupted: false });
   });
 
-  it('open loop: measures each operation from its due time, so that waiting counts', async () => {
+  it("open loop: measures latency from each operation's scheduled time, including time spent queued", async () => {
     const [stallMs, ratePerSecond] = [300, 200];
     let begun = 0;
     const next = (): Action => ({
@@ -47,7 +47,8 @@ describe('the driver of quorate bench', () => {
     const { kinds, lateUs } = await new Drive(next, options).run();
     const latencyUs = kinds.get('read')?.latencyUs;
     expect(latencyUs?.totalCount).to.equal(60);
-    // All 60 were due within the stall: the tenth, at 50 ms, cannot have ended before 300.
+    // All 60 operations were due during the stall, so the tenth, due at 50 ms, cannot have finished
+    // before 300 ms.
     expect(latencyUs?.maxValue).to.be.at.least(stallMs * 1000 - 1000);
     expect(latencyUs?.getValueAtPercentile(50)).to.be.at.least((stallMs - 155) * 1000);
     expect(lateUs.maxValue).to.be.at.least((stallMs - 10) * 1000);
@@ -73,7 +74,7 @@ describe('the driver of quorate bench', () => {
     expect(notBegun + (kinds.get('read')?.latencyUs.totalCount ?? 0)).to.equal(100);
   });
 
-  it('starts nothing more when it is stopped, waits for open operations, and reports its results', async () => {
+  it('starts no new operation once stopped, waits for those in flight, and reports its results', async () => {
     const stop = new AbortController();
     let ended = 0;
     const next = (): Action => ({
@@ -120,7 +121,7 @@ describe('the driver of quorate bench', () => {
     expect([...failures]).to.deep.equal([['KV_OVERLOADED', { count: 25, message: 'no 4' }]]);
   });
 
-  it('ends at an error that does not come from the service', async () => {
+  it('aborts on an error that is not a KvError', async () => {
     const next = (): Action => ({ kind: 'read', run: () => Promise.reject(new TypeError('bug')) });
     let failure: unknown;
     await new Drive(next, closed).run().catch((error: unknown) => (failure = error));

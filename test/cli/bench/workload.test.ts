@@ -10,7 +10,7 @@ import { InsertSequence } from '../../../src/cli/bench/insert-sequence.js';
 import { Loading, Running, workloads, type Subject } from '../../../src/cli/bench/workload.js';
 import { KvError } from '../../../src/errors.js';
 
-/** Remembers what was asked for; `failing`: every write of a new record fails. */
+/** A fake client that records all requests. With `failing`, every insert of a new record fails. */
 class Recorder {
   readonly read: number[] = [];
   readonly written: number[] = [];
@@ -53,7 +53,7 @@ const reads = { level: ReadLevel.LINEARIZABLE, maxStalenessMs: 0 };
 
 describe('the workloads of quorate bench', () => {
   for (const [name, workload] of Object.entries(workloads))
-    it(`have the shares of YCSB, on existing records: ${name}`, async () => {
+    it(`have YCSB's operation mix and access only existing records: ${name}`, async () => {
       const [records, operations] = [100, 4000];
       const recorder = new Recorder(records);
       const running = new Running(recorder.subject, { workload, records, reads });
@@ -65,7 +65,8 @@ describe('the workloads of quorate bench', () => {
       }
       expect(workload.shares.reduce((sum, [, share]) => sum + share, 0)).to.equal(100);
       for (const [kind, share] of workload.shares)
-        // Ten standard deviations of the most uncertain share: one run in 10 ** 23 is beyond.
+        // The tolerance is ten standard deviations of the noisiest share, so one run in 10 ** 23
+        // exceeds it.
         expect((counts.get(kind) ?? 0) / operations, kind).to.be.closeTo(share / 100, 0.08);
       const inserted = counts.get('insert') ?? 0;
       for (const record of recorder.read) expect(record).to.be.within(0, records + inserted - 1);
@@ -104,7 +105,7 @@ describe('the workloads of quorate bench', () => {
     expect(recorder.written).to.deep.equal(Array.from({ length: 50 }, (_, n) => n));
   });
 
-  it('read a record only when it and all earlier ones are written, in any order', () => {
+  it('expose an inserted record to reads only after it and all earlier inserts have finished', () => {
     fc.assert(
       fc.property(fc.array(fc.boolean(), { minLength: 1 }), fc.nat(), (written, seed) => {
         const sequence = new InsertSequence(7);

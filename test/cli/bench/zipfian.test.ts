@@ -9,7 +9,10 @@ import {
 } from '../../../src/cli/bench/zipfian.js';
 import { cases } from '../../support/cases.js';
 
-/** Numbers that fill the interval evenly: what is drawn then has no noise of chance. */
+/**
+ * Returns evenly spaced numbers in place of random ones, so that the drawn frequencies have no
+ * sampling noise.
+ */
 function evenly(count: number): () => number {
   let n = 0;
   return () => ((n++ % count) + 0.5) / count;
@@ -25,7 +28,7 @@ function countsOf(draw: () => number, draws: number): Map<number, number> {
 }
 
 describe('the zipfian generator of quorate bench', () => {
-  it('computes the same sum of the series as a plain loop, and as YCSB for ten billion items', () => {
+  it('computes the same zeta as a plain loop, and the same as YCSB for ten billion items', () => {
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 20_000 }), (items) => {
         let sum = 0;
@@ -34,11 +37,11 @@ describe('the zipfian generator of quorate bench', () => {
       }),
       { numRuns: cases(50) },
     );
-    // ScrambledZipfianGenerator.ZETAN.
+    // The expected value is YCSB's constant ScrambledZipfianGenerator.ZETAN.
     expect(zeta(1e10)).to.be.closeTo(26.46902820178302, 1e-6);
   });
 
-  it('draws the first two ranks exactly, and others nearly, as often as the distribution demands', () => {
+  it('draws the first two ranks with their exact Zipfian frequency, and the others approximately', () => {
     const draws = 50_000;
     fc.assert(
       fc.property(fc.integer({ min: 3, max: 1_000_000 }), (items) => {
@@ -46,7 +49,7 @@ describe('the zipfian generator of quorate bench', () => {
         const counts = countsOf(() => ranks.next(), draws);
         expect((counts.get(0) ?? 0) / draws).to.be.closeTo(1 / zeta(items), 2 / draws);
         expect((counts.get(1) ?? 0) / draws).to.be.closeTo(2 ** -theta / zeta(items), 2 / draws);
-        // Gray's formula takes a continuous law for what comes after these two.
+        // Gray's algorithm uses a continuous approximation for all ranks after the first two.
         for (const first of [3, 10, 100, 10_000].filter((each) => each < items)) {
           let drawn = 0;
           for (const [rank, count] of counts) if (rank < first) drawn += count;
@@ -58,7 +61,7 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('draws only existing items, even if they are few', () => {
+  it('draws only existing items, even if there are very few', () => {
     const chance = fc.oneof(
       fc.constantFrom(0, 1 - 2 ** -53),
       fc.double({ min: 0, max: 1 - 2 ** -53, noNaN: true }),
@@ -76,7 +79,7 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('draws the same after a resize as a new generator of that size', () => {
+  it('draws the same ranks after a resize as a new generator of that size', () => {
     fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 100_000 }),
@@ -91,7 +94,7 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('scrambles with FNV-1a, as its published values show', () => {
+  it('scrambles ranks with FNV-1a, matching its published hash values', () => {
     // The hash of eight zero bytes is 0xa8c7f832281a39c5, which is negative as a signed number.
     const zeros = 2n ** 64n - 0xa8c7f832281a39c5n;
     for (const records of [1, 1000, 999_983])
