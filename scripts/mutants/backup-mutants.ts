@@ -99,7 +99,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/manifest.ts',
     find: 'digest(file.backup) !== file.sha256 || ',
     replace: '',
-    checks: [tests('backup/files', 'name a flipped byte')],
+    checks: [tests('backup/files', 'reports a flipped byte')],
   },
   ...(['sum', 'keys'] as const).map((field) => ({
     name: `restore-ignores-${field}`,
@@ -107,6 +107,6 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     file: 'src/backup/shard-import.ts',
     find: `state.${field} === content.${field}`,
     replace: `state.${field} >= 0`,
-    checks: [tests('backup/shard-import', 'ends before the slot serves')],
+    checks: [tests('backup/shard-import', 'fails before activating a slot')],
   })),
 ];

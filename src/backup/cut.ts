@@ -76,7 +76,7 @@ interface OpenView extends ShardView {
 export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cut> {
   const views: OpenView[] = [];
   for (let tries = 1; ; tries++) {
-    let failure: Error = neverStill('slots have moved to a shard that is new', perShard);
+    let failure: Error = neverStill('slots have migrated to a new shard', perShard);
     let isReached = false;
     try {
       const { clusterId, leaders } = await calls.leaders();
@@ -87,13 +87,13 @@ export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cu
       const missing = missingSlots(views, slots ?? []);
       if (slots !== undefined && missing <= 0)
         return {
-          ...{ clusterId, takenMs, isConsistent: !perShard },
+          clusterId, takenMs, isConsistent: !perShard,
           heldMs: Math.max(...views.map((view) => view.heldMs)),
           ...contentOf(calls, views, slots),
         };
       if (slots !== undefined)
         failure = new Unhealthy(
-          `${missing} slots are in no shard yet, because a restore has not ended: repeat the restore first`,
+          `${missing} slots have no owner yet, because a restore has not finished: repeat the restore first`,
         );
     } catch (error) {
       if (!(error instanceof KvError || error instanceof Unhealthy) || isLasting(error)) {
@@ -135,7 +135,7 @@ async function openViews(
       const reply = await calls.at(address, rpc.releaseView, request, { timeoutMs: releaseMs });
       if (!reply.kept && !perShard)
         throw new Unhealthy(
-          `shard ${view.shard} could not hold its writes until all shards had, or has a new leader`,
+          `shard ${view.shard} could not keep its writes paused until all snapshots were open, or has a new leader`,
         );
       // The reply cannot be spread, because a decoded protobuf message keeps its default values in
       // the prototype.
@@ -228,7 +228,7 @@ function isLasting(error: unknown): boolean {
 
 function tooOld(cause: KvError): Unhealthy {
   return new Unhealthy(
-    `a node runs a program that knows no backups (${cause.message}): install this program on every node; ` +
+    `a node runs a version without backup support (${cause.message}): install this version on every node; ` +
       '`quorate cluster upgrade` is not needed for it',
     { cause },
   );
@@ -237,9 +237,9 @@ function tooOld(cause: KvError): Unhealthy {
 function neverStill(reason: string, perShard: boolean): Unhealthy {
   const otherwise = perShard
     ? ''
-    : ', run this command nearer to the nodes, or use --per-shard, which reads each shard at a moment of its own';
+    : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';
   return new Unhealthy(
-    `the cluster could not be opened in ${triesMax} attempts, the last time because ${reason}: ` +
-      `try again when its leaders do not change (quorate cluster check)${otherwise}`,
+    `no snapshot of the cluster could be taken in ${triesMax} attempts, the last time because ${reason}: ` +
+      `try again when its leaders are stable (quorate cluster check)${otherwise}`,
   );
 }

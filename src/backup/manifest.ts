@@ -63,8 +63,8 @@ export function decodeManifest(text: string, name: string): Manifest {
   }
   if (file.format > format)
     throw new UsageError(
-      `backup ${name} has format ${file.format}, and this program reads formats up to ${format}: ` +
-        'use the program that wrote it, or a newer one',
+      `backup ${name} has format ${file.format}, and this version reads formats up to ${format}: ` +
+        'use the version that wrote it, or a newer one',
     );
   const backup = backupSchema.safeParse(file.backup);
   if (digest(file.backup) !== file.sha256 || !backup.success) throw damaged(name);
@@ -77,7 +77,7 @@ function digest(backup: unknown): string {
 
 function damaged(name: string): Unhealthy {
   return new Unhealthy(
-    `the manifest of backup ${name} is damaged: copy backups/${name}.json from another copy of the folder; if there is ` +
+    `the manifest of backup ${name} is damaged: copy backups/${name}.json from another copy of the backup directory; if there is ` +
       'none, remove this file, and use another backup',
   );
 }

@@ -18,11 +18,11 @@ export async function writeMetrics(path: string, figures: BackupFigures): Promis
   const metrics = [
     [
       'taken_timestamp_seconds',
-      'Moment of the last backup that was checked.',
+      'Timestamp of the last verified backup.',
       Date.parse(taken) / 1000,
     ],
-    ['keys', 'Keys in that backup.', keys],
-    ['bytes', 'Size of its keys and values.', bytes],
+    ['keys', 'Number of keys in the last verified backup.', keys],
+    ['bytes', 'Size of the keys and values in the last verified backup.', bytes],
   ] as const;
   const text = metrics.map(([name, help, value]) =>
     [

@@ -176,7 +176,7 @@ export class PackReader {
     for (const place of places) {
       if (!this.window.has(place)) await this.fetch(this.windowFrom(place));
       const bytes = this.window.get(place);
-      if (bytes === undefined) throw new Error('a place that is not in the plan was asked for');
+      if (bytes === undefined) throw new Error('the requested extent is not in the read plan');
       yield* expandBlocks(bytes, this.nameOf(place[0]));
     }
   }
@@ -295,7 +295,7 @@ function damaged(sha256: string): Unhealthy {
  */
 function unusable(sha256: string, problem: string): Unhealthy {
   return new Unhealthy(
-    `pack ${sha256} is ${problem}: copy ${packFolder}/${sha256} from another copy of the folder, or use another backup; ` +
+    `pack ${sha256} is ${problem}: copy ${packFolder}/${sha256} from another copy of the backup directory, or use another backup; ` +
       'create the next backup without --since, which needs no earlier files',
   );
 }

@@ -91,8 +91,8 @@ class SlotItems {
   end(): void {
     for (const { parts } of this.open.values())
       throw new Unhealthy(
-        `'${Buffer.from(parts.head.key).toString()}' was on its way to or from a pin at the moment of this backup, and ` +
-          'cannot be printed whole: use another backup, or restore this one into a new cluster',
+        `'${Buffer.from(parts.head.key).toString()}' was being moved to or from a pin when this backup was taken, and ` +
+          'cannot be printed completely: use another backup, or restore this one into a new cluster',
       );
   }
 

@@ -17,7 +17,7 @@ export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
   for (const reader = new ByteReader(piece); reader.left > 0;) {
     const { stored, ...record } = decodeRecord(reader);
     if (stored === undefined || record.kind === KeyKind.session)
-      throw new RangeError('a backup has neither sessions nor removed records');
+      throw new RangeError('a backup must not contain session records or tombstones');
     yield { ...record, stored };
   }
 }

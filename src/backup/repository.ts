@@ -96,7 +96,7 @@ export class BackupFolder {
     if (lastMs > nowMs + 1000)
       this.warn(
         `warning: the name of backup ${last ?? ''} is ahead of this machine's clock, so the new backup gets the next ` +
-          'name and not that of the time: check the clocks of the machines that write backups',
+          'name in sequence instead of the current time: check the clocks of the machines that write backups',
       );
     const time = new Date(Math.max(nowMs, lastMs + 1)).toISOString();
     const digits = time.replaceAll(/[-:Z]/g, '').replaceAll(/[T.]/g, '-');

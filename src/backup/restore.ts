@@ -48,7 +48,7 @@ export async function restoreBackup(
     const own = topology.slots.filter((range) => range.shardId === shardId);
     const ofShard = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
     return Array.from({ length: Math.ceil(ofShard.length / runSlots) }, (_, n) => ({
-      ...{ shardId, n },
+      shardId, n,
       homes: ofShard.slice(n * runSlots, (n + 1) * runSlots),
     }));
   });
@@ -111,7 +111,7 @@ async function refuseSameId(
   if (status.clusterId !== clusterId) return;
   throw new UsageError(
     `the nodes have the cluster id of the backup, '${clusterId}': start them with another --cluster-id and empty data ` +
-      'directories, so that no client takes the new cluster for the old one',
+      'directories, so that no client mistakes the new cluster for the old one',
   );
 }
 

@@ -90,7 +90,7 @@ export class ShardImport {
     if (state !== undefined && state.ended >= migration) return [];
     throw new UsageError(
       `slot ${home.slot} has data that is not from a backup: restore into new nodes, with empty data directories and ` +
-        'this version of the program',
+        'this version of Quorate',
     );
   }
 

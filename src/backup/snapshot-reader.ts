@@ -73,6 +73,6 @@ export class ViewReader {
 }
 
 function partOf([part]: readonly SlotPart[], slot: number): SlotPart {
-  if (part?.slot !== slot) throw new Error('a node answered without the slot that was asked for');
+  if (part?.slot !== slot) throw new Error("a node's reply lacks the requested slot");
   return part;
 }

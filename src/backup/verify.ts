@@ -51,7 +51,7 @@ export async function checkSlots(
     if (content.keys !== keys || content.bytes !== bytes || content.sum !== sum)
       throw new Unhealthy(
         `slot ${slot.slot} of backup ${manifest.id} has ${content.keys} keys, and should have ${keys} with the same ` +
-          'content: use another backup, and check the disk of the folder',
+          'content: use another backup, and check the disk that holds the backups',
       );
   }
   onProgress(slots.length);

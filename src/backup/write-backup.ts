@@ -73,7 +73,7 @@ export async function writeBackup(
     if ((error as NodeJS.ErrnoException).code !== 'ENOSPC') throw error;
     const { name } = folder.store;
     throw new Error(
-      `the disk of ${name} is full, and this backup was given up: free some space, for example with ` +
+      `the disk of ${name} is full, and this backup was aborted: free some space, for example with ` +
         `quorate backup prune ${shellQuote(name)} --keep 3, then repeat it (${messageOf(error)})`,
       { cause: error },
     );
@@ -95,7 +95,7 @@ async function earlier(
   if (manifest.clusterId !== clusterId)
     throw new UsageError(
       `${folder.store.name} has backups of cluster '${manifest.clusterId}', and this is cluster '${clusterId}': ` +
-        'use a folder for each cluster',
+        'use a separate directory for each cluster',
     );
   return since === undefined ? undefined : manifest;
 }
@@ -187,7 +187,7 @@ class BackupRun {
 
 function packAt({ packs, id }: Manifest, index: number): Pack {
   const pack = packs[index];
-  if (pack === undefined) throw new Unhealthy(`backup ${id} names no pack ${index}`);
+  if (pack === undefined) throw new Unhealthy(`backup ${id} does not list pack ${index}`);
   return pack;
 }
 

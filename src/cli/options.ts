@@ -30,11 +30,11 @@ export function withClientFlags(command: Command): Command {
       'timeout of an operation including retries, up to 45s (bare number: milliseconds)',
       '10s',
     )
-    .option('--tls <directory>', 'folder made by `quorate cert` (or QUORATE_TLS; default: no TLS)')
-    .option('--tls-name <name>', "the nodes' option --tls-name (or QUORATE_TLS_NAME)")
+    .option('--tls <directory>', 'certificate directory created by `quorate cert` (or QUORATE_TLS; default: no TLS)')
+    .option('--tls-name <name>', 'name expected in node certificates, as set by the server option --tls-name (or QUORATE_TLS_NAME)')
     .option(
       '--auth-token <token>',
-      'says which user calls (or QUORATE_TOKEN, which others on this machine cannot read)',
+      'authentication token (or QUORATE_TOKEN, which does not show in the process list)',
     )
     .option('-o, --output <form>', 'output format: table or json', parseForm, 'table');
 }

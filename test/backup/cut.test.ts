@@ -14,7 +14,7 @@ function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[]
     logTimeMs: 1000 + n,
     untouched: 0,
     slots: slots.map((state) => ({
-      ...{ slot: 5, epoch: 0, owned: false, handedTo: 0, change: 0, sum: 0, pins: [], ...state },
+      slot: 5, epoch: 0, owned: false, handedTo: 0, change: 0, sum: 0, pins: [], ...state,
     })),
   }));
 }
@@ -28,22 +28,22 @@ function chosen(views: readonly ShardView[]): Readonly<Record<number, number>> |
 describe('the choice of a snapshot for each slot', () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
   const cases: readonly (readonly [string, readonly ShardView[], object | undefined])[] = [
-    ['is that of its owner', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
+    ['picks the owner's snapshot', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
     [
-      'is that of the new owner, once it has taken the slot',
+      'picks the new owner once it has activated the slot',
       viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
       { 5: 2 },
     ],
     [
-      'is that of the old owner until then',
+      'picks the old owner until the new one has activated the slot',
       viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
       { 5: 1 },
     ],
-    ['is missing when the new owner has no view', viewsOf([{ epoch: 2, handedTo: 2 }]), undefined],
-    ['is missing when the old owner has no data any more', viewsOf([{ epoch: 2 }]), undefined],
-    ['is not needed for a slot that was never written', viewsOf([{ epoch: 0 }]), {}],
+    ['fails if the new owner has no snapshot', viewsOf([{ epoch: 2, handedTo: 2 }]), undefined],
+    ['fails if the old owner no longer has the data', viewsOf([{ epoch: 2 }]), undefined],
+    ['skips a slot that was never written', viewsOf([{ epoch: 0 }]), {}],
     [
-      'may be another one for a pin than for its hash slot',
+      'may pick different shards for a pin and its hash slot',
       viewsOf(
         [
           { epoch: 1, owned: true, pins },
@@ -54,7 +54,7 @@ describe('the choice of a snapshot for each slot', () => {
       { 5: 1, 16_384: 2 },
     ],
     [
-      'is not looked for when the hash slot has no such pin any more',
+      'skips a pin that its hash slot no longer lists',
       viewsOf([
         { epoch: 1, owned: true },
         { slot: 16_384, epoch: 1 },
@@ -148,7 +148,7 @@ describe('a consistent cut', () => {
 
   it('fails after three attempts, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
-    expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not hold.*--per-shard/);
+    expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not keep.*--per-shard/);
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
     const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
     expect(cut.isConsistent).to.equal(false);
@@ -163,7 +163,7 @@ describe('a consistent cut', () => {
   it('fails while a restore has not imported all slots', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     for (const perShard of [false, true])
-      expect(await failureOf(cluster, perShard)).to.match(/4 slots are in no shard yet.*restore/);
+      expect(await failureOf(cluster, perShard)).to.match(/4 slots have no owner yet.*restore/);
     expect(cluster.open.size).to.equal(0);
   });
 
@@ -178,7 +178,7 @@ describe('a consistent cut', () => {
 
   for (const [code, attempts, message] of [
     ['KV_UNAVAILABLE', 3, /in 3 attempts.*as the test wants/],
-    ['KV_UNIMPLEMENTED', 1, /knows no backups.*install this program on every node/],
+    ['KV_UNIMPLEMENTED', 1, /without backup support.*install this version on every node/],
     ['KV_FORBIDDEN', 1, /^KvError KV_FORBIDDEN/],
   ] as const)
     it(`fails when a node replies with ${code}`, async () => {

@@ -216,7 +216,7 @@ describe('a backup repository', () => {
     await checkBackup(folder, await folder.read());
   });
 
-  it('keeps neither a manifest nor a marker of a failed backup', async () => {
+  it('keeps neither a manifest nor temporary files of a failed backup', async () => {
     const folder = newFolder();
     const cut = madeCut(small);
     const failing = {

@@ -34,8 +34,8 @@ describe('a backup directory', () => {
   it("keeps unrelated files when it is pruned, and loses only Quorate's own leftovers (D60)", async () => {
     const [old, latest] = [await create(), await create()];
     const others = [
-      ...['data/customers.csv', 'data/2026/orders.csv', `data/${'a'.repeat(64)}`],
-      ...['data/film.0123456789ab.part', 'backups/job.begun', 'backups/2026/list.json'],
+      'data/customers.csv', 'data/2026/orders.csv', `data/${'a'.repeat(64)}`,
+      'data/film.0123456789ab.part', 'backups/job.begun', 'backups/2026/list.json',
     ];
     for (const path of others) await store.write(path, Buffer.alloc(100, 'x'));
     store.copy(packPath(old), `data/${'b'.repeat(64)}`);

@@ -50,6 +50,6 @@ describe('the dump items of a backup', () => {
     expect(await ends(head(), element(1), element(2))).to.deep.equal([true]);
     // The other element has already moved to a pin.
     const reason: unknown = await ends(head(), element(2)).catch((error: unknown) => error);
-    expect(String(reason)).to.match(/^Unhealthy: 'a' was on its way to or from a pin/);
+    expect(String(reason)).to.match(/^Unhealthy: 'a' was being moved to or from a pin/);
   });
 });

@@ -87,7 +87,7 @@ describe('the S3 client', () => {
     expect(url({ AWS_ENDPOINT_URL: '', AWS_REGION: 'a', AWS_DEFAULT_REGION: 'b' })).to.equal(
       'https://s3.a.amazonaws.com/bucket',
     );
-    expect(() => url({ AWS_ENDPOINT_URL: 'http://' })).to.throw(/no address of S3/);
+    expect(() => url({ AWS_ENDPOINT_URL: 'http://' })).to.throw(/not a valid S3 endpoint/);
     expect(() => open('s3://bucket/a/../b')).to.throw(/must be s3:/);
   });
 

@@ -53,7 +53,7 @@ describe('backups in an S3 bucket', function () {
     expect(String(failure)).to.match(/is missing or incomplete/);
   });
 
-  it('require a valid bucket URL and credentials', async () => {
+  it('require an existing bucket and credentials', async () => {
     expect(() => new S3Store('s3://', keys)).to.throw(/must be s3:\/\/BUCKET or/);
     expect(() => new S3Store('s3://bucket', {})).to.throw(/needs AWS_ACCESS_KEY_ID and/);
     const reason: unknown = await storeOf('s3://other')

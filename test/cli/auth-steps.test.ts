@@ -41,7 +41,7 @@ describe('bootstrapping permissions', () => {
     const client = {
       topology: () => Promise.resolve({ ...topology, shards: [shard] }),
       shardFigures: () => Promise.resolve(figures),
-      ...{ status: refused, rights: refused, changeCluster: refused },
+      status: refused, rights: refused, changeCluster: refused,
     };
     expect(await startNewRights(client, 'ann')).to.equal(undefined);
   });

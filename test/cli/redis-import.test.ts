@@ -26,9 +26,9 @@ const ledisAnswers: Readonly<Record<string, Answer>> = {
   'XSCAN HASH  COUNT 1000': ['', ['hash']],
   'XSCAN SET  COUNT 1000': ['', []],
   'XSCAN ZSET  COUNT 1000': ['', ['zset']],
-  ...{ 'EXISTS both': 1, 'LKEYEXISTS both': 1, 'EXISTS text': 1, 'LKEYEXISTS list': 1 },
-  ...{ 'HKEYEXISTS hash': 1, 'ZKEYEXISTS zset': 1, 'TTL text': 100 },
-  ...{ 'LTTL list': -1, 'HTTL hash': -1, 'ZTTL zset': -1 },
+  'EXISTS both': 1, 'LKEYEXISTS both': 1, 'EXISTS text': 1, 'LKEYEXISTS list': 1,
+  'HKEYEXISTS hash': 1, 'ZKEYEXISTS zset': 1, 'TTL text': 100,
+  'LTTL list': -1, 'HTTL hash': -1, 'ZTTL zset': -1,
   'GETRANGE text 0 4194304': 'hello',
   'LRANGE list 0 2': ['b', 'a', 'b'],
   'LRANGE list 3 1002': [],
@@ -45,7 +45,7 @@ function replyOf(answer: Answer): Reply {
 async function withLedis(run: (store: Store, url: string) => Promise<void>): Promise<void> {
   const server = createServer((socket) => {
     const reader = new CommandReader({
-      ...{ argumentBytesMax: 1000, commandBytesMax: 1000, argumentsMax: 10 },
+      argumentBytesMax: 1000, commandBytesMax: 1000, argumentsMax: 10,
     });
     socket.on('data', (piece) => {
       for (const read of reader.push(piece)) {
@@ -81,11 +81,11 @@ describe('quorate redis import', () => {
       const stays = { expiresAtMs: 0 };
       expect(await read('list')).to.deep.equal({ type: 'list', words: ['b', 'a', 'b'], ...stays });
       expect(await read('hash')).to.deep.equal({
-        ...{ type: 'hash', words: ['f', '2', 'g', '1'] },
+        type: 'hash', words: ['f', '2', 'g', '1'],
         ...stays,
       });
       expect(await read('zset')).to.deep.equal({
-        ...{ type: 'zset', words: ['20', 'a', '-3', 'm'] },
+        type: 'zset', words: ['20', 'a', '-3', 'm'],
         ...stays,
       });
       expect(await read('b')).to.equal(undefined);
@@ -101,13 +101,13 @@ describe('quorate redis import', () => {
       const problem = await runImport(request).catch((thrown: unknown) => thrown);
       expect(problem)
         .to.have.property('message')
-        .that.matches(/^--to: .* is no node of Quorate$/);
+        .that.matches(/^--to: .* is not a Quorate node$/);
     }));
 
   it('parses the source server from a redis:// URL', () => {
     expect(serverOf('redis://me:p%40ss@[::1]/2', 1)).to.deep.equal({
-      ...{ host: '::1', port: 6379, username: 'me', password: 'p@ss', database: 2 },
-      ...{ isEncrypted: false, timeoutMs: 1 },
+      host: '::1', port: 6379, username: 'me', password: 'p@ss', database: 2,
+      isEncrypted: false, timeoutMs: 1,
     });
     expect(serverOf('rediss://old:1234', 1)).to.include({ port: 1234, isEncrypted: true });
     expect(() => serverOf('redis://:100%@old', 1)).to.throw(/write %25/);

@@ -54,9 +54,9 @@ export function errorCode({ body }: Reply): string | undefined {
 }
 
 const transientCodes: ReadonlySet<string | undefined> = new Set([
-  ...['RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted'],
+  'RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted',
   // The following codes mean that the request body was corrupted in transit.
-  ...['BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch'],
+  'BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch',
 ]);
 
 const remedies: ReadonlyMap<string | undefined, string> = new Map([

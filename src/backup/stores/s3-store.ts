@@ -81,7 +81,7 @@ export class S3Store implements Store {
     const endpoint = service.includes('://') ? service : `https://${service}`;
     if (!/^https?:\/\/[^/]/i.test(endpoint) || !URL.canParse(endpoint))
       throw new UsageError(
-        `'${service}' is no address of S3: check AWS_ENDPOINT_URL and AWS_REGION`,
+        `'${service}' is not a valid S3 endpoint: check AWS_ENDPOINT_URL and AWS_REGION`,
       );
     const sessionToken = firstSet('AWS_SESSION_TOKEN');
     this.name = name;
@@ -103,7 +103,7 @@ export class S3Store implements Store {
         const page = parsePage(reply);
         const isRepeated = page.next !== undefined && tokens.has(page.next);
         if (isRepeated || page.entries.some(([key]) => !key.startsWith(prefix)))
-          throw new S3Failure('the reply is not the list that was asked for', true);
+          throw new S3Failure('the reply does not match the requested listing', true);
         return page;
       });
       // Skip the empty object that web consoles create to represent a directory.

@@ -14,14 +14,14 @@ export function backupCommand(): Command {
   const backup = new Command('backup').addHelpText(
     'after',
     `
-Without a name a command works on the latest backup of the folder. Instead of a folder all take s3://BUCKET/PATH.
+Without a backup name, a command uses the latest backup. Every command accepts s3://BUCKET/PATH as the directory.
 
 Examples:
-  quorate backup create /backup                     write a backup of the cluster while it serves
+  quorate backup create /backup                     back up the running cluster
   quorate backup list /backup                       show all backups, the latest one last
-  quorate backup verify /backup                     read all of the latest one, and check it
+  quorate backup verify /backup                     read and verify the latest backup
   quorate backup cat /backup --prefix user: | quorate kv load
-                                                    write these keys back as they were
+                                                    restore only these keys
   quorate backup restore /backup -e a:7400,b:7400   create a new cluster from the latest one
   quorate backup prune /backup --keep 14            remove all but the last 14`,
   );
@@ -32,20 +32,20 @@ Examples:
 }
 
 function addCreate(backup: Command): void {
-  withClientFlags(backup.command('create <folder>'))
-    .description('write a backup of a cluster while it serves, and check it')
-    .option('--since <backup>', 'copy only slots that have changed since this backup, or latest')
-    .option('--rate <bytes>', 'limit of what is read in a second, e.g. 20MiB (default: none)')
-    .option('--per-shard', 'read each shard at a moment of its own')
+  withClientFlags(backup.command('create <directory>'))
+    .description('back up a running cluster, and verify the backup')
+    .option('--since <backup>', 'incremental backup: copy only the slots changed since this backup (a name, or latest)')
+    .option('--rate <bytes>', 'maximum bytes read per second, e.g. 20MiB (default: none)')
+    .option('--per-shard', 'snapshot each shard independently instead of taking a consistent cut')
     .option(
       '--metrics-file <path>',
-      'write its time and size there, for the textfile collector of Prometheus',
+      'write the timestamp and size of the backup to this file, for the Prometheus textfile collector',
     )
     .addHelpText(
       'after',
       `
-Writes wait for some milliseconds while all shards are opened at one moment. Run this command near the nodes: the
-way to them adds to that time. With --per-shard a backup may have a write, and lack an earlier one to another shard.`,
+Writes pause for a few milliseconds while all shards open a snapshot. Run this command close to the nodes: network
+latency adds to the pause. With --per-shard, a backup may contain a write but lack an earlier one to another shard.`,
     )
     .action(async (folder: string, flags: CreateFlags) =>
       (await import('./create-command.js')).create(folder, flags),
@@ -53,7 +53,7 @@ way to them adds to that time. With --per-shard a backup may have a write, and l
 }
 
 function addRestore(backup: Command): void {
-  withClientFlags(backup.command('restore <folder> [backup]'))
+  withClientFlags(backup.command('restore <directory> [backup]'))
     .description('create a new cluster from a backup')
     .option('--shards <n>', 'number of shards, 1 to 1024', '8')
     .option('--replicas <n>', 'replicas of each shard, 1 to 7, each on a different host', '3')
@@ -61,8 +61,8 @@ function addRestore(backup: Command): void {
       'after',
       `
 Start the nodes as for quorate cluster init, with a new --cluster-id and empty data directories, and name them with
---endpoints. Repeat the same command if it was interrupted: it continues. Each slot serves when it is complete.
-If all nodes have TLS, users need permissions from the start: the first user has all, and its token is printed once.`,
+--endpoints. Repeat the same command to resume an interrupted restore. Each slot is available once it is complete.
+If all nodes have TLS, permissions are enabled from the start: the first user has all of them, and its token is printed once.`,
     )
     .action(async (folder: string, name: string | undefined, flags: RestoreFlags) =>
       (await import('./restore-command.js')).restore(folder, name, flags),
@@ -71,25 +71,25 @@ If all nodes have TLS, users need permissions from the start: the first user has
 
 /** Adds the subcommands that work on a backup repository alone, without a cluster. */
 function addFolderCommands(backup: Command): void {
-  withForm(backup.command('list <folder>'))
-    .description('list the backups of a folder')
+  withForm(backup.command('list <directory>'))
+    .description('list the backups in a directory')
     .action(async (...given: Parameters<Reports['list']>) => (await load()).list(...given));
-  withForm(backup.command('show <folder> [backup]'))
-    .description('show what a backup has, and how to pin keys as they were')
+  withForm(backup.command('show <directory> [backup]'))
+    .description('summarize a backup, and print the commands that recreate its pins')
     .action(async (...given: Parameters<Reports['show']>) => (await load()).show(...given));
   backup
-    .command('verify <folder> [backup]')
-    .description('read all of a backup; exit code 3 if something is missing or damaged')
+    .command('verify <directory> [backup]')
+    .description('read and verify a whole backup; exit code 3 if something is missing or damaged')
     .action(async (...given: Parameters<Reports['verify']>) => (await load()).verify(...given));
   backup
-    .command('cat <folder> [backup]')
+    .command('cat <directory> [backup]')
     .description('print keys and values as JSON lines for quorate kv load')
-    .option('--prefix <prefix>', 'only keys that begin with it', '')
+    .option('--prefix <prefix>', 'only keys with this prefix', '')
     .action(async (...given: Parameters<Reports['cat']>) => (await load()).cat(...given));
   backup
-    .command('prune <folder>')
+    .command('prune <directory>')
     .description('remove old backups, and files that no backup needs')
-    .requiredOption('--keep <n>', 'number of backups that stay, 1 to 100000')
+    .requiredOption('--keep <n>', 'number of backups to keep, 1 to 100000')
     .action(async (...given: Parameters<Reports['prune']>) => (await load()).prune(...given));
 }
 

@@ -19,7 +19,7 @@ export interface CreateFlags extends ClientFlags {
 export async function create(path: string, flags: CreateFlags): Promise<void> {
   const { since, rate, perShard = false, metricsFile } = flags;
   const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
-  if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte a second');
+  if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte per second');
   const folder = await folderAt(path);
   let heldMs = 0;
   const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {

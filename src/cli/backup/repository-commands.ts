@@ -34,7 +34,7 @@ export async function folderAt(path: string): Promise<BackupFolder> {
   // s3:/.
   if (path === '' || /^([a-z][a-z0-9+.-]*:\/\/|s3:)/i.test(path))
     throw new UsageError(
-      `'${path}' is neither a directory nor s3://BUCKET/PATH: for another service with the protocol of S3, use s3:// ` +
+      `'${path}' is neither a directory nor s3://BUCKET/PATH: for an S3-compatible service, use s3:// ` +
         'and set AWS_ENDPOINT_URL',
     );
   return new BackupFolder(new FolderStore(path));
@@ -126,8 +126,8 @@ export async function show(
   );
   console.log(
     isConsistent
-      ? 'all shards were read at one moment'
-      : 'each shard was read at a moment of its own: values that belong together may differ in age',
+      ? 'all shards form a consistent cut'
+      : 'the shards were read independently: related values may be from different points in time',
   );
   if (pins.length === 0) return;
   console.log('\nA restore puts pinned keys into their hash slots. To pin them again:');

@@ -44,7 +44,7 @@ interface BenchFlags extends ClientFlags {
 
 export function benchCommand(): Command {
   return withClientFlags(new Command('bench'))
-    .option('-w, --workload <letter>', 'a, b, c, d, e or f', 'a')
+    .option('-w, --workload <letter>', 'YCSB workload: a, b, c, d, e or f', 'a')
     .option(
       '--records <n>',
       `number of records (default: those already loaded, else ${recordsDefault})`,
@@ -69,8 +69,8 @@ export function benchCommand(): Command {
       '--rate <n>',
       'open loop: start this many operations each second, however long they take',
     )
-    .option('--no-batching', 'send each operation as its own call')
-    .option('--prefix <text>', 'prefix of all keys; no other data may have it', 'bench/')
+    .option('--no-batching', 'send each operation as its own RPC')
+    .option('--prefix <text>', 'prefix of all keys; no other data may use it', 'bench/')
     .option('--phases <list>', 'phases to run: load, run, clean', 'load,run')
     .option('--clean', 'remove the records at the end')
     .action(async (flags: BenchFlags) => {

@@ -74,7 +74,7 @@ function complaints(
   const errors = found.reduce((sum, each) => sum + each.errors, 0);
   const missing = found.reduce((sum, each) => sum + each.missing, 0);
   return [
-    ...(stop.aborted ? ['interrupted: the figures cover the time until then'] : []),
+    ...(stop.aborted ? ['interrupted: the results cover the time until then'] : []),
     ...(errors > 0 ? [`${formatCount(errors)} operations failed`] : []),
     ...(missing > 0 && isCurrent
       ? [`${formatCount(missing)} operations did not find an acknowledged record`]

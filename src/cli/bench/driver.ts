@@ -102,7 +102,7 @@ export class Drive {
     const { kinds, failures, lateUs } = this;
     const endedMs = performance.now();
     return {
-      ...{ kinds, failures, lateUs },
+      kinds, failures, lateUs,
       notBegun: this.notBegun(endedMs),
       seconds: (endedMs - this.startedMs) / 1000,
       interrupted: stop.aborted,

@@ -55,9 +55,9 @@ export function printPhase(figures: PhaseFigures): void {
     const shown = latencies(latencyUs).map(ms);
     const { totalCount } = latencyUs;
     return [
-      ...[kind, formatCount(totalCount), formatCount(Math.round(rate(totalCount, seconds)))],
+      kind, formatCount(totalCount), formatCount(Math.round(rate(totalCount, seconds))),
       ...head.slice(3).map((_, at) => shown[at] ?? '-'),
-      ...[formatCount(errors), formatCount(missing)],
+      formatCount(errors), formatCount(missing),
     ];
   });
   printTable([...head, 'errors', 'missing'], rows);
@@ -76,11 +76,11 @@ export function phaseJson(figures: PhaseFigures): Record<string, unknown> {
   const { phase, kinds, seconds, failures, lateUs, notBegun, interrupted } = figures;
   const count = succeeded(figures);
   return {
-    ...{ phase, seconds, count, per_second: rate(count, seconds), interrupted },
-    ...{ not_begun: notBegun, late_us: quantilesJson(lateUs) },
+    phase, seconds, count, per_second: rate(count, seconds), interrupted,
+    not_begun: notBegun, late_us: quantilesJson(lateUs),
     operations: byName(kinds).map(([kind, { latencyUs, errors, missing }]) => ({
-      ...{ operation: kind, count: latencyUs.totalCount },
-      ...{ per_second: rate(latencyUs.totalCount, seconds), errors, missing },
+      operation: kind, count: latencyUs.totalCount,
+      per_second: rate(latencyUs.totalCount, seconds), errors, missing,
       latency_us: quantilesJson(latencyUs),
     })),
     failures: Object.fromEntries(Array.from(failures, ([code, each]) => [code, each.count])),

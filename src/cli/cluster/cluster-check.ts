@@ -109,8 +109,8 @@ function withoutRedis({ nodes }: Overview): readonly string[] {
   if (without.length === 0 || without.length === answering.length) return [];
   return without.map(
     ({ node }) =>
-      `node ${node.nodeId} has no port for Redis clients, and others have: each command for what it leads ` +
-      'takes a detour; give it a free --redis-address, or set off on all nodes',
+      `node ${node.nodeId} has no port for Redis clients, and others have: each command for a shard that it leads ` +
+      'must be forwarded; give it a free --redis-address, or set off on all nodes',
   );
 }
 

@@ -40,7 +40,7 @@ Examples:
   quorate cluster init --shards 8 --replicas 3     create it, once the first nodes run
   quorate cluster status                           check its health; exit code 3 if unhealthy
   quorate cluster check                            compare all replicas
-  quorate cluster upgrade --dry-run                check that all nodes run the new program
+  quorate cluster upgrade --dry-run                check that all nodes run the new version
   quorate cluster rebalance --dry-run              show which slots would move
   quorate cluster settings replaceAfterMs 60s      rebuild lost replicas after a minute`,
   );
@@ -63,8 +63,8 @@ function addInit(cluster: Command): void {
     .addHelpText(
       'after',
       `
-Repeating the same init changes nothing. A different one is refused (exit code 1). If all nodes have TLS, users
-need rights from the start: the first user may do everything, and its token is printed once.`,
+Repeating the same init changes nothing. A different one is rejected (exit code 1). If all nodes have TLS,
+permissions are enabled from the start: the first user has all of them, and its token is printed once.`,
     )
     .action((flags: InitFlags) =>
       withClient(flags, async (client) => {
@@ -102,7 +102,7 @@ Exit code 3 if a node is down or does not answer, or if a shard has no leader or
   withClientFlags(
     cluster
       .command('version')
-      .description('show map version, cluster level, and the program version of each node'),
+      .description('show map version, cluster level, and the software version of each node'),
   ).action((flags: ClientFlags) => withClient(flags, (client) => clusterVersion(client, flags)));
 }
 
@@ -138,7 +138,7 @@ function addUpgrade(cluster: Command): void {
     .addHelpText(
       'after',
       `
-Raises the cluster level. Before that, you can return each node to the previous program; afterwards
+Raises the cluster level. Before that, you can return each node to the previous version; afterwards
 you cannot. Exit code 3 if nodes prevent the upgrade.`,
     )
     .action((flags: UpgradeFlags) => withClient(flags, (client) => upgrade(client, flags)));
@@ -241,7 +241,7 @@ function parseCommand(json: string): object {
 
 function printFirst({ user, token }: MadeToken): void {
   console.log(
-    `\nUsers need rights (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
+    `\nUsers need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
   );
 }
 

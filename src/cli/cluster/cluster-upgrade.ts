@@ -55,7 +55,7 @@ function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candid
   const level = decodeClusterLevel(reply.level);
   const problem =
     level < wanted
-      ? `runs ${reply.version}, which supports level ${level}: install the new program`
+      ? `runs ${reply.version}, which supports level ${level}: install the new version`
       : '';
   return { node: node.nodeId, version: reply.version, level, problem };
 }
@@ -76,5 +76,5 @@ function forecast(has: number, wanted: number): string {
   return wanted === has
     ? `the cluster already has level ${has}: nothing to do`
     : `the cluster can go from level ${has} to ${wanted}: run this without --dry-run; afterwards no node can ` +
-        'return to the previous program';
+        'return to the previous version';
 }

@@ -34,14 +34,14 @@ export function addNodeAdd(node: Command): void {
     .option('--host <address>', 'address at which nodes and clients reach it', '127.0.0.1')
     .option('--port <n>', 'client port; the next two are for peers and HTTP', '7400')
     .option('--data-directory <path>', 'empty directory for its data', '/var/lib/quorate')
-    .option('--labels <list>', 'e.g. host=d,zone=2')
+    .option('--labels <list>', 'labels that define failure domains, e.g. host=d,zone=2')
     .option('--weight <n>', 'weight for its share of replicas, 1 to 1000')
     .addHelpText(
       'after',
       `
 Start the node with the printed command. It joins, gets its id, and keeps it as long as it has its data
 directory. It gets replicas when the cluster spreads them, or when nodes are drained, replaced or lost.
-If the cluster has TLS, make its folder first: quorate cert node`,
+If the cluster uses TLS, create the node's certificate first: quorate cert node`,
     )
     .action((flags: AddFlags) =>
       withClient(flags, async (client) => {
@@ -62,11 +62,11 @@ function commandFor(topology: TopologyReply, flags: AddFlags): readonly string[]
   const { tls, tlsName } = accessOf(flags);
   const join = present.filter(({ state }) => state === 'up').slice(0, joinMax);
   return [
-    ...['npx', 'quorate', 'server'],
-    ...['--cluster-id', topology.clusterId],
-    ...['--join', join.map(({ clientAddress }) => clientAddress).join(',')],
-    ...['--data-directory', flags.dataDirectory],
-    ...['--client-address', client, '--peer-address', peer, '--http-address', http],
+    'npx', 'quorate', 'server',
+    '--cluster-id', topology.clusterId,
+    '--join', join.map(({ clientAddress }) => clientAddress).join(','),
+    '--data-directory', flags.dataDirectory,
+    '--client-address', client, '--peer-address', peer, '--http-address', http,
     ...(tls === undefined ? [] : ['--tls', 'node']),
     ...(tlsName === undefined ? [] : ['--tls-name', tlsName]),
     ...(flags.labels === undefined ? [] : ['--labels', flags.labels]),

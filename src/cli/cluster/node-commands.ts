@@ -100,12 +100,12 @@ function drain(flags: WaitFlags, command: object): Promise<void> {
 }
 
 function addRemove(node: Command): void {
-  withClientFlags(node.command('remove <node>').description('remove a drained node for good'))
+  withClientFlags(node.command('remove <node>').description('permanently remove a drained node'))
     .option('--force', 'remove it with its replicas: these copies are lost')
     .addHelpText(
       'after',
       `
-A node with replicas is refused: drain it first. --force gives up its copies: if the other copies of a
+A node with replicas is rejected: drain it first. --force discards its copies: if the other copies of a
 shard lag or are lost, acknowledged writes are lost. The node's id is never used again.`,
     )
     .action((id: string, flags: RemoveFlags) =>

@@ -1,8 +1,6 @@
 /**
  * Dumps and loads large collections. Each one is split into parts on consecutive lines, and a part
- * holds its elements as RESP bulk strings (`$LENGTH\r
- * BYTES\r
- * `).
+ * holds its elements as RESP bulk strings.
  */
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';

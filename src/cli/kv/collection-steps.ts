@@ -10,12 +10,12 @@ import type { CollectionType } from '../../backup/dump-item.js';
 export type CommandWords = readonly [name: string, ...words: (string | Buffer)[]];
 
 export const addCommands: Readonly<Record<CollectionType, string>> = {
-  ...{ list: 'RPUSH', hash: 'HSET', set: 'SADD', zset: 'ZADD' },
+  list: 'RPUSH', hash: 'HSET', set: 'SADD', zset: 'ZADD',
 };
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
 const temporaryMs = 10 * 60_000;
-export const expiredText = `no step for ${temporaryMs / 60_000} minutes: start again`;
+export const expiredText = `the temporary copy expired after ${temporaryMs / 60_000} minutes without progress: start again`;
 
 /**
  * The first page is short, because the element size is still unknown: an element may have 1 MiB,

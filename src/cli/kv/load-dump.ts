@@ -46,9 +46,9 @@ const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']
  * a load assigns new revisions.
  */
 const lineNames = [
-  ...['key', 'key_base64', 'value', 'value_base64'],
-  ...['expires_at_ms', 'ttl_ms', 'revision', 'type', 'dump_base64'],
-  ...['part', 'elements_base64', 'more'],
+  'key', 'key_base64', 'value', 'value_base64',
+  'expires_at_ms', 'ttl_ms', 'revision', 'type', 'dump_base64',
+  'part', 'elements_base64', 'more',
 ];
 
 /** Parses one line of a dump. Throws a UsageError with the line number if it is invalid. */

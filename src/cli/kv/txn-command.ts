@@ -15,13 +15,13 @@ The transaction is JSON, from the argument or from standard input ("-"):
    "then":    [{"put": {"key": "a{x}", "value": "1"}}, {"delete": {"key": "c{x}"}}, {"increment": {"key": "n{x}", "delta": 2}}],
    "else":    [{"get": {"key": "a{x}"}}]}
 "put" also takes ttl_ms, if_absent and if_revision, "delete" if_revision, "increment" ttl_ms.
-For other bytes than text use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
+For binary data use "key_base64", "value_base64". All keys must be in the same slot: give them the same {tag}.`;
 
 export function addTxn(kv: Command): void {
   withClientFlags(
     kv
       .command('txn <json>')
-      .description('run one of two lists of operations, depending on comparisons'),
+      .description('execute a transaction: compare, then run one of two lists of operations'),
   )
     .addHelpText('after', txnHelp)
     .action((json: string, flags: ClientFlags) =>

@@ -67,8 +67,8 @@ export class Connection {
     const name = formatAddress(server);
     const { host, port, username, password, database, isEncrypted, tls = {}, timeoutMs } = server;
     const options = {
-      ...{ username, password, lazyConnect: true, disableClientInfo: true },
-      ...{ protocol: 2 as const, connectTimeout: timeoutMs, commandTimeout: timeoutMs },
+      username, password, lazyConnect: true, disableClientInfo: true,
+      protocol: 2 as const, connectTimeout: timeoutMs, commandTimeout: timeoutMs,
       ...(isEncrypted ? { tls } : {}),
     };
     let isOpen = false;
@@ -87,7 +87,7 @@ export class Connection {
     single.disconnect();
     if (database !== 0) throw new UsageError(`${name} is a cluster, which has only database 0`);
     const cluster = new Cluster([{ host, port }], {
-      ...{ redisOptions: options, lazyConnect: true, slotsRefreshTimeout: timeoutMs },
+      redisOptions: options, lazyConnect: true, slotsRefreshTimeout: timeoutMs,
       clusterRetryStrategy: retry,
     });
     await connect(cluster, name);

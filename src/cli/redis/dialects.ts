@@ -90,7 +90,7 @@ const ledisTypes: Readonly<Record<ValueType, LedisType>> = {
 const ledis: Dialect = {
   async *keys(connection, pattern) {
     if (pattern !== undefined)
-      throw new Error('LedisDB does not know the patterns of Redis: leave out --match');
+      throw new Error('LedisDB does not support Redis glob patterns: omit --match');
     for (const { name } of Object.values(ledisTypes))
       yield* pagesOf((cursor) => connection.ask('XSCAN', name, cursor, 'COUNT', pageLength), '');
   },

@@ -49,7 +49,7 @@ export async function runImport(request: ImportRequest): Promise<void> {
     const from = await open(source);
     const to = await open(target);
     if (!to.info.includes('quorate_version'))
-      throw new UsageError(`--to: ${formatAddress(target)} is no node of Quorate`);
+      throw new UsageError(`--to: ${formatAddress(target)} is not a Quorate node`);
     const before = await from.readInfos();
     checkDeletion(findLeftBehind(before, source.database), request);
     const result = await copyAndCompare(new Store(from), new Store(to), request);

@@ -87,7 +87,7 @@ export class Import {
     const isEmpty = tally.equal + tally.copied + tally.problems === 0;
     // An empty source more likely means a wrong server or database than a wish to delete every key.
     if (this.terms.deletes && isEmpty)
-      throw new Error('--delete would delete all: the source has no such keys');
+      throw new Error('--delete would delete all selected keys, because the source has none');
     await this.forEachKey(this.target, async (key) => {
       if (await this.source.has(key)) return;
       if (this.terms.deletes) await this.target.delete(key);

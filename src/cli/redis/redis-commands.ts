@@ -32,22 +32,22 @@ export function redisCommand(): Command {
     'after',
     `
 Examples:
-  quorate redis import redis://old:6379                copy what Quorate does not have
-  quorate redis import redis://old:6379 --replace      copy what has changed since, too
+  quorate redis import redis://old:6379                copy the keys that Quorate lacks
+  quorate redis import redis://old:6379 --replace      also overwrite keys that differ
   quorate redis import redis://old:6379 --verify-only  compare both sides`,
   );
   withClientFlags(
     redis
       .command('import <url>')
-      .description('copy all keys, while their server runs, and compare both sides'),
+      .description('copy all keys from a running server, then compare both sides'),
   )
     .option('--to <address>', 'Redis address of a node (default: port of --endpoints minus 21)')
     .option('--match <pattern>', 'only keys that match, for example user:*')
     .option('--replace', 'replace keys that have another value in Quorate')
     .option('--delete', 'delete keys that only Quorate has')
-    .option('--partial', 'accept that other databases and functions stay behind')
+    .option('--partial', 'accept that other databases and Redis functions are not imported')
     .option('--verify-only', 'only compare')
-    .option('--concurrency <n>', 'keys that are copied at the same time', '64')
+    .option('--concurrency <n>', 'number of keys copied concurrently', '64')
     .action(importAll);
   return redis;
 }
@@ -65,7 +65,7 @@ async function importAll(url: string, flags: ImportFlags): Promise<void> {
     concurrency: parseInteger('--concurrency', flags.concurrency, 1, 256),
     copies: !verifyOnly,
     isPartial: flags.partial === true,
-    ...{ replaces: replace, deletes, isJson: output === 'json' },
+    replaces: replace, deletes, isJson: output === 'json',
   };
   // Imported lazily, so that `--help` does not load ioredis.
   const { runImport } = await import('./import-command.js');
@@ -87,7 +87,7 @@ export function serverOf(text: string, timeoutMs: number): Server {
     port: Number(url.port || 6379),
     ...(url.username === '' ? {} : { username: decoded(url.username) }),
     ...(password ? { password } : {}),
-    ...{ database: Number(database), isEncrypted: url.protocol === 'rediss:', timeoutMs },
+    database: Number(database), isEncrypted: url.protocol === 'rediss:', timeoutMs,
   };
 }
 
@@ -95,7 +95,7 @@ function decoded(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
-    throw new UsageError('the URL has a % that begins no code: write %25 for it');
+    throw new UsageError('the URL has a % that does not start an escape sequence: write %25 for it');
   }
 }
 
@@ -107,7 +107,7 @@ function targetOf(flags: ImportFlags, timeoutMs: number): Server {
   const { tls, tlsName = defaultNodeName, token } = accessOf(flags);
   return {
     ...addressOf(flags),
-    ...{ database: 0, timeoutMs, isEncrypted: tls !== undefined },
+    database: 0, timeoutMs, isEncrypted: tls !== undefined,
     ...(typeof tls === 'string' && { tls: { ...filesIn(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),
   };

@@ -76,7 +76,7 @@ function addStart(migration: Command): void {
   withClientFlags(migration.command('start').description('move slots to another shard'))
     .requiredOption('--slots <list>', 'slots and ranges, e.g. 0-99,200')
     .requiredOption('--to <shard>', 'target shard')
-    .option('--from <shard>', 'source shard; refuse if another shard has any of the slots')
+    .option('--from <shard>', 'source shard; fail if another shard owns any of the slots')
     .option('--wait', 'show the progress until all slots have moved')
     .addHelpText(
       'after',

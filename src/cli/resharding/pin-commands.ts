@@ -38,11 +38,11 @@ export function addPins(slot: Command): void {
   withClientFlags(
     slot
       .command('pin [key]')
-      .description('give a busy key, or all keys with a prefix, a slot of their own'),
+      .description('give a hot key, or all keys with a prefix, a slot of their own'),
   )
     .option(
       '--prefix <prefix>',
-      "pin all keys with this prefix instead of one key; it must contain a whole '{tag}'",
+      "pin all keys with this prefix instead of one key; it must contain a complete hash tag such as '{user:42}'",
     )
     .requiredOption('--shard <id>', 'target shard')
     .option('--wait', 'wait until the target shard has the keys')

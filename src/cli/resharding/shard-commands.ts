@@ -176,7 +176,7 @@ function addReplicas(shard: Command): void {
     ['remove-replica', 'removeReplica', 'remove the replica on a node'],
   ] as const)
     withClientFlags(shard.command(`${name} <shard>`).description(description))
-      .requiredOption('--node <id>', 'the node')
+      .requiredOption('--node <id>', 'node id')
       .action((id: string, flags: NodeFlags) =>
         withClient(flags, async (client) => {
           await change(client, flags, {

@@ -23,7 +23,7 @@ Examples:
   quorate slot show --key user:42        show slot, shard and leader of a key
   quorate slot map                       list all ranges
   quorate slot hot --limit 5             list the busiest slots
-  quorate slot pin user:42 --shard 3     give a busy key its own slot in shard 3
+  quorate slot pin user:42 --shard 3     give a hot key its own slot in shard 3
   quorate slot pin --prefix '{user:42}' --shard 3`,
   );
   withClientFlags(

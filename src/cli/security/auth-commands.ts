@@ -40,7 +40,7 @@ Examples:
   quorate auth enable`,
   );
   addSwitches(auth);
-  addRoles(auth.command('role').description('manage roles: what users may do'));
+  addRoles(auth.command('role').description('manage roles, which are named sets of permissions'));
   addUsers(auth.command('user').description('manage users'));
   addTokens(auth.command('token').description('manage tokens'));
   addTest(auth);
@@ -49,7 +49,7 @@ Examples:
 
 function addSwitches(auth: Command): void {
   withClientFlags(
-    auth.command('enable').description('check the rights of all users from now on'),
+    auth.command('enable').description('enforce permissions for all users'),
   ).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
       checkOperator(await client.rights());
@@ -58,7 +58,7 @@ function addSwitches(auth: Command): void {
     }),
   );
   withClientFlags(
-    auth.command('disable').description('let everyone who reaches a node do everything'),
+    auth.command('disable').description('stop enforcing permissions: every client may do everything'),
   ).action((flags: ClientFlags) =>
     withClient(flags, (client) => change(client, flags, { kind: 'enableRights', enabled: false })),
   );
@@ -85,7 +85,7 @@ function checkOperator(rights: Permissions): void {
     return;
   throw new Unhealthy(
     'no user could change the cluster any more: give yourself a role with --operate (quorate auth role set, ' +
-      'quorate auth user add) and a token (quorate auth token add), then enable rights',
+      'quorate auth user add) and a token (quorate auth token add), then enable permissions',
   );
 }
 
@@ -94,18 +94,18 @@ async function checkTls(client: QuorateClient): Promise<void> {
   if (plain.length > 0)
     throw new Unhealthy(
       `connections without TLS are open at node ${plain.join(', ')}: start each node with --tls DIR ` +
-        'and --tls-mode require, then enable rights',
+        'and --tls-mode require, then enable permissions',
     );
 }
 
 function addRoles(role: Command): void {
   withClientFlags(
-    role.command('set <name>').description('create a role, or replace what it allows'),
+    role.command('set <name>').description('create a role, or replace its permissions'),
   )
     .option('--read <prefix...>', "may read keys with these prefixes ('': all keys)")
     .option('--write <prefix...>', "may write keys with these prefixes ('': all keys)")
-    .option('--backup', 'may make backups of everything')
-    .option('--operate', 'may change the cluster, with its users and rights')
+    .option('--backup', 'may back up all data')
+    .option('--operate', 'may change the cluster, including its users and permissions')
     .action((name: string, flags: RoleFlags) => {
       const { read = [], write = [], backup = false, operate = false } = flags;
       const role = { name, read: read.map(base64), write: write.map(base64), backup, operate };
@@ -120,7 +120,7 @@ function addRoles(role: Command): void {
 
 function addUsers(user: Command): void {
   withClientFlags(user.command('add <name>').description('add a user, or replace its roles'))
-    .requiredOption('--role <name...>', 'what the user may do')
+    .requiredOption('--role <name...>', 'roles of the user')
     .action((name: string, flags: UserFlags) =>
       withClient(flags, (client) =>
         change(client, flags, { kind: 'setUser', name, roles: flags.role }),
@@ -135,7 +135,7 @@ function addUsers(user: Command): void {
 
 function addTokens(token: Command): void {
   withClientFlags(
-    token.command('add <user>').description('make a token and print it: it is shown only once'),
+    token.command('add <user>').description('create a token and print it; it is shown only once'),
   )
     .option(
       '--days <duration>',
@@ -151,7 +151,7 @@ function addTokens(token: Command): void {
         else console.log(made.token);
       });
     });
-  withClientFlags(token.command('revoke <id>').description('end a token, also on open connections'))
+  withClientFlags(token.command('revoke <id>').description('revoke a token, even on open connections'))
     .addHelpText('after', '\nThe id is the part between the first two dashes: qt-ID-...')
     .action((text: string, flags: ClientFlags) => {
       // Accept the whole token as well as its id, which is convenient for revoking a leaked token.
@@ -163,10 +163,10 @@ function addTokens(token: Command): void {
 function addTest(auth: Command): void {
   withClientFlags(
     auth
-      .command('test <user> <right> [key]')
-      .description('tell whether a user may read or write a key, backup or operate'),
+      .command('test <user> <permission> [key]')
+      .description('check whether a user has a permission: read KEY, write KEY, backup or operate'),
   )
-    .addHelpText('after', '\nExit code 3 if not.')
+    .addHelpText('after', '\nExit code 3 if the permission is denied.')
     .action((user: string, right: string, key: string | undefined, flags: ClientFlags) =>
       withClient(flags, async (client) => {
         const rights = await client.rights();
@@ -176,7 +176,7 @@ function addTest(auth: Command): void {
         checkRight(access, right, key);
         const allowed = `user '${user}' may ${[right, key].filter(Boolean).join(' ')}`;
         if (flags.output === 'json') printJson({ user, right, key, allowed: true });
-        else console.log(rights.enabled ? allowed : `${allowed}; rights are off: everyone may`);
+        else console.log(rights.enabled ? allowed : `${allowed}; permissions are off: everyone may`);
       }),
     );
 }
@@ -189,7 +189,7 @@ function checkRight(access: UserPermissions, right: string, key: string | undefi
   const isOfKey = right === 'read' || right === 'write';
   const isOther = right === 'backup' || right === 'operate';
   if (!(isOfKey ? key !== undefined : isOther && key === undefined))
-    throw new UsageError('name a right: read KEY, write KEY, backup or operate');
+    throw new UsageError('name a permission: read KEY, write KEY, backup or operate');
   try {
     if (isOfKey) access.requireKey(right, Buffer.from(key ?? ''));
     else if (isOther) access.require(right);
@@ -199,7 +199,7 @@ function checkRight(access: UserPermissions, right: string, key: string | undefi
 }
 
 function printRights({ enabled, roles, users, tokens }: Permissions): void {
-  console.log(`rights are ${enabled ? 'on' : 'off: everyone may do everything'}`);
+  console.log(`permissions are ${enabled ? 'on' : 'off: everyone may do everything'}`);
   const others = ({ backup, operate }: Role): string =>
     [backup ? 'backup' : '', operate ? 'operate' : ''].filter(Boolean).join(', ');
   printTable(

@@ -49,27 +49,27 @@ export function certCommand(): Command {
     'after',
     `
 Examples:
-  quorate cert ca              make a CA in the folder quorate-ca
-  quorate cert node node-1     make the folder node-1 for \`quorate server --tls node-1\`
-  quorate cert user ann        make the folder ann for \`quorate status --tls ann\`
-  quorate cert show node-1     show whose certificate it is, and when it ends`,
+  quorate cert ca              create a CA in the directory quorate-ca
+  quorate cert node node-1     create the directory node-1 for \`quorate server --tls node-1\`
+  quorate cert user ann        create the directory ann for \`quorate status --tls ann\`
+  quorate cert show node-1     show its identity and expiry`,
   );
   withIssueFlags(cert.command('ca [directory]'), '3650')
-    .description('make a CA, which signs all certificates of a cluster (default: quorate-ca)')
+    .description('create a CA, which signs all certificates of a cluster (default: quorate-ca)')
     .action(makeCa);
   withIssueFlags(cert.command('node [directory]'), '365')
-    .description('make the certificate of a node (default: node)')
-    .option('--ca <directory>', 'folder of the CA', 'quorate-ca')
-    .option('--tls-name <name>', "the nodes' option --tls-name", 'node.quorate')
-    .option('--host <names>', 'DNS names and IP addresses for clients that check these')
+    .description('create the certificate of a node (default: node)')
+    .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
+    .option('--tls-name <name>', 'name in the certificate; must match the server option --tls-name', 'node.quorate')
+    .option('--host <names>', 'DNS names and IP addresses for clients that verify host names')
     .action(makeNode);
   withIssueFlags(cert.command('user <name> [directory]'), '365')
-    .description('make the certificate of a user (default: a folder of that name)')
-    .option('--ca <directory>', 'folder of the CA', 'quorate-ca')
+    .description('create the certificate of a user (default: a directory of that name)')
+    .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
     .action(makeUser);
   cert
     .command('show <directory>')
-    .description('show the identity, issuer and end of a certificate')
+    .description('show the identity, issuer and expiry of a certificate')
     .option('-o, --output <form>', 'output format: table or json', parseForm, 'table')
     .action(show);
   return cert;
@@ -116,7 +116,7 @@ async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]
   await (await load()).createUser({ ...issued(directory, flags), ca: flags.ca, name });
   tell(directory, 'tls.crt', 'tls.key, ca.crt');
   console.log(
-    `next: give ${directory} to ${name}, who calls quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
+    `next: give ${directory} to ${name}, who runs quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
   );
 }
 
@@ -166,7 +166,7 @@ function read(path: string): [X509Certificate, ...X509Certificate[]] {
     const [first = bytes, ...rest] = splitPem(bytes.toString());
     return [new X509Certificate(first), ...rest.map((block) => new X509Certificate(block))];
   } catch (cause) {
-    throw new Error(`${path} is no certificate: copy or make it again`, { cause });
+    throw new Error(`${path} is not a certificate: copy or create it again`, { cause });
   }
 }
 
@@ -176,7 +176,7 @@ function show(directory: string, { output }: { readonly output: OutputForm }): v
     .find((each) => existsSync(each));
   if (path === undefined)
     throw new Error(
-      `${directory} has neither tls.crt nor ca.crt: name a folder made by \`quorate cert\``,
+      `${directory} has neither tls.crt nor ca.crt: name a directory created by \`quorate cert\``,
     );
   const { identity, issuer, ends, limitedBy } = factsOf(path);
   const leftMs = ends.getTime() - Date.now();

@@ -91,7 +91,7 @@ describe('a backup', function () {
         await again.expect(
           half,
           3,
-          / [1-9]\d* slots are in no shard yet, because a restore has not ended/,
+          / [1-9]\d* slots have no owner yet, because a restore has not finished/,
         );
         const restore = argv`backup restore ${folder.store.name} --shards 3 --replicas 1`;
         await again.expect(restore, 0, /cluster 'new' has backup \S+: 310 keys/);

@@ -98,7 +98,7 @@ describe('quorate bench', function () {
         if (pressed || !out.includes('load: 50 operations')) return;
         pressed = child.kill('SIGINT');
       });
-      expect(ended.err).to.match(/interrupted: the figures cover the time until then/);
+      expect(ended.err).to.match(/interrupted: the results cover the time until then/);
       expect(ended.out).to.match(/clean: \d+ records removed/);
       expect(ended.code, ended.err).to.equal(3);
     }));

@@ -181,7 +181,7 @@ describe('quorate redis import', function () {
           );
           expect(await target.askAll(['MGET a b', 'EXISTS c d'])).to.deep.equal([['1', '2'], 0]);
           expect(await quorate.json(`${some} --verify-only`)).to.include({ copied: 0, equal: 2 });
-          await quorate.expect(`${line} --match ab* --delete`, 1, /the source has no such keys/);
+          await quorate.expect(`${line} --match ab* --delete`, 1, /because the source has none/);
           target.close();
         }),
       { isCluster: true },

@@ -103,7 +103,7 @@ describe('a running cluster without TLS', function () {
         const quorate = new QuorateCommand(endpoints);
         const backup = argv`backup create ${join(directory, 'backup')}`;
         if (program !== ownProgram)
-          await quorate.expect(backup, 3, /a program that knows no backups/);
+          await quorate.expect(backup, 3, /a version without backup support/);
         cluster.program = ownProgram;
         await restartAll({ tls: old.anyNode, 'tls-mode': 'prefer' });
         expect((await statuses()).map(({ tls }) => tls)).to.deep.equal(Array(3).fill('prefer'));

@@ -154,7 +154,7 @@ describe('a cluster with rights', function () {
       await byAnn('token add eve --days 9', 0, /^qt-\w{12}-\w{64}\n$/);
       await byAnn('test eve read shop/1', 0, /^user 'eve' may read shop\/1\n/);
       await byAnn('test eve write shop/1', 3, /may not write 'shop\/1'/);
-      await byAnn('list', 0, /rights are on[^]*shop +shop\/ +shop\/cart\/[^]*eve +shop/);
+      await byAnn('list', 0, /permissions are on[^]*shop +shop\/ +shop\/cart\/[^]*eve +shop/);
       await quorate.expect(argv`kv get shop/1 --tls ${eve}`, 1, /no such key/);
       // The token comes before the certificate.
       await quorate.expect(argv`kv put x 1 --tls ${eve} --auth-token ${first}`, 0, /./);
