@@ -11,10 +11,10 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { KiB, MiB } from '../../src/bytes.js';
-import { clusterCalls } from '../../src/cli/backup/cluster-calls.js';
+import { createClusterAccess } from '../../src/cli/backup/cluster-calls.js';
 import { takeCut } from '../../src/backup/cut.js';
-import { BackupFolder } from '../../src/backup/repository.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
+import { BackupRepository } from '../../src/backup/repository.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { restoreBackup } from '../../src/backup/restore.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { LocalCluster } from '../../src/testing/local-cluster.js';
@@ -41,7 +41,7 @@ async function waits(client: QuorateClient, load: Load, turns: number): Promise<
   for (let turn = 0; turn < turns; turn++) {
     await sleep(betweenMs);
     load.slowestMs = 0;
-    const cut = await takeCut(clusterCalls(client));
+    const cut = await takeCut(createClusterAccess(client));
     held.push(cut.heldMs);
     // Requests that have waited end a little later.
     await sleep(betweenMs);
@@ -71,7 +71,7 @@ async function fill(client: QuorateClient): Promise<void> {
 }
 
 /** Into three new nodes with half as many shards. */
-async function measureRestore(folder: BackupFolder, directory: string): Promise<void> {
+async function measureRestore(folder: BackupRepository, directory: string): Promise<void> {
   const flags = { 'cluster-id': 'restored', 'log-level': 'warn' };
   const cluster = await LocalCluster.prepare({ nodes: 3, directory, basePort: 0, flags });
   const { endpoints } = cluster;
@@ -101,7 +101,7 @@ export async function measureBackups(turns: number): Promise<void> {
   const cluster = await LocalCluster.start({ nodes: 3, shards: 8, directory, basePort: 0, flags });
   const client = new QuorateClient({ endpoints: cluster.endpoints, timeoutMs: 20_000 });
   const load = new Load(client);
-  const folder = new BackupFolder(new FolderStore(join(directory, 'backup')));
+  const folder = new BackupRepository(new DirectoryStore(join(directory, 'backup')));
   try {
     await sleep(settleMs);
     load.slowestMs = 0;
@@ -117,7 +117,7 @@ export async function measureBackups(turns: number): Promise<void> {
     await fill(client);
     const began = performance.now();
     from = load.operations;
-    const cut = await takeCut(clusterCalls(client));
+    const cut = await takeCut(createClusterAccess(client));
     const { copied } = await writeBackup(folder, cut);
     await cut.close();
     const ms = performance.now() - began;

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { codecOf } from '../../proto/definitions.js';
 import type { GetRequest, PutRequest } from '../../proto/messages.js';
 import { createCa, createNode } from '../../src/auth/issue.js';
-import { startRights } from '../../src/cli/security/auth-steps.js';
+import { bootstrapPermissions } from '../../src/cli/security/auth-steps.js';
 import { LocalCluster, type LocalClusterOptions } from '../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../src/client/index.js';
 import type { RacedStore } from './raced-store.js';
@@ -55,7 +55,7 @@ export async function startQuorate(
     ...(tls !== undefined && { tls }),
   });
   const leader = (await cluster.leader(1)) ?? 1;
-  const made = withRights ? await startRights(client, 'racer') : undefined;
+  const made = withRights ? await bootstrapPermissions(client, 'racer') : undefined;
   const others = cluster.nodes.filter(({ node }) => node !== leader);
   return {
     name: 'Quorate',

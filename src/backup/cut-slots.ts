@@ -4,21 +4,21 @@
  */
 import type { ReleaseViewReply, SlotInView } from '../../proto/backup-messages.js';
 import { slotCount } from '../slots/slot.js';
-import type { SavedSlot } from './slot-source.js';
+import type { SlotMetadata } from './slot-source.js';
 
 /** The slot states that one shard reports for its engine snapshot. */
-export interface ShardView extends Pick<ReleaseViewReply, 'logTimeMs' | 'slots' | 'untouched'> {
+export interface ShardSnapshot extends Pick<ReleaseViewReply, 'logTimeMs' | 'slots' | 'untouched'> {
   readonly shard: number;
 }
 
 export interface ChosenSlot<V> {
-  readonly saved: SavedSlot;
-  readonly view: V;
+  readonly metadata: SlotMetadata;
+  readonly snapshot: V;
 }
 
 interface Candidate<V> {
   readonly state: SlotInView;
-  readonly view: V;
+  readonly snapshot: V;
 }
 
 /**
@@ -27,57 +27,60 @@ interface Candidate<V> {
  * over, its copy is used as long as the new owner's snapshot does not own the slot yet. Returns
  * undefined if some slot is in no snapshot.
  */
-export function chooseSlots<V extends ShardView>(
-  views: readonly V[],
+export function chooseSlots<V extends ShardSnapshot>(
+  snapshots: readonly V[],
 ): readonly ChosenSlot<V>[] | undefined {
-  const known = new Map<number, Candidate<V>[]>();
-  for (const view of views)
-    for (const state of view.slots) {
-      const candidates = known.get(state.slot) ?? [];
-      known.set(state.slot, candidates);
-      candidates.push({ state, view });
+  const candidatesBySlot = new Map<number, Candidate<V>[]>();
+  for (const snapshot of snapshots)
+    for (const state of snapshot.slots) {
+      const candidates = candidatesBySlot.get(state.slot) ?? [];
+      candidatesBySlot.set(state.slot, candidates);
+      candidates.push({ state, snapshot });
     }
-  const shards = new Set(views.map(({ shard }) => shard));
+  const shards = new Set(snapshots.map(({ shard }) => shard));
   const chosen: ChosenSlot<V>[] = [];
-  const choose = (slot: number, pin?: SavedSlot['pin']): Candidate<V> | undefined => {
-    const newest = newestOf(known.get(slot) ?? []);
+  const choose = (slot: number, pin?: SlotMetadata['pin']): Candidate<V> | undefined => {
+    const newest = filterHighestEpoch(candidatesBySlot.get(slot) ?? []);
     const found =
       newest.find(({ state }) => state.owned) ??
       newest.find(({ state }) => shards.has(state.handedTo));
     if (found === undefined) return undefined;
-    const { state, view } = found;
+    const { state, snapshot } = found;
     const { epoch, change, sum: shardSum } = state;
-    const rule = pin === undefined ? {} : { pin };
-    const { logTimeMs } = view;
-    chosen.push({ saved: { slot, ...rule, epoch, change, shardSum, logTimeMs }, view });
+    const pinField = pin === undefined ? {} : { pin };
+    const { logTimeMs } = snapshot;
+    chosen.push({
+      metadata: { slot, ...pinField, epoch, change, shardSum, logTimeMs },
+      snapshot,
+    });
     return found;
   };
-  for (const [slot, candidates] of known) {
+  for (const [slot, candidates] of candidatesBySlot) {
     // Pins are chosen below, through their hash slot. Epoch 0 everywhere means that the first
     // owner never wrote the slot, so it is empty.
     if (slot >= slotCount || candidates.every(({ state }) => state.epoch === 0)) continue;
-    const home = choose(slot);
-    if (home === undefined) return undefined;
-    for (const { slot: pin, key, prefix } of home.state.pins)
+    const hashSlot = choose(slot);
+    if (hashSlot === undefined) return undefined;
+    for (const { slot: pin, key, prefix } of hashSlot.state.pins)
       if (choose(pin, { key, isPrefix: prefix }) === undefined) return undefined;
   }
-  return chosen.sort((a, b) => a.saved.slot - b.saved.slot);
+  return chosen.sort((a, b) => a.metadata.slot - b.metadata.slot);
 }
 
 /**
  * Counts the hash slots that no shard owns, which happens while a restore is still importing them.
  */
-export function missingSlots(
-  views: readonly ShardView[],
-  chosen: readonly ChosenSlot<ShardView>[],
+export function countMissingSlots(
+  snapshots: readonly ShardSnapshot[],
+  chosen: readonly ChosenSlot<ShardSnapshot>[],
 ): number {
-  const known = chosen.filter(({ saved }) => saved.slot < slotCount).length;
+  const known = chosen.filter(({ metadata }) => metadata.slot < slotCount).length;
   // A shard may have several snapshots from successive attempts; the latest one counts.
-  const untouched = new Map(views.map((view) => [view.shard, view.untouched]));
+  const untouched = new Map(snapshots.map((snapshot) => [snapshot.shard, snapshot.untouched]));
   return [...untouched.values()].reduce((left, count) => left - count, slotCount - known);
 }
 
-function newestOf<V>(candidates: readonly Candidate<V>[]): readonly Candidate<V>[] {
+function filterHighestEpoch<V>(candidates: readonly Candidate<V>[]): readonly Candidate<V>[] {
   const epoch = Math.max(...candidates.map(({ state }) => state.epoch));
   return candidates.filter(({ state }) => state.epoch === epoch);
 }

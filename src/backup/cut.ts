@@ -11,51 +11,59 @@ import type { ReadViewReply, ReadViewRequest } from '../../proto/backup-messages
 import { KvError, messageOf } from '../errors.js';
 import { rpc } from '../wire/rpc.js';
 import { Unhealthy } from '../command-errors.js';
-import { chooseSlots, missingSlots, type ChosenSlot, type ShardView } from './cut-slots.js';
+import {
+  chooseSlots,
+  countMissingSlots,
+  type ChosenSlot,
+  type ShardSnapshot,
+} from './cut-slots.js';
 import type { Cut, SlotSource } from './slot-source.js';
-import { ViewReader } from './snapshot-reader.js';
+import { SnapshotReader } from './snapshot-reader.js';
 
 /**
  * The RPCs, timers and randomness that a backup needs. Tests and the simulator supply their own
  * implementation.
  */
-export interface ClusterCalls {
+export interface ClusterAccess {
   /**
    * Queries the nodes for the client address of each shard's leader. Rejects if a shard has no
    * reachable leader.
    */
-  leaders(): Promise<{ readonly clusterId: string; readonly leaders: ReadonlyMap<number, string> }>;
+  findLeaders(): Promise<{
+    readonly clusterId: string;
+    readonly leaders: ReadonlyMap<number, string>;
+  }>;
   /** Sends one RPC to one node. Rejects with KvError. */
-  at<Q extends object, R extends object>(
+  callNode<Q extends object, R extends object>(
     address: string,
-    called: Call<Q, R>,
+    method: Call<Q, R>,
     request: Q,
     options: { readonly timeoutMs: number },
   ): Promise<R>;
-  pause(ms: number): Promise<void>;
+  sleep(ms: number): Promise<void>;
   /** Starts a periodic timer, and returns a function that cancels it. */
-  every(ms: number, run: () => void): () => void;
+  startInterval(ms: number, run: () => void): () => void;
   wallMs(): number;
   /** Returns a random number in [0, 1). */
   random(): number;
 }
 
-const triesMax = 3;
-const pauseMsMax = 1000;
+const attemptsMax = 3;
+const backoffMsMax = 1000;
 /**
  * The timeout for opening a snapshot. The write barrier itself pauses a shard for at most one
  * second.
  */
-const openMs = 2000;
-const releaseMs = 10_000;
-const readMs = 30_000;
-const readTriesMax = 5;
+const openTimeoutMs = 2000;
+const releaseTimeoutMs = 10_000;
+const readTimeoutMs = 30_000;
+const readAttemptsMax = 5;
 /**
  * The keep-alive interval for snapshots. A node closes a snapshot that has been idle for an hour.
  */
-const keepEveryMs = 60_000;
+const keepAliveIntervalMs = 60_000;
 
-const lasting: ReadonlySet<string> = new Set([
+const permanentErrorCodes: ReadonlySet<string> = new Set([
   'KV_UNIMPLEMENTED',
   'KV_FORBIDDEN',
   'KV_UNAUTHENTICATED',
@@ -63,7 +71,7 @@ const lasting: ReadonlySet<string> = new Set([
   'KV_DISK_FULL',
 ]);
 
-interface OpenView extends ShardView {
+interface OpenSnapshot extends ShardSnapshot {
   readonly address: string;
   readonly id: string;
   readonly heldMs: number;
@@ -73,40 +81,47 @@ interface OpenView extends ShardView {
  * Opens a snapshot of every shard. With `perShard`, the snapshots need not form a consistent cut.
  * After three failed attempts, rejects with an Unhealthy error that names the remedy.
  */
-export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cut> {
-  const views: OpenView[] = [];
-  for (let tries = 1; ; tries++) {
-    let failure: Error = neverStill('slots have migrated to a new shard', perShard);
-    let isReached = false;
+export async function takeCut(cluster: ClusterAccess, perShard = false): Promise<Cut> {
+  const snapshots: OpenSnapshot[] = [];
+  for (let attempt = 1; ; attempt++) {
+    let failure: Error = createCutError('slots have migrated to a new shard', perShard);
+    let foundLeaders = false;
     try {
-      const { clusterId, leaders } = await calls.leaders();
-      isReached = true;
-      const takenMs = calls.wallMs();
-      views.push(...(await openViews(calls, leaders, perShard)));
-      const slots = chooseSlots(views);
-      const missing = missingSlots(views, slots ?? []);
+      const { clusterId, leaders } = await cluster.findLeaders();
+      foundLeaders = true;
+      const takenMs = cluster.wallMs();
+      snapshots.push(...(await openSnapshots(cluster, leaders, perShard)));
+      const slots = chooseSlots(snapshots);
+      const missing = countMissingSlots(snapshots, slots ?? []);
       if (slots !== undefined && missing <= 0)
         return {
-          clusterId, takenMs, isConsistent: !perShard,
-          heldMs: Math.max(...views.map((view) => view.heldMs)),
-          ...contentOf(calls, views, slots),
+          clusterId,
+          takenMs,
+          isConsistent: !perShard,
+          heldMs: Math.max(...snapshots.map((snapshot) => snapshot.heldMs)),
+          ...createSlotSources(cluster, snapshots, slots),
         };
       if (slots !== undefined)
         failure = new Unhealthy(
           `${missing} slots have no owner yet, because a restore has not finished: repeat the restore first`,
         );
     } catch (error) {
-      if (!(error instanceof KvError || error instanceof Unhealthy) || isLasting(error)) {
-        await closeViews(calls, views);
-        throw error instanceof KvError && error.code === 'KV_UNIMPLEMENTED' ? tooOld(error) : error;
+      if (
+        !(error instanceof KvError || error instanceof Unhealthy) ||
+        isPermanentError(error)
+      ) {
+        await closeSnapshots(cluster, snapshots);
+        throw error instanceof KvError && error.code === 'KV_UNIMPLEMENTED'
+          ? createUnsupportedError(error)
+          : error;
       }
-      failure = isReached ? neverStill(messageOf(error), perShard) : error;
+      failure = foundLeaders ? createCutError(messageOf(error), perShard) : error;
     }
     // With `perShard`, snapshots are kept across attempts: a slot that migrated between two shards'
     // snapshots is in an older snapshot or in the next ones.
-    if (!perShard || tries === triesMax) await closeViews(calls, views.splice(0));
-    if (tries === triesMax) throw failure;
-    await calls.pause(pauseMsMax * calls.random());
+    if (!perShard || attempt === attemptsMax) await closeSnapshots(cluster, snapshots.splice(0));
+    if (attempt === attemptsMax) throw failure;
+    await cluster.sleep(backoffMsMax * cluster.random());
   }
 }
 
@@ -114,42 +129,46 @@ export async function takeCut(calls: ClusterCalls, perShard = false): Promise<Cu
  * Opens a snapshot of every shard and releases the write barriers. On failure, closes the snapshots
  * that it has opened.
  */
-async function openViews(
-  calls: ClusterCalls,
+async function openSnapshots(
+  cluster: ClusterAccess,
   leaders: ReadonlyMap<number, string>,
   perShard: boolean,
-): Promise<readonly OpenView[]> {
+): Promise<readonly OpenSnapshot[]> {
   const opened = await Promise.allSettled(
     Array.from(leaders, async ([shard, address]) => {
       const request = { shardId: shard };
-      const { viewId } = await calls.at(address, rpc.openView, request, { timeoutMs: openMs });
+      const { viewId } = await cluster.callNode(address, rpc.openView, request, {
+        timeoutMs: openTimeoutMs,
+      });
       return { shard, address, id: viewId };
     }),
   );
-  const views = opened.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
+  const snapshots = opened.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
   try {
-    valuesOf(opened);
-    const released = views.map(async (view) => {
-      const request = { viewId: view.id };
-      const { address } = view;
-      const reply = await calls.at(address, rpc.releaseView, request, { timeoutMs: releaseMs });
+    unwrapSettled(opened);
+    const released = snapshots.map(async (snapshot) => {
+      const request = { viewId: snapshot.id };
+      const { address } = snapshot;
+      const reply = await cluster.callNode(address, rpc.releaseView, request, {
+        timeoutMs: releaseTimeoutMs,
+      });
       if (!reply.kept && !perShard)
         throw new Unhealthy(
-          `shard ${view.shard} could not keep its writes paused until all snapshots were open, or has a new leader`,
+          `shard ${snapshot.shard} could not keep its writes paused until all snapshots were open, or has a new leader`,
         );
       // The reply cannot be spread, because a decoded protobuf message keeps its default values in
       // the prototype.
       const { logTimeMs, slots, untouched, heldMs } = reply;
-      return { ...view, logTimeMs, slots, untouched, heldMs };
+      return { ...snapshot, logTimeMs, slots, untouched, heldMs };
     });
-    return valuesOf(await Promise.allSettled(released));
+    return unwrapSettled(await Promise.allSettled(released));
   } catch (error) {
-    await closeViews(calls, views);
+    await closeSnapshots(cluster, snapshots);
     throw error;
   }
 }
 
-function valuesOf<T>(results: readonly PromiseSettledResult<T>[]): readonly T[] {
+function unwrapSettled<T>(results: readonly PromiseSettledResult<T>[]): readonly T[] {
   return results.map((each) => {
     if (each.status === 'rejected') throw each.reason;
     return each.value;
@@ -159,74 +178,80 @@ function valuesOf<T>(results: readonly PromiseSettledResult<T>[]): readonly T[] 
 /**
  * Closes snapshots and ignores failures, because a node eventually closes an idle snapshot itself.
  */
-async function closeViews(
-  calls: ClusterCalls,
-  views: readonly Pick<OpenView, 'address' | 'id'>[],
+async function closeSnapshots(
+  cluster: ClusterAccess,
+  snapshots: readonly Pick<OpenSnapshot, 'address' | 'id'>[],
 ): Promise<void> {
-  const timeoutMs = openMs;
+  const timeoutMs = openTimeoutMs;
   await Promise.allSettled(
-    views.map(({ address, id }) => calls.at(address, rpc.closeView, { viewId: id }, { timeoutMs })),
+    snapshots.map(({ address, id }) =>
+      cluster.callNode(address, rpc.closeView, { viewId: id }, { timeoutMs }),
+    ),
   );
 }
 
-function contentOf(
-  calls: ClusterCalls,
-  views: readonly OpenView[],
-  slots: readonly ChosenSlot<OpenView>[],
+function createSlotSources(
+  cluster: ClusterAccess,
+  snapshots: readonly OpenSnapshot[],
+  slots: readonly ChosenSlot<OpenSnapshot>[],
 ): Pick<Cut, 'sources' | 'close'> {
-  const sources = views.flatMap((view) => {
-    const own = slots.filter((slot) => slot.view === view).map(({ saved }) => saved);
-    const numbers = own.map(({ slot }) => slot);
-    const reader = new ViewReader(numbers, (some, after) =>
-      read(calls, view, { slots: [...some], after }),
+  const sources = snapshots.flatMap((snapshot) => {
+    const savedSlots = slots.filter((slot) => slot.snapshot === snapshot).map(({ metadata }) => metadata);
+    const numbers = savedSlots.map(({ slot }) => slot);
+    const reader = new SnapshotReader(numbers, (slotNumbers, after) =>
+      readSnapshot(cluster, snapshot, { slots: [...slotNumbers], after }),
     );
-    return own.map((saved): SlotSource => ({
-      saved,
-      pieces: () => reader.pieces(saved.slot),
+    return savedSlots.map((metadata): SlotSource => ({
+      metadata,
+      readChunks: () => reader.readChunks(metadata.slot),
       skip: () => {
-        reader.skip(saved.slot);
+        reader.skip(metadata.slot);
       },
     }));
   });
-  const stop = calls.every(keepEveryMs, () => {
-    for (const view of views)
+  const stop = cluster.startInterval(keepAliveIntervalMs, () => {
+    for (const snapshot of snapshots)
       // A failed keep-alive is ignored: if the snapshot is gone, the next read of one of its slots
       // reports the error.
-      read(calls, view, { slots: [], after: new Uint8Array() }).catch(() => undefined);
+      readSnapshot(cluster, snapshot, { slots: [], after: new Uint8Array() }).catch(() => undefined);
   });
   return {
-    sources: sources.sort((a, b) => a.saved.slot - b.saved.slot),
+    sources: sources.sort((a, b) => a.metadata.slot - b.metadata.slot),
     close: async () => {
       stop();
-      await closeViews(calls, views);
+      await closeSnapshots(cluster, snapshots);
     },
   };
 }
 
 /** Reads from a snapshot, and retries after transient errors such as a lost reply. */
-async function read(
-  calls: ClusterCalls,
-  { address, id, shard }: OpenView,
+async function readSnapshot(
+  cluster: ClusterAccess,
+  { address, id, shard }: OpenSnapshot,
   request: Omit<ReadViewRequest, 'viewId'>,
 ): Promise<ReadViewReply> {
-  for (let tries = 1; ; tries++)
+  for (let attempt = 1; ; attempt++)
     try {
-      const whole = { ...request, viewId: id };
-      return await calls.at(address, rpc.readView, whole, { timeoutMs: readMs });
+      const fullRequest = { ...request, viewId: id };
+      return await cluster.callNode(address, rpc.readView, fullRequest, {
+        timeoutMs: readTimeoutMs,
+      });
     } catch (error) {
-      const hasEnded = error instanceof KvError && error.code === 'KV_INVALID';
-      if (hasEnded || isLasting(error) || tries === readTriesMax)
-        throw new Unhealthy(`shard ${shard} at ${address}: ${messageOf(error)}`, { cause: error });
-      await calls.pause(pauseMsMax * tries);
+      const isSnapshotClosed = error instanceof KvError && error.code === 'KV_INVALID';
+      if (isSnapshotClosed || isPermanentError(error) || attempt === readAttemptsMax)
+        throw new Unhealthy(`shard ${shard} at ${address}: ${messageOf(error)}`, {
+          cause: error,
+        });
+      await cluster.sleep(backoffMsMax * attempt);
     }
 }
 
 /** Returns true for errors that a retry cannot fix. */
-function isLasting(error: unknown): boolean {
-  return error instanceof KvError && lasting.has(error.code);
+function isPermanentError(error: unknown): boolean {
+  return error instanceof KvError && permanentErrorCodes.has(error.code);
 }
 
-function tooOld(cause: KvError): Unhealthy {
+function createUnsupportedError(cause: KvError): Unhealthy {
   return new Unhealthy(
     `a node runs a version without backup support (${cause.message}): install this version on every node; ` +
       '`quorate cluster upgrade` is not needed for it',
@@ -234,12 +259,12 @@ function tooOld(cause: KvError): Unhealthy {
   );
 }
 
-function neverStill(reason: string, perShard: boolean): Unhealthy {
-  const otherwise = perShard
+function createCutError(reason: string, perShard: boolean): Unhealthy {
+  const alternatives = perShard
     ? ''
     : ', run this command closer to the nodes, or use --per-shard, which takes an independent snapshot of each shard';
   return new Unhealthy(
-    `no snapshot of the cluster could be taken in ${triesMax} attempts, the last time because ${reason}: ` +
-      `try again when its leaders are stable (quorate cluster check)${otherwise}`,
+    `no snapshot of the cluster could be taken in ${attemptsMax} attempts, the last time because ${reason}: ` +
+      `try again when its leaders are stable (quorate cluster check)${alternatives}`,
   );
 }

@@ -13,7 +13,7 @@ const format = 1;
 const int = z.number().int().nonnegative();
 const packSchema = z.object({ sha256: z.string().regex(/^[0-9a-f]{64}$/), bytes: int });
 /** An extent is a run of consecutive blocks, stored as [pack index, byte offset, byte length]. */
-const placeSchema = z.tuple([int, int, int]);
+const extentSchema = z.tuple([int, int, int]);
 const slotSchema = z.object({
   slot: int,
   /** The pinned key or prefix, in base64. Absent for a hash slot. */
@@ -29,7 +29,7 @@ const slotSchema = z.object({
   keys: int,
   bytes: int,
   sum: int,
-  places: z.array(placeSchema),
+  places: z.array(extentSchema),
 });
 const backupSchema = z.object({
   id: z.string(),
@@ -42,12 +42,12 @@ const backupSchema = z.object({
 const fileSchema = z.object({ format: int, sha256: z.string(), backup: z.unknown() });
 
 export type Manifest = z.output<typeof backupSchema>;
-export type StoredSlot = z.output<typeof slotSchema>;
+export type ManifestSlot = z.output<typeof slotSchema>;
 export type Pack = z.output<typeof packSchema>;
-export type Place = z.output<typeof placeSchema>;
+export type Extent = z.output<typeof extentSchema>;
 
 export function encodeManifest(manifest: Manifest): string {
-  return JSON.stringify({ format, sha256: digest(manifest), backup: manifest });
+  return JSON.stringify({ format, sha256: hashJson(manifest), backup: manifest });
 }
 
 /**
@@ -59,7 +59,7 @@ export function decodeManifest(text: string, name: string): Manifest {
   try {
     file = fileSchema.parse(JSON.parse(text));
   } catch {
-    throw damaged(name);
+    throw createDamagedError(name);
   }
   if (file.format > format)
     throw new UsageError(
@@ -67,15 +67,15 @@ export function decodeManifest(text: string, name: string): Manifest {
         'use the version that wrote it, or a newer one',
     );
   const backup = backupSchema.safeParse(file.backup);
-  if (digest(file.backup) !== file.sha256 || !backup.success) throw damaged(name);
+  if (hashJson(file.backup) !== file.sha256 || !backup.success) throw createDamagedError(name);
   return backup.data;
 }
 
-function digest(backup: unknown): string {
+function hashJson(backup: unknown): string {
   return createHash('sha256').update(JSON.stringify(backup)).digest('hex');
 }
 
-function damaged(name: string): Unhealthy {
+function createDamagedError(name: string): Unhealthy {
   return new Unhealthy(
     `the manifest of backup ${name} is damaged: copy backups/${name}.json from another copy of the backup directory; if there is ` +
       'none, remove this file, and use another backup',
@@ -86,18 +86,18 @@ function damaged(name: string): Unhealthy {
  * Returns the hash slot that a slot or pin belongs to. Keys move between a hash slot and its pins
  * without a new change number, so they are always backed up together.
  */
-export function homeOf({ slot, pin }: Pick<StoredSlot, 'slot' | 'pin'>): number {
+export function findHashSlot({ slot, pin }: Pick<ManifestSlot, 'slot' | 'pin'>): number {
   return pin === undefined ? slot : slotOf(Buffer.from(pin.key, 'base64'));
 }
 
 /**
  * Groups items by a numeric key, such as their hash slot. Groups are ordered by their first item.
  */
-export function groupBy<T>(all: readonly T[], keyOf: (each: T) => number): Map<number, T[]> {
+export function groupBy<T>(all: readonly T[], getKey: (each: T) => number): Map<number, T[]> {
   const groups = new Map<number, T[]>();
   for (const each of all) {
-    const group = groups.get(keyOf(each));
-    if (group === undefined) groups.set(keyOf(each), [each]);
+    const group = groups.get(getKey(each));
+    if (group === undefined) groups.set(getKey(each), [each]);
     else group.push(each);
   }
   return groups;

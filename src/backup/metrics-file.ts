@@ -4,7 +4,7 @@
  */
 import { rename, writeFile } from 'node:fs/promises';
 
-export interface BackupFigures {
+export interface BackupStats {
   readonly clusterId: string;
   /** The backup's timestamp in ISO 8601 format. */
   readonly taken: string;
@@ -13,14 +13,10 @@ export interface BackupFigures {
 }
 
 /** Writes the metrics file atomically, so that the collector never reads a partial file. */
-export async function writeMetrics(path: string, figures: BackupFigures): Promise<void> {
-  const { clusterId, taken, keys, bytes } = figures;
+export async function writeMetrics(path: string, stats: BackupStats): Promise<void> {
+  const { clusterId, taken, keys, bytes } = stats;
   const metrics = [
-    [
-      'taken_timestamp_seconds',
-      'Timestamp of the last verified backup.',
-      Date.parse(taken) / 1000,
-    ],
+    ['taken_timestamp_seconds', 'Timestamp of the last verified backup.', Date.parse(taken) / 1000],
     ['keys', 'Number of keys in the last verified backup.', keys],
     ['bytes', 'Size of the keys and values in the last verified backup.', bytes],
   ] as const;

@@ -5,24 +5,24 @@
  * promise rejects only once they have finished, because work still in flight would interfere with a
  * retry.
  */
-export async function inParallel<T>(
+export async function runWorkers<T>(
   workers: number,
   items: Iterable<T>,
-  work: (own: Iterable<T>) => Promise<void>,
+  worker: (takeItems: Iterable<T>) => Promise<void>,
 ): Promise<void> {
-  const left = items[Symbol.iterator]();
+  const iterator = items[Symbol.iterator]();
   const failures: unknown[] = [];
-  function* own(): Generator<T, void> {
+  function* takeItems(): Generator<T, void> {
     while (failures.length === 0) {
-      const next = left.next();
+      const next = iterator.next();
       if (next.done === true) return;
       yield next.value;
     }
   }
-  const one = (): Promise<void> =>
-    work(own()).catch((error: unknown) => {
+  const runWorker = (): Promise<void> =>
+    worker(takeItems()).catch((error: unknown) => {
       failures.push(error);
     });
-  await Promise.all(Array.from({ length: workers }, one));
+  await Promise.all(Array.from({ length: workers }, runWorker));
   if (failures.length > 0) throw failures[0];
 }

@@ -16,18 +16,18 @@ import { Unhealthy } from '../command-errors.js';
 import {
   manifestPath,
   markerPath,
-  startTime,
-  type BackupFolder,
+  parseStartTime,
+  type BackupRepository,
   type Listing,
 } from './repository.js';
 import type { Pack } from './manifest.js';
-import { hasPackHeader, isPackName, packFolder, requirePacks } from './packs.js';
-import { finalName } from './stores/store.js';
+import { hasPackHeader, isPackName, packDirectory, requirePacks } from './packs.js';
+import { stripTemporarySuffix } from './stores/store.js';
 
 /** A backup that has not finished after this time is assumed to have been killed. */
 const runningMsMax = 24 * 60 * 60_000;
 
-export interface Pruned {
+export interface PruneResult {
   readonly backups: readonly string[];
   readonly packs: number;
   /**
@@ -37,26 +37,29 @@ export interface Pruned {
   readonly running: string | undefined;
 }
 
-interface Backup {
+interface ListedBackup {
   readonly name: string;
   readonly isCopy: boolean;
   readonly packs: readonly Pack[];
 }
 
 /** Deletes all but the last `keep` backups, and the packs that no remaining backup references. */
-export async function pruneBackups(folder: BackupFolder, keep: number): Promise<Pruned> {
-  const { store } = folder;
-  const first = await folder.list();
-  const all = await readBackups(folder, first.manifests);
+export async function pruneBackups(
+  repository: BackupRepository,
+  keep: number,
+): Promise<PruneResult> {
+  const { store } = repository;
+  const first = await repository.list();
+  const all = await readBackups(repository, first.manifests);
   const originals = all.filter(({ isCopy }) => !isCopy);
   const latest = originals.at(-1);
   if (latest === undefined) return { backups: [], packs: 0, running: undefined };
   const old = originals.slice(0, -keep);
   const kept = all.filter((backup) => !old.includes(backup));
-  const files = await store.list(packFolder);
+  const files = await store.list(packDirectory);
   // Older backups must not be deleted if the latest one cannot be restored.
   requirePacks(files, latest.packs);
-  const unused = await findUnused(folder, [...files.keys()], { old, kept });
+  const unused = await findUnusedPacks(repository, [...files.keys()], { old, kept });
 
   const backups = old.map(({ name }) => name);
   for (const name of backups) {
@@ -64,51 +67,55 @@ export async function pruneBackups(folder: BackupFolder, keep: number): Promise<
     if (first.begun.includes(name)) await store.remove(markerPath(name));
   }
 
-  const { begun, manifests } = await listAgain(folder, kept);
-  const recent = begun.filter((name) => Date.now() - startTime(name) < runningMsMax);
+  const { begun, manifests } = await listAgain(repository, kept);
+  const recent = begun.filter((name) => Date.now() - parseStartTime(name) < runningMsMax);
   // A complete backup may still have its marker, if its credentials lacked permission to delete
   // files.
   const running = recent.find((name) => !manifests.includes(name));
   if (running !== undefined) return { backups, packs: 0, running };
   for (const name of begun) if (!recent.includes(name)) await store.remove(markerPath(name));
 
-  const last = await listAgain(folder, kept);
+  const last = await listAgain(repository, kept);
   const added = last.manifests.filter((name) => !kept.some((backup) => backup.name === name));
-  const shared = packNames(await readBackups(folder, added));
+  const shared = collectPackNames(await readBackups(repository, added));
   const removed = unused.filter((name) => !shared.has(name));
-  for (const name of removed) await store.remove(`${packFolder}/${name}`);
+  for (const name of removed) await store.remove(`${packDirectory}/${name}`);
   return { backups, packs: removed.length, running: undefined };
 }
 
 async function readBackups(
-  folder: BackupFolder,
+  repository: BackupRepository,
   names: readonly string[],
-): Promise<readonly Backup[]> {
-  const backups: Backup[] = [];
+): Promise<readonly ListedBackup[]> {
+  const backups: ListedBackup[] = [];
   for (const name of names) {
-    const { id, packs } = await folder.readListed(name);
+    const { id, packs } = await repository.readListed(name);
     backups.push({ name, isCopy: id !== name, packs });
   }
   return backups;
 }
 
-function packNames(backups: readonly Backup[]): ReadonlySet<string> {
+function collectPackNames(backups: readonly ListedBackup[]): ReadonlySet<string> {
   return new Set(backups.flatMap(({ packs }) => packs.map(({ sha256 }) => sha256)));
 }
 
 /** Returns the files in `data/` that Quorate has written and that no retained backup references. */
-async function findUnused(
-  { store }: BackupFolder,
+async function findUnusedPacks(
+  { store }: BackupRepository,
   files: readonly string[],
-  { old, kept }: Readonly<Record<'old' | 'kept', readonly Backup[]>>,
+  { old, kept }: Readonly<Record<'old' | 'kept', readonly ListedBackup[]>>,
 ): Promise<readonly string[]> {
-  const [used, freed] = [packNames(kept), packNames(old)];
+  const [used, freed] = [collectPackNames(kept), collectPackNames(old)];
   const unused: string[] = [];
   for (const name of files) {
-    if (used.has(name) || !isPackName(finalName(name))) continue;
+    if (used.has(name) || !isPackName(stripTemporarySuffix(name))) continue;
     // Other tools also name files by their SHA-256, so an unreferenced file is deleted only if it
     // looks like a pack.
-    if (freed.has(name) || name !== finalName(name) || (await hasPackHeader(store, name)))
+    if (
+      freed.has(name) ||
+      name !== stripTemporarySuffix(name) ||
+      (await hasPackHeader(store, name))
+    )
       unused.push(name);
   }
   return unused;
@@ -118,12 +125,15 @@ async function findUnused(
  * Lists the backups again. Rejects if a retained backup is missing, because the listing may then
  * lack others as well.
  */
-async function listAgain(folder: BackupFolder, kept: readonly Backup[]): Promise<Listing> {
-  const listing = await folder.list();
+async function listAgain(
+  repository: BackupRepository,
+  kept: readonly ListedBackup[],
+): Promise<Listing> {
+  const listing = await repository.list();
   const lost = kept.find(({ name }) => !listing.manifests.includes(name));
   if (lost === undefined) return listing;
   throw new Unhealthy(
-    `${folder.store.name} has stopped listing backup ${lost.name}, so no data files were removed: repeat this command ` +
+    `${repository.store.name} has stopped listing backup ${lost.name}, so no data files were removed: repeat this command ` +
       'when no other prune is running',
   );
 }

@@ -10,17 +10,17 @@ import type { CollectionType } from '../shard/values/collection-type.js';
 import { birthBytes, decodeElement } from '../shard/values/element-codec.js';
 import { PackedReader } from '../shard/values/packed.js';
 import { Unhealthy } from '../command-errors.js';
-import { encodeWords, type Item } from './dump-item.js';
-import type { BackupFolder } from './repository.js';
-import { homeOf, type Manifest, type StoredSlot } from './manifest.js';
+import { encodeBulkStrings, type DumpItem } from './dump-item.js';
+import type { BackupRepository } from './repository.js';
+import { findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
 import { PackReader } from './packs.js';
-import { recordsIn, type SavedRecord } from './records.js';
+import { decodeRecords, type BackupRecord } from './records.js';
 
 /**
  * An element's key consists of the collection id, a 4-byte hash of the element's name, and the name
  * itself.
  */
-const nameAt = birthBytes + 4;
+const elementNameOffset = birthBytes + 4;
 /** A dump line is full once its elements reach this size. */
 const lineBytes = 512 * 1024;
 /**
@@ -33,18 +33,18 @@ const lineElementsMax = 1000;
  * Yields the items of all keys that start with `prefix`, slot by slot. Keys that had expired at
  * backup time are skipped.
  */
-export async function* savedItems(
-  folder: BackupFolder,
+export async function* readDumpItems(
+  repository: BackupRepository,
   manifest: Manifest,
   prefix: Uint8Array,
-): AsyncGenerator<Item> {
-  const slots = manifest.slots.filter((each) => mayHave(each, prefix));
-  const reader = new PackReader(folder.store, { packs: manifest.packs, slots });
+): AsyncGenerator<DumpItem> {
+  const slots = manifest.slots.filter((each) => mayContainPrefix(each, prefix));
+  const reader = new PackReader(repository.store, { packs: manifest.packs, slots });
   for (const slot of slots) {
-    const items = new SlotItems(prefix, slot.logTimeMs);
+    const items = new SlotConverter(prefix, slot.logTimeMs);
     for await (const block of reader.read(slot.places))
-      for (const record of recordsIn(block)) yield* items.take(record);
-    items.end();
+      for (const record of decodeRecords(block)) yield* items.convertRecord(record);
+    items.finish();
   }
 }
 
@@ -52,12 +52,12 @@ export async function* savedItems(
  * Returns false if the slot cannot hold keys with this prefix. A prefix with a complete hash tag
  * confines its keys to one hash slot and its pins.
  */
-function mayHave(slot: StoredSlot, prefix: Uint8Array): boolean {
+function mayContainPrefix(slot: ManifestSlot, prefix: Uint8Array): boolean {
   const hasTag = /^[^{]*\{[^}]+\}/.test(Buffer.from(prefix).toString('latin1'));
-  return !hasTag || homeOf(slot) === slotOf(prefix);
+  return !hasTag || findHashSlot(slot) === slotOf(prefix);
 }
 
-interface Head extends Pick<Item, 'key' | 'expiresAtMs'> {
+interface CollectionInfo extends Pick<DumpItem, 'key' | 'expiresAtMs'> {
   readonly type: CollectionType;
 }
 
@@ -65,103 +65,109 @@ interface Head extends Pick<Item, 'key' | 'expiresAtMs'> {
  * Converts the records of one slot to dump items. All value records come first, followed by the
  * elements of large collections, one collection after another.
  */
-class SlotItems {
+class SlotConverter {
   private readonly prefix: Uint8Array;
   private readonly logTimeMs: number;
   /**
    * Large collections that are still incomplete, by collection id, with the number of elements that
    * are missing.
    */
-  private readonly open = new Map<string, { readonly parts: Parts; left: number }>();
+  private readonly incompleteCollections = new Map<
+    string,
+    { readonly parts: PartBuilder; left: number }
+  >();
 
   constructor(prefix: Uint8Array, logTimeMs: number) {
     this.prefix = prefix;
     this.logTimeMs = logTimeMs;
   }
 
-  *take({ kind, key, stored }: SavedRecord): Generator<Item> {
-    if (kind === KeyKind.value) yield* this.takeValue(key, decodeValue(stored));
-    else if (kind === KeyKind.element) yield* this.takeElement(key, stored);
+  *convertRecord({ kind, key, stored }: BackupRecord): Generator<DumpItem> {
+    if (kind === KeyKind.value) yield* this.convertValue(key, decodeValue(stored));
+    else if (kind === KeyKind.element) yield* this.convertElement(key, stored);
   }
 
   /**
    * Finishes the slot. Throws Unhealthy if a collection is incomplete, because some of its elements
    * are in another slot.
    */
-  end(): void {
-    for (const { parts } of this.open.values())
+  finish(): void {
+    for (const { parts } of this.incompleteCollections.values())
       throw new Unhealthy(
-        `'${Buffer.from(parts.head.key).toString()}' was being moved to or from a pin when this backup was taken, and ` +
+        `'${Buffer.from(parts.collection.key).toString()}' was being moved to or from a pin when this backup was taken, and ` +
           'cannot be printed completely: use another backup, or restore this one into a new cluster',
       );
   }
 
-  private *takeValue(key: Uint8Array, value: StoredValue): Generator<Item> {
+  private *convertValue(key: Uint8Array, value: StoredValue): Generator<DumpItem> {
     const { type, expiresAtMs, bytes } = value;
-    const isWanted = Buffer.from(key.subarray(0, this.prefix.byteLength)).equals(this.prefix);
-    if (!isWanted || (expiresAtMs > 0 && expiresAtMs <= this.logTimeMs)) return;
+    const matchesPrefix = Buffer.from(key.subarray(0, this.prefix.byteLength)).equals(this.prefix);
+    if (!matchesPrefix || (expiresAtMs > 0 && expiresAtMs <= this.logTimeMs)) return;
     if (type === undefined) {
       yield { key, value: bytes, expiresAtMs };
       return;
     }
-    const parts = new Parts({ key: Buffer.from(key), type, expiresAtMs });
-    const birth = birthOf(value);
-    if (birth !== undefined) {
-      this.open.set(nameOfBirth(birth), { parts, left: sizeInHead(bytes) });
+    const parts = new PartBuilder({ key: Buffer.from(key), type, expiresAtMs });
+    const collectionId = birthOf(value);
+    if (collectionId !== undefined) {
+      this.incompleteCollections.set(collectionIdToString(collectionId), {
+        parts,
+        left: sizeInHead(bytes),
+      });
       return;
     }
     for (const reader = new PackedReader(bytes); !reader.isDone;) {
-      if (parts.isFull) yield parts.take(false);
-      parts.add(packedElement(type, reader));
+      if (parts.isFull) yield parts.flush(false);
+      parts.add(readPackedElement(type, reader));
     }
-    yield parts.take(true);
+    yield parts.flush(true);
   }
 
-  private *takeElement(key: Uint8Array, stored: Uint8Array): Generator<Item> {
-    const birth = nameOfBirth(key);
-    const collection = this.open.get(birth);
+  private *convertElement(key: Uint8Array, stored: Uint8Array): Generator<DumpItem> {
+    const collectionId = collectionIdToString(key);
+    const collection = this.incompleteCollections.get(collectionId);
     // The element is orphaned, or belongs to a collection that has expired or does not match the
     // prefix.
     if (collection === undefined) return;
     const { parts } = collection;
-    if (parts.isFull) yield parts.take(false);
+    if (parts.isFull) yield parts.flush(false);
     const { type, content } = decodeElement(stored);
-    const [name, value] = [Buffer.from(key.subarray(nameAt)), Buffer.from(content)];
-    parts.add(wordsOf[type](name, value));
+    const [name, value] = [Buffer.from(key.subarray(elementNameOffset)), Buffer.from(content)];
+    parts.add(elementFormatters[type](name, value));
     if (--collection.left > 0) return;
-    this.open.delete(birth);
-    yield parts.take(true);
+    this.incompleteCollections.delete(collectionId);
+    yield parts.flush(true);
   }
 }
 
 /** Accumulates the elements of one collection and splits them into dump lines. */
-class Parts {
-  readonly head: Head;
+class PartBuilder {
+  readonly collection: CollectionInfo;
   private number = 0;
-  private words: Buffer[] = [];
+  private strings: Buffer[] = [];
   private bytes = 0;
   private elements = 0;
 
-  constructor(head: Head) {
-    this.head = head;
+  constructor(collection: CollectionInfo) {
+    this.collection = collection;
   }
 
   get isFull(): boolean {
     return this.bytes >= lineBytes || this.elements >= lineElementsMax;
   }
 
-  add(words: readonly Buffer[]): void {
+  add(strings: readonly Buffer[]): void {
     this.elements++;
-    this.words.push(...words);
-    for (const { byteLength } of words) this.bytes += byteLength;
+    this.strings.push(...strings);
+    for (const { byteLength } of strings) this.bytes += byteLength;
   }
 
-  take(isLast: boolean): Item {
-    const { type } = this.head;
+  flush(isLast: boolean): DumpItem {
+    const { type } = this.collection;
     const part = { type, number: ++this.number, isLast };
-    const value = encodeWords(this.words);
-    [this.words, this.bytes, this.elements] = [[], 0, 0];
-    return { ...this.head, value, part };
+    const value = encodeBulkStrings(this.strings);
+    [this.strings, this.bytes, this.elements] = [[], 0, 0];
+    return { ...this.collection, value, part };
   }
 }
 
@@ -169,27 +175,27 @@ class Parts {
  * Converts an element of each collection type to the strings that LRANGE, HSCAN, SSCAN or ZSCAN
  * would return for it.
  */
-const wordsOf: Readonly<
+const elementFormatters: Readonly<
   Record<CollectionType, (name: Buffer, content: Buffer) => readonly Buffer[]>
 > = {
   list: (_, value) => [value],
   hash: (name, value) => [name, value],
   set: (name) => [name],
-  zset: (name, score) => [name, scoreText(score.readDoubleBE())],
+  zset: (name, score) => [name, formatScore(score.readDoubleBE())],
 };
 
-function packedElement(type: CollectionType, reader: PackedReader): readonly Buffer[] {
+function readPackedElement(type: CollectionType, reader: PackedReader): readonly Buffer[] {
   if (type === 'zset') {
-    const score = scoreText(reader.score());
+    const score = formatScore(reader.score());
     return [reader.element(), score];
   }
   return type === 'hash' ? [reader.element(), reader.element()] : [reader.element()];
 }
 
-function scoreText(score: number): Buffer {
+function formatScore(score: number): Buffer {
   return Buffer.from(Number.isFinite(score) ? String(score) : score > 0 ? 'inf' : '-inf');
 }
 
-function nameOfBirth(key: Uint8Array): string {
+function collectionIdToString(key: Uint8Array): string {
   return Buffer.from(key.subarray(0, birthBytes)).toString('latin1');
 }

@@ -7,14 +7,14 @@ import { ByteReader } from '../bytes.js';
 import { addSum, recordSum } from '../shard/apply/content-checksum.js';
 import { decodeRecord, type MovedRecord } from '../shard/migration/migration-step.js';
 
-export type SavedRecord = MovedRecord & { readonly stored: Uint8Array };
+export type BackupRecord = MovedRecord & { readonly stored: Uint8Array };
 
 /**
  * Decodes a chunk of whole records, which alias the chunk's memory. Throws RangeError for malformed
  * input.
  */
-export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
-  for (const reader = new ByteReader(piece); reader.left > 0;) {
+export function* decodeRecords(chunk: Uint8Array): Generator<BackupRecord> {
+  for (const reader = new ByteReader(chunk); reader.left > 0;) {
     const { stored, ...record } = decodeRecord(reader);
     if (stored === undefined || record.kind === KeyKind.session)
       throw new RangeError('a backup must not contain session records or tombstones');
@@ -26,21 +26,21 @@ export function* recordsIn(piece: Uint8Array): Generator<SavedRecord> {
  * The key count, size and checksum of a slot's records. A shard tracks the same numbers
  * (slot-state.ts).
  */
-export interface Content {
+export interface RecordTotals {
   readonly keys: number;
   readonly bytes: number;
   readonly sum: number;
 }
 
-export const noContent: Content = { keys: 0, bytes: 0, sum: 0 };
+export const emptyTotals: RecordTotals = { keys: 0, bytes: 0, sum: 0 };
 
-export function addContent(a: Content, b: Content): Content {
+export function addTotals(a: RecordTotals, b: RecordTotals): RecordTotals {
   return { keys: a.keys + b.keys, bytes: a.bytes + b.bytes, sum: addSum(a.sum, b.sum) };
 }
 
-export function contentOf(piece: Uint8Array): Content {
+export function computeTotals(chunk: Uint8Array): RecordTotals {
   let [keys, bytes, sum] = [0, 0, 0];
-  for (const { kind, key, stored } of recordsIn(piece)) {
+  for (const { kind, key, stored } of decodeRecords(chunk)) {
     if (kind === KeyKind.value) keys++;
     bytes += key.byteLength + stored.byteLength;
     sum = addSum(sum, recordSum(kind, key, stored));

@@ -12,15 +12,15 @@ import { randomBytes } from 'node:crypto';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
-import { isPackName, packFolder } from './packs.js';
-import { finalName, type Store } from './stores/store.js';
+import { isPackName, packDirectory } from './packs.js';
+import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
-const folder = 'backups';
+const manifestDirectory = 'backups';
 const [complete, begun] = ['.json', '.begun'];
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
-export const manifestPath = (name: string): string => `${folder}/${name}${complete}`;
-export const markerPath = (name: string): string => `${folder}/${name}${begun}`;
+export const manifestPath = (name: string): string => `${manifestDirectory}/${name}${complete}`;
+export const markerPath = (name: string): string => `${manifestDirectory}/${name}${begun}`;
 
 /** The result of one listing of `backups/`. Both lists are sorted. */
 export interface Listing {
@@ -30,24 +30,24 @@ export interface Listing {
   readonly begun: readonly string[];
 }
 
-export class BackupFolder {
-  readonly store: Store;
+export class BackupRepository {
+  readonly store: BackupStore;
   private readonly warn: (line: string) => void;
 
-  constructor(store: Store, warn: (line: string) => void = console.error) {
+  constructor(store: BackupStore, warn: (line: string) => void = console.error) {
     this.store = store;
     this.warn = warn;
   }
 
   async list(): Promise<Listing> {
-    const files = [...(await this.store.list(folder)).keys()].sort();
-    const namesWith = (ending: string): readonly string[] =>
-      files.filter((file) => file.endsWith(ending)).map((file) => file.slice(0, -ending.length));
+    const files = [...(await this.store.list(manifestDirectory)).keys()].sort();
+    const namesWith = (suffix: string): readonly string[] =>
+      files.filter((file) => file.endsWith(suffix)).map((file) => file.slice(0, -suffix.length));
     return { manifests: namesWith(complete), begun: namesWith(begun).filter(isBackupId) };
   }
 
   /** Returns the names of the complete backups, oldest first. */
-  async names(): Promise<readonly string[]> {
+  async listCompleteBackups(): Promise<readonly string[]> {
     return (await this.list()).manifests.filter(isBackupId);
   }
 
@@ -63,11 +63,11 @@ export class BackupFolder {
         const manifest = await this.readListed(each);
         if (manifest.id === each) return manifest;
       }
-    const place = this.store.name;
+    const location = this.store.name;
     throw new UsageError(
       manifests.length === 0
-        ? `${place} has no complete backup: write one with quorate backup create`
-        : `${place} has no backup '${name}': see quorate backup list ${place}`,
+        ? `${location} has no complete backup: write one with quorate backup create`
+        : `${location} has no backup '${name}': see quorate backup list ${location}`,
     );
   }
 
@@ -90,9 +90,9 @@ export class BackupFolder {
   async begin(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();
     const last = manifests.filter(isBackupId).at(-1);
-    if (last === undefined && unfinished.length === 0) await this.refuseOthers();
+    if (last === undefined && unfinished.length === 0) await this.rejectUnrelatedFiles();
     const nowMs = Date.now();
-    const lastMs = last === undefined ? 0 : startTime(last);
+    const lastMs = last === undefined ? 0 : parseStartTime(last);
     if (lastMs > nowMs + 1000)
       this.warn(
         `warning: the name of backup ${last ?? ''} is ahead of this machine's clock, so the new backup gets the next ` +
@@ -109,15 +109,15 @@ export class BackupFolder {
    * Rejects if a repository without backups contains anything other than the leftovers of a failed
    * backup.
    */
-  private async refuseOthers(): Promise<void> {
+  private async rejectUnrelatedFiles(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
-      '': (name) => [`${folder}/`, `${packFolder}/`, 'lost+found/'].includes(name),
-      [folder]: (name) => isBackupId(name.replace(/\.(json|begun)$/, '')),
-      [packFolder]: isPackName,
+      '': (name) => [`${manifestDirectory}/`, `${packDirectory}/`, 'lost+found/'].includes(name),
+      [manifestDirectory]: (name) => isBackupId(name.replace(/\.(json|begun)$/, '')),
+      [packDirectory]: isPackName,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {
       const names = [...(await this.store.list(directory)).keys()];
-      const other = names.find((name) => !accepts(finalName(name)));
+      const other = names.find((name) => !accepts(stripTemporarySuffix(name)));
       if (other !== undefined)
         throw new UsageError(
           `${this.store.name} has other files and no backups, such as ${directory && `${directory}/`}${other}: ` +
@@ -130,13 +130,14 @@ export class BackupFolder {
    * Commits a backup by writing its manifest. Rejects with Unhealthy if `prune` has meanwhile
    * treated the backup as killed.
    */
-  async complete(manifest: Manifest): Promise<void> {
+  async commit(manifest: Manifest): Promise<void> {
     const { store } = this;
     const path = manifestPath(manifest.id);
     await store.write(path, Buffer.from(encodeManifest(manifest)));
     // The marker is checked after the manifest is written: either a concurrent `prune` sees the
     // manifest, or this read sees that the marker is gone.
-    if ((await store.read(markerPath(manifest.id))) !== undefined) return this.abandon(manifest.id);
+    if ((await store.read(markerPath(manifest.id))) !== undefined)
+      return this.removeMarker(manifest.id);
     // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
     // ones.
     if ((await store.read(path)) === undefined) return;
@@ -151,7 +152,7 @@ export class BackupFolder {
    * Deletes the marker of a finished or failed backup. A failure is only a warning, because the
    * credentials may forbid deletion.
    */
-  async abandon(name: string): Promise<void> {
+  async removeMarker(name: string): Promise<void> {
     await this.store.remove(markerPath(name)).catch((error: unknown) => {
       this.warn(
         `warning: ${markerPath(name)} stays until quorate backup prune removes it: ${messageOf(error)}`,
@@ -161,10 +162,10 @@ export class BackupFolder {
 }
 
 function isBackupId(name: string): boolean {
-  return idPattern.test(name) && !Number.isNaN(startTime(name));
+  return idPattern.test(name) && !Number.isNaN(parseStartTime(name));
 }
 
 /** Returns the timestamp in a backup's id, in Unix milliseconds. */
-export function startTime(id: string): number {
+export function parseStartTime(id: string): number {
   return Date.parse(id.replace(idPattern, '$1-$2-$3T$4:$5:$6.$7Z'));
 }

@@ -8,15 +8,15 @@ import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js'
 import { KvError, type QuorateClient } from '../client/index.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
-import type { BackupFolder } from './repository.js';
-import { groupBy, homeOf, type Manifest, type StoredSlot } from './manifest.js';
-import { inParallel } from './parallel.js';
-import { ShardImport, type SavedHome } from './shard-import.js';
-import { addContent, noContent } from './records.js';
+import type { BackupRepository } from './repository.js';
+import { groupBy, findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
+import { runWorkers } from './parallel.js';
+import { ShardImport, type HashSlotData } from './shard-import.js';
+import { addTotals, emptyTotals } from './records.js';
 
 /** The number of neighbouring slots of a shard that one worker imports sequentially. */
-const runSlots = 1024;
-const runsAtOnce = 8;
+const slotsPerBatch = 1024;
+const concurrentBatches = 8;
 
 export interface RestoreOptions {
   /** The client addresses of the new cluster's nodes. */
@@ -32,31 +32,32 @@ export interface RestoreOptions {
  */
 export async function restoreBackup(
   client: QuorateClient,
-  folder: BackupFolder,
+  repository: BackupRepository,
   manifest: Manifest,
   options: RestoreOptions,
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
-  const homes = homesOf(manifest);
+  const homes = groupByHashSlot(manifest);
   let [slots, bytes] = [0, 0];
-  const onDone = (done: readonly SavedHome[]): void => {
+  const onDone = (done: readonly HashSlotData[]): void => {
     slots += done.length;
-    for (const { content } of done) bytes += content.bytes;
+    for (const { totals } of done) bytes += totals.bytes;
     options.onProgress?.({ slots, bytes });
   };
-  const runs = topology.shards.flatMap(({ shardId }) => {
+  const batches = topology.shards.flatMap(({ shardId }) => {
     const own = topology.slots.filter((range) => range.shardId === shardId);
-    const ofShard = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
-    return Array.from({ length: Math.ceil(ofShard.length / runSlots) }, (_, n) => ({
-      shardId, n,
-      homes: ofShard.slice(n * runSlots, (n + 1) * runSlots),
+    const shardSlots = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
+    return Array.from({ length: Math.ceil(shardSlots.length / slotsPerBatch) }, (_, n) => ({
+      shardId,
+      n,
+      homes: shardSlots.slice(n * slotsPerBatch, (n + 1) * slotsPerBatch),
     }));
   });
   // Interleave the batches of the shards, so that all shards import concurrently.
-  const inTurn = runs.toSorted((a, b) => a.n - b.n);
-  await inParallel(runsAtOnce, inTurn, async (own) => {
+  const interleaved = batches.toSorted((a, b) => a.n - b.n);
+  await runWorkers(concurrentBatches, interleaved, async (own) => {
     for (const { shardId, homes: some } of own)
-      await new ShardImport({ client, shardId, folder, manifest, onDone }).run(some);
+      await new ShardImport({ client, shardId, repository, manifest, onDone }).run(some);
   });
   return topology;
 }
@@ -67,15 +68,15 @@ export async function createCluster(
   manifest: Manifest,
   { endpoints, shards, replicas }: RestoreOptions,
 ): Promise<TopologyReply> {
-  await refuseSameId(client, manifest, endpoints);
-  return newCluster(client, { shards, replicas, restoring: manifest.id });
+  await rejectSameClusterId(client, manifest, endpoints);
+  return initCluster(client, { shards, replicas, restoring: manifest.id });
 }
 
 /**
  * Initializes the cluster. Repeating the same request changes nothing, so an interrupted restore
  * can continue.
  */
-async function newCluster(
+async function initCluster(
   client: QuorateClient,
   request: Required<InitClusterRequest>,
 ): Promise<TopologyReply> {
@@ -98,7 +99,7 @@ async function newCluster(
  * Rejects nodes that have the backup's cluster id, because clients and session tokens of the old
  * cluster would mistake the new one for it.
  */
-async function refuseSameId(
+async function rejectSameClusterId(
   client: QuorateClient,
   { clusterId }: Manifest,
   endpoints: readonly string[],
@@ -116,17 +117,17 @@ async function refuseSameId(
 }
 
 /** Returns the data to import for each hash slot: its own records and those of its pins. */
-function homesOf({ slots }: Manifest): readonly SavedHome[] {
-  const groups = groupBy(slots, homeOf);
+function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
+  const groups = groupBy(slots, findHashSlot);
   return Array.from({ length: slotCount }, (_, slot) => {
     const parts = groups.get(slot) ?? [];
-    const highest = (numberOf: (part: StoredSlot) => number): number =>
-      Math.max(0, ...parts.map(numberOf));
+    const highest = (getNumber: (part: ManifestSlot) => number): number =>
+      Math.max(0, ...parts.map(getNumber));
     return {
       slot: slot as Slot,
       change: highest(({ change }) => change),
       logTimeMs: highest(({ logTimeMs }) => logTimeMs),
-      content: parts.reduce(addContent, noContent),
+      totals: parts.reduce(addTotals, emptyTotals),
       places: parts.flatMap(({ places }) => places),
     };
   });

@@ -3,7 +3,7 @@
  */
 
 /** The metadata of a hash slot (0 to 16383) or a pin (16384 and up) at the time of the backup. */
-export interface SavedSlot {
+export interface SlotMetadata {
   readonly slot: number;
   /** The pinned key or prefix. Absent for a hash slot. */
   readonly pin?: { readonly key: Uint8Array; readonly isPrefix: boolean };
@@ -19,12 +19,12 @@ export interface SavedSlot {
 }
 
 export interface SlotSource {
-  readonly saved: SavedSlot;
+  readonly metadata: SlotMetadata;
   /**
    * Yields the slot's records in engine order, without session records. Each chunk holds whole
    * records in the encoding of src/shard/migration/migration-step.ts.
    */
-  pieces(): AsyncIterable<Uint8Array>;
+  readChunks(): AsyncIterable<Uint8Array>;
   /** Declares that the slot's records will not be read, so that they are not prefetched. */
   skip?(): void;
 }

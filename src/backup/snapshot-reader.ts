@@ -8,7 +8,7 @@ import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
  * The maximum number of slots in one request. Each takes about 50 microseconds on the node, which
  * blocks its other requests.
  */
-const aheadMax = 64;
+const prefetchSlotsMax = 64;
 
 export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
 
@@ -16,12 +16,12 @@ export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise
  * Fetches each slot once, even though several backup writers read slots from the snapshot
  * concurrently.
  */
-export class ViewReader {
+export class SnapshotReader {
   /** The slots that have not been fetched yet, in the order in which they will be read. */
   private readonly unfetched: Set<number>;
   private readonly read: ReadParts;
   /** The prefetched first part of each slot, by slot number. */
-  private readonly ahead = new Map<number, SlotPart>();
+  private readonly prefetched = new Map<number, SlotPart>();
   /**
    * The prefetch request in flight. Only its reply shows how many slots it covered, so the next
    * request waits for it.
@@ -37,22 +37,22 @@ export class ViewReader {
     this.unfetched.delete(slot);
   }
 
-  async *pieces(slot: number): AsyncGenerator<Uint8Array, void, void> {
-    for (let part = await this.first(slot); ; part = await this.next(part)) {
+  async *readChunks(slot: number): AsyncGenerator<Uint8Array, void, void> {
+    for (let part = await this.readFirstPart(slot); ; part = await this.readNextPart(part)) {
       if (part.records.byteLength > 0) yield part.records;
       if (part.end) return;
     }
   }
 
-  private async next({ slot, next }: SlotPart): Promise<SlotPart> {
+  private async readNextPart({ slot, next }: SlotPart): Promise<SlotPart> {
     const { parts } = await this.read([slot], next);
-    return partOf(parts, slot);
+    return requireFirstPart(parts, slot);
   }
 
-  private async first(slot: number): Promise<SlotPart> {
+  private async readFirstPart(slot: number): Promise<SlotPart> {
     for (;;) {
-      const part = this.ahead.get(slot);
-      this.ahead.delete(slot);
+      const part = this.prefetched.get(slot);
+      this.prefetched.delete(slot);
       if (part !== undefined) return part;
       this.fetching ??= this.fetchFrom(slot).finally(() => {
         this.fetching = undefined;
@@ -62,17 +62,18 @@ export class ViewReader {
   }
 
   private async fetchFrom(slot: number): Promise<void> {
-    const asked = [slot];
-    for (const each of this.unfetched) if (each > slot && asked.push(each) === aheadMax) break;
-    const { parts } = await this.read(asked, new Uint8Array());
-    for (const part of [partOf(parts, slot), ...parts.slice(1)]) {
+    const requested = [slot];
+    for (const each of this.unfetched)
+      if (each > slot && requested.push(each) === prefetchSlotsMax) break;
+    const { parts } = await this.read(requested, new Uint8Array());
+    for (const part of [requireFirstPart(parts, slot), ...parts.slice(1)]) {
       this.unfetched.delete(part.slot);
-      this.ahead.set(part.slot, part);
+      this.prefetched.set(part.slot, part);
     }
   }
 }
 
-function partOf([part]: readonly SlotPart[], slot: number): SlotPart {
+function requireFirstPart([part]: readonly SlotPart[], slot: number): SlotPart {
   if (part?.slot !== slot) throw new Error("a node's reply lacks the requested slot");
   return part;
 }

@@ -3,50 +3,50 @@
  * manifest.
  */
 import { Unhealthy } from '../command-errors.js';
-import type { BackupFolder } from './repository.js';
-import { groupBy, type Manifest, type StoredSlot } from './manifest.js';
-import { expandBlocks, packFolder, readCheckedPack, requirePacks } from './packs.js';
-import { addContent, contentOf, noContent, type Content } from './records.js';
+import type { BackupRepository } from './repository.js';
+import { groupBy, type Manifest, type ManifestSlot } from './manifest.js';
+import { decompressBlocks, packDirectory, readCheckedPack, requirePacks } from './packs.js';
+import { addTotals, computeTotals, emptyTotals, type RecordTotals } from './records.js';
 
 /**
  * Verifies all slots of a backup. Rejects with an Unhealthy error that names what is missing or
  * damaged.
  */
-export function checkBackup(
-  folder: BackupFolder,
+export function verifyBackup(
+  repository: BackupRepository,
   manifest: Manifest,
   onProgress?: (slots: number) => void,
 ): Promise<void> {
-  return checkSlots(folder, manifest, manifest.slots, onProgress);
+  return verifySlots(repository, manifest, manifest.slots, onProgress);
 }
 
 /**
  * Verifies the given slots, reading each of their packs once. For the other packs it checks only
  * existence and size.
  */
-export async function checkSlots(
-  { store }: BackupFolder,
+export async function verifySlots(
+  { store }: BackupRepository,
   manifest: Manifest,
-  slots: readonly StoredSlot[],
+  slots: readonly ManifestSlot[],
   onProgress: (slots: number) => void = () => undefined,
 ): Promise<void> {
-  requirePacks(await store.list(packFolder), manifest.packs);
+  requirePacks(await store.list(packDirectory), manifest.packs);
   const places = slots.flatMap((slot) => slot.places.map((place) => ({ slot, place })));
   const byPack = groupBy(places, ({ place: [pack] }) => pack);
-  const found = new Map<StoredSlot, Content>();
+  const found = new Map<ManifestSlot, RecordTotals>();
   for (const [index, { sha256 }] of manifest.packs.entries()) {
-    const inPack = byPack.get(index);
-    if (inPack === undefined) continue;
+    const packExtents = byPack.get(index);
+    if (packExtents === undefined) continue;
     const pack = await readCheckedPack(store, sha256);
-    for (const { slot, place } of inPack) {
+    for (const { slot, place } of packExtents) {
       const [, from, length] = place;
-      for await (const block of expandBlocks(pack.subarray(from, from + length), sha256))
-        found.set(slot, addContent(found.get(slot) ?? noContent, contentOf(block)));
+      for await (const block of decompressBlocks(pack.subarray(from, from + length), sha256))
+        found.set(slot, addTotals(found.get(slot) ?? emptyTotals, computeTotals(block)));
     }
     onProgress(found.size);
   }
   for (const slot of slots) {
-    const content = found.get(slot) ?? noContent;
+    const content = found.get(slot) ?? emptyTotals;
     const { keys, bytes, sum } = slot;
     if (content.keys !== keys || content.bytes !== bytes || content.sum !== sum)
       throw new Unhealthy(

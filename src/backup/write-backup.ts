@@ -6,20 +6,20 @@ import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
-import type { BackupFolder } from './repository.js';
+import type { BackupRepository } from './repository.js';
 import {
   groupBy,
-  homeOf,
+  findHashSlot,
   type Manifest,
   type Pack,
-  type Place,
-  type StoredSlot,
+  type Extent,
+  type ManifestSlot,
 } from './manifest.js';
-import { inParallel } from './parallel.js';
+import { runWorkers } from './parallel.js';
 import { PackWriter, type PackSizes } from './packs.js';
-import { addContent, contentOf, noContent } from './records.js';
-import type { Cut, SavedSlot, SlotSource } from './slot-source.js';
-import { checkSlots } from './verify.js';
+import { addTotals, computeTotals, emptyTotals } from './records.js';
+import type { Cut, SlotMetadata, SlotSource } from './slot-source.js';
+import { verifySlots } from './verify.js';
 import { shellQuote } from '../config/shell-quote.js';
 
 /** The number of slots that are copied concurrently. Each writer fills its own pack. */
@@ -48,7 +48,7 @@ export interface WriteOptions {
  */
 export interface WrittenBackup {
   readonly manifest: Manifest;
-  readonly copied: readonly StoredSlot[];
+  readonly copied: readonly ManifestSlot[];
 }
 
 /**
@@ -56,22 +56,24 @@ export interface WrittenBackup {
  * leaves no new backup.
  */
 export async function writeBackup(
-  folder: BackupFolder,
+  repository: BackupRepository,
   cut: Cut,
   options: WriteOptions = {},
 ): Promise<WrittenBackup> {
   let id: string | undefined;
   try {
-    id = await folder.begin();
-    const run = new BackupRun(folder, id, cut, options);
-    const work = earlier(folder, cut.clusterId, options.since).then((before) => run.run(before));
+    id = await repository.begin();
+    const run = new BackupWriter(repository, id, cut, options);
+    const work = readBaseManifest(repository, cut.clusterId, options.since).then((base) =>
+      run.run(base),
+    );
     const written = await Promise.race([work, rejectOnAbort(options.signal)]);
-    await folder.complete(written.manifest);
+    await repository.commit(written.manifest);
     return written;
   } catch (error) {
-    if (id !== undefined) await folder.abandon(id);
+    if (id !== undefined) await repository.removeMarker(id);
     if ((error as NodeJS.ErrnoException).code !== 'ENOSPC') throw error;
-    const { name } = folder.store;
+    const { name } = repository.store;
     throw new Error(
       `the disk of ${name} is full, and this backup was aborted: free some space, for example with ` +
         `quorate backup prune ${shellQuote(name)} --keep 3, then repeat it (${messageOf(error)})`,
@@ -85,47 +87,49 @@ async function rejectOnAbort(signal = new AbortController().signal): Promise<nev
   throw signal.reason;
 }
 
-async function earlier(
-  folder: BackupFolder,
+async function readBaseManifest(
+  repository: BackupRepository,
   clusterId: string,
   since: string | undefined,
 ): Promise<Manifest | undefined> {
-  if ((await folder.names()).length === 0) return undefined;
-  const manifest = await folder.read(since);
+  if ((await repository.listCompleteBackups()).length === 0) return undefined;
+  const manifest = await repository.read(since);
   if (manifest.clusterId !== clusterId)
     throw new UsageError(
-      `${folder.store.name} has backups of cluster '${manifest.clusterId}', and this is cluster '${clusterId}': ` +
+      `${repository.store.name} has backups of cluster '${manifest.clusterId}', and this is cluster '${clusterId}': ` +
         'use a separate directory for each cluster',
     );
   return since === undefined ? undefined : manifest;
 }
 
-class BackupRun {
-  private readonly folder: BackupFolder;
+class BackupWriter {
+  private readonly repository: BackupRepository;
   private readonly id: string;
   private readonly cut: Cut;
   private readonly options: WriteOptions;
   private readonly packs: Pack[] = [];
-  private readonly slots: StoredSlot[] = [];
-  private readonly copied: StoredSlot[] = [];
-  private readonly sinceMs = performance.now();
+  private readonly slots: ManifestSlot[] = [];
+  private readonly copied: ManifestSlot[] = [];
+  private readonly startedMs = performance.now();
   private bytes = 0;
 
-  constructor(folder: BackupFolder, id: string, cut: Cut, options: WriteOptions) {
-    this.folder = folder;
+  constructor(repository: BackupRepository, id: string, cut: Cut, options: WriteOptions) {
+    this.repository = repository;
     this.id = id;
     this.cut = cut;
     this.options = options;
   }
 
-  async run(before: Manifest | undefined): Promise<WrittenBackup> {
+  async run(base: Manifest | undefined): Promise<WrittenBackup> {
     const { clusterId, takenMs, isConsistent } = this.cut;
     // Slots are copied in ascending order, because the snapshot reader prefetches in that order.
-    const changed = this.reuse(before).toSorted((a, b) => a.saved.slot - b.saved.slot);
-    await inParallel(writersMax, changed, (sources) => this.copy(sources));
+    const changed = this.reuseUnchangedSlots(base).toSorted(
+      (a, b) => a.metadata.slot - b.metadata.slot,
+    );
+    await runWorkers(writersMax, changed, (sources) => this.copySlots(sources));
     const slots = this.slots.toSorted((a, b) => a.slot - b.slot);
     const manifest = { id: this.id, clusterId, takenMs, isConsistent, packs: this.packs, slots };
-    await checkSlots(this.folder, manifest, this.copied);
+    await verifySlots(this.repository, manifest, this.copied);
     return { manifest, copied: this.copied };
   }
 
@@ -133,20 +137,22 @@ class BackupRun {
    * Reuses the extents of slots that have not changed since the base backup, and returns the slots
    * that must be copied.
    */
-  private reuse(before: Manifest | undefined): readonly SlotSource[] {
-    const old = groupBy(before?.slots ?? [], homeOf);
-    const groups = groupBy(this.cut.sources, ({ saved }) => homeOf(entryOf(saved)));
+  private reuseUnchangedSlots(base: Manifest | undefined): readonly SlotSource[] {
+    const old = groupBy(base?.slots ?? [], findHashSlot);
+    const groups = groupBy(this.cut.sources, ({ metadata }) =>
+      findHashSlot(toManifestEntry(metadata)),
+    );
     const indexes = new Map<number, number>();
-    return [...groups].flatMap(([home, sources]) => {
-      const known = old.get(home) ?? [];
+    return [...groups].flatMap(([hashSlot, sources]) => {
+      const previous = old.get(hashSlot) ?? [];
       const isSame =
-        known.length === sources.length &&
-        sources.every(({ saved }) => known.some((each) => isUnchanged(each, saved)));
-      if (!isSame || before === undefined) return sources;
+        previous.length === sources.length &&
+        sources.every(({ metadata }) => previous.some((each) => isUnchanged(each, metadata)));
+      if (!isSame || base === undefined) return sources;
       for (const source of sources) source.skip?.();
-      for (const slot of known) {
-        const places = slot.places.map(([pack, ...rest]): Place => {
-          const index = indexes.get(pack) ?? this.packs.push(packAt(before, pack)) - 1;
+      for (const slot of previous) {
+        const places = slot.places.map(([pack, ...rest]): Extent => {
+          const index = indexes.get(pack) ?? this.packs.push(getPack(base, pack)) - 1;
           indexes.set(pack, index);
           return [index, ...rest];
         });
@@ -157,14 +163,14 @@ class BackupRun {
   }
 
   /** Copies slots sequentially into this worker's packs. */
-  private async copy(sources: Iterable<SlotSource>): Promise<void> {
-    const writer = new PackWriter(this.folder.store, this.packs, this.options.sizes);
+  private async copySlots(sources: Iterable<SlotSource>): Promise<void> {
+    const writer = new PackWriter(this.repository.store, this.packs, this.options.sizes);
     for (const source of sources) {
-      let content = noContent;
-      const places = await writer.write(this.atRate(source.pieces()), (piece) => {
-        content = addContent(content, contentOf(piece));
+      let content = emptyTotals;
+      const places = await writer.write(this.throttle(source.readChunks()), (chunk) => {
+        content = addTotals(content, computeTotals(chunk));
       });
-      const slot = { ...entryOf(source.saved), ...content, places: [...places] };
+      const slot = { ...toManifestEntry(source.metadata), ...content, places: [...places] };
       this.slots.push(slot);
       this.copied.push(slot);
       this.options.onProgress?.({ slots: this.slots.length, bytes: this.bytes });
@@ -172,33 +178,33 @@ class BackupRun {
     await writer.end();
   }
 
-  private async *atRate(pieces: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
+  private async *throttle(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
     const { bytesPerSecond, signal } = this.options;
-    for await (const piece of pieces) {
+    for await (const chunk of chunks) {
       signal?.throwIfAborted();
-      this.bytes += piece.byteLength;
-      yield piece;
+      this.bytes += chunk.byteLength;
+      yield chunk;
       if (bytesPerSecond === undefined) continue;
       const dueMs = (1000 * this.bytes) / bytesPerSecond;
-      await sleep(Math.max(0, this.sinceMs + dueMs - performance.now()));
+      await sleep(Math.max(0, this.startedMs + dueMs - performance.now()));
     }
   }
 }
 
-function packAt({ packs, id }: Manifest, index: number): Pack {
+function getPack({ packs, id }: Manifest, index: number): Pack {
   const pack = packs[index];
   if (pack === undefined) throw new Unhealthy(`backup ${id} does not list pack ${index}`);
   return pack;
 }
 
-function entryOf({
+function toManifestEntry({
   slot,
   pin,
   epoch,
   change,
   shardSum,
   logTimeMs,
-}: SavedSlot): Omit<StoredSlot, 'places' | 'keys' | 'bytes' | 'sum'> {
+}: SlotMetadata): Omit<ManifestSlot, 'places' | 'keys' | 'bytes' | 'sum'> {
   const key = pin && Buffer.from(pin.key).toString('base64');
   const rule = key === undefined ? {} : { pin: { key, isPrefix: pin?.isPrefix === true } };
   return { slot, ...rule, epoch, change, shardSum, logTimeMs };
@@ -209,7 +215,10 @@ function entryOf({
  * and every new owner the epoch. Both numbers can repeat with different data, after a forced
  * recovery or in a new cluster with an old id, so the checksum is compared too.
  */
-function isUnchanged(known: StoredSlot, { slot, epoch, change, shardSum }: SavedSlot): boolean {
-  const isSameState = known.epoch === epoch && known.change === change;
-  return known.slot === slot && isSameState && known.shardSum === shardSum;
+function isUnchanged(
+  previous: ManifestSlot,
+  { slot, epoch, change, shardSum }: SlotMetadata,
+): boolean {
+  const isSameState = previous.epoch === epoch && previous.change === change;
+  return previous.slot === slot && isSameState && previous.shardSum === shardSum;
 }

@@ -4,14 +4,14 @@ import { QuorateClient, SessionToken, type ClientOptions } from '../client/index
 import { ReadLevel } from '../../proto/messages.js';
 import { parseAddress } from '../config/address.js';
 import { parseDurationMs } from './duration.js';
-import { UsageError, type OutputForm } from './output.js';
+import { UsageError, type OutputFormat } from './output.js';
 
 export const defaultEndpoint = '127.0.0.1:7400';
 
 export interface ClientFlags {
   readonly endpoints: string;
   readonly timeout: string;
-  readonly output: OutputForm;
+  readonly output: OutputFormat;
   readonly tls?: string;
   readonly tlsName?: string;
   readonly authToken?: string;
@@ -23,28 +23,34 @@ export function withClientFlags(command: Command): Command {
     .option(
       '-e, --endpoints <list>',
       'client addresses, separated by commas (or QUORATE_ENDPOINTS)',
-      variable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
+      readVariable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
     )
     .option(
       '--timeout <duration>',
       'timeout of an operation including retries, up to 45s (bare number: milliseconds)',
       '10s',
     )
-    .option('--tls <directory>', 'certificate directory created by `quorate cert` (or QUORATE_TLS; default: no TLS)')
-    .option('--tls-name <name>', 'name expected in node certificates, as set by the server option --tls-name (or QUORATE_TLS_NAME)')
+    .option(
+      '--tls <directory>',
+      'certificate directory created by `quorate cert` (or QUORATE_TLS; default: no TLS)',
+    )
+    .option(
+      '--tls-name <name>',
+      'name expected in node certificates, as set by the server option --tls-name (or QUORATE_TLS_NAME)',
+    )
     .option(
       '--auth-token <token>',
       'authentication token (or QUORATE_TOKEN, which does not show in the process list)',
     )
-    .option('-o, --output <form>', 'output format: table or json', parseForm, 'table');
+    .option('-o, --output <form>', 'output format: table or json', parseOutputFormat, 'table');
 }
 
-export function parseForm(text: string): OutputForm {
+export function parseOutputFormat(text: string): OutputFormat {
   if (text === 'table' || text === 'json') return text;
   throw new UsageError(`-o must be table or json, got '${text}'`);
 }
 
-export function endpointsOf(text: string): readonly string[] {
+export function parseEndpoints(text: string): readonly string[] {
   const endpoints = text.split(',').map((part) => part.trim());
   for (const endpoint of endpoints) {
     if (parseAddress(endpoint) === undefined) {
@@ -62,9 +68,9 @@ export async function withClient<T>(
 ): Promise<T> {
   const client = new QuorateClient({
     batching,
-    endpoints: endpointsOf(flags.endpoints),
+    endpoints: parseEndpoints(flags.endpoints),
     timeoutMs: parseTimeoutMs(flags),
-    ...accessOf(flags),
+    ...readCredentials(flags),
   });
   try {
     return await run(client);
@@ -90,10 +96,12 @@ export function parseMaxStalenessMs(text: string | undefined): number {
 /**
  * Returns the client's TLS settings and authentication token, from flags or environment variables.
  */
-export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
-  const tls = flags.tls ?? variable('QUORATE_TLS');
-  const tlsName = flags.tlsName ?? variable('QUORATE_TLS_NAME');
-  const token = flags.authToken ?? variable('QUORATE_TOKEN');
+export function readCredentials(
+  flags: ClientFlags,
+): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
+  const tls = flags.tls ?? readVariable('QUORATE_TLS');
+  const tlsName = flags.tlsName ?? readVariable('QUORATE_TLS_NAME');
+  const token = flags.authToken ?? readVariable('QUORATE_TOKEN');
   return {
     ...(tls !== undefined && { tls }),
     ...(tlsName !== undefined && { tlsName }),
@@ -105,7 +113,7 @@ export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsNa
  * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
  * unset `${TOKEN}` to one.
  */
-function variable(name: string): string | undefined {
+function readVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 
@@ -141,7 +149,7 @@ export function parseBytes(name: string, text: string): number {
 }
 
 /** Parses a session token. The text `new` starts a new session, and undefined means no session. */
-export function parseToken(text: string | undefined): SessionToken | undefined {
+export function parseSessionToken(text: string | undefined): SessionToken | undefined {
   if (text === undefined) return undefined;
   return text === 'new' ? new SessionToken() : SessionToken.parse(text);
 }
@@ -153,17 +161,19 @@ export function parseNumber(name: string, text: string): number {
   throw new UsageError(`${name} must be a number, got '${text}'`);
 }
 
-const levels: Readonly<Record<string, number>> = {
+const readLevels: Readonly<Record<string, number>> = {
   linearizable: ReadLevel.LINEARIZABLE,
   lease: ReadLevel.LEASE,
   'at-least': ReadLevel.AT_LEAST,
   stale: ReadLevel.STALE,
 };
 
-export function parseLevel(text: string): number {
-  const level = levels[text];
+export function parseReadLevel(text: string): number {
+  const level = readLevels[text];
   if (level === undefined) {
-    throw new UsageError(`--level must be one of ${Object.keys(levels).join(', ')}, got '${text}'`);
+    throw new UsageError(
+      `--level must be one of ${Object.keys(readLevels).join(', ')}, got '${text}'`,
+    );
   }
   return level;
 }

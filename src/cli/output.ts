@@ -4,12 +4,12 @@ import type CliTable from 'cli-table3';
 import type { KeyValueMessage } from '../../proto/messages.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { KvError, messageOf } from '../errors.js';
-import { paint, visible, visibleInColour, visibleJson } from './terminal.js';
+import { paint, escapeControls, escapeExceptColours, escapeJsonControls } from './terminal.js';
 
 /** The exit codes that all commands share. */
 export const ExitCode = { ok: 0, error: 1, usage: 2, unhealthy: 3, unknownOutcome: 4 } as const;
 
-export type OutputForm = 'table' | 'json';
+export type OutputFormat = 'table' | 'json';
 
 export { Unhealthy, UsageError };
 
@@ -37,26 +37,26 @@ export function printTable(head: readonly string[], rows: readonly (readonly str
       middle: ' ',
     },
   });
-  for (const row of rows) table.push(row.map(visibleInColour));
+  for (const row of rows) table.push(row.map(escapeExceptColours));
   console.log(table.toString());
 }
 
 export function printJson(value: unknown): void {
-  const json = JSON.stringify(plain(value));
-  process.stdout.write(`${process.stdout.isTTY ? visibleJson(json) : json}\n`);
+  const json = JSON.stringify(toPlainObject(value));
+  process.stdout.write(`${process.stdout.isTTY ? escapeJsonControls(json) : json}\n`);
 }
 
 /**
  * Copies decoded protobuf messages to plain objects. JSON.stringify would omit fields with default
  * values, which live in the prototype. Protobuf's own `$` properties are skipped.
  */
-function plain(value: unknown): unknown {
-  if (Array.isArray(value)) return value.map(plain);
+function toPlainObject(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(toPlainObject);
   if (typeof value !== 'object' || value === null) return value;
   const fields: Record<string, unknown> = {};
   for (const name in value) {
     const field: unknown = Reflect.get(value, name);
-    if (typeof field !== 'function' && !name.startsWith('$')) fields[name] = plain(field);
+    if (typeof field !== 'function' && !name.startsWith('$')) fields[name] = toPlainObject(field);
   }
   return fields;
 }
@@ -65,7 +65,7 @@ function plain(value: unknown): unknown {
  * Returns the JSON field `name` for valid UTF-8, and otherwise the field `name_base64`. Dumps and
  * JSON output use this form.
  */
-export function textOrBase64(name: string, bytes: Uint8Array): Record<string, string> {
+export function encodeBytesField(name: string, bytes: Uint8Array): Record<string, string> {
   const text = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('utf8');
   if (Buffer.from(text, 'utf8').equals(bytes)) return { [name]: text };
   return { [`${name}_base64`]: Buffer.from(bytes).toString('base64') };
@@ -75,17 +75,17 @@ export function textOrBase64(name: string, bytes: Uint8Array): Record<string, st
  * Formats bytes as text, or as `base64:...` if they are not UTF-8. Control characters are escaped
  * only on a terminal.
  */
-export function showBytes(bytes: Uint8Array): string {
-  const shown = textOrBase64('x', bytes);
+export function formatTextOrBase64(bytes: Uint8Array): string {
+  const shown = encodeBytesField('x', bytes);
   const text = shown['x'] ?? `base64:${shown['x_base64'] ?? ''}`;
-  return process.stdout.isTTY ? visible(text) : text;
+  return process.stdout.isTTY ? escapeControls(text) : text;
 }
 
 /** Converts a key and its value to the JSON object that `get`, `scan` and `txn` print. */
-export function kvJson(kv: KeyValueMessage): Record<string, unknown> {
+export function formatKeyValueJson(kv: KeyValueMessage): Record<string, unknown> {
   return {
-    ...textOrBase64('key', kv.key),
-    ...textOrBase64('value', kv.value),
+    ...encodeBytesField('key', kv.key),
+    ...encodeBytesField('value', kv.value),
     revision: kv.revision,
     ...(kv.expiresAtMs > 0 ? { expires_at_ms: kv.expiresAtMs } : {}),
   };
@@ -108,7 +108,7 @@ export function formatCount(count: number): string {
 }
 
 /** Formats milliseconds as a rounded duration, such as '45 s', '12 min', '3 h' or '5 d'. */
-export function formatAge(ms: number): string {
+export function formatDuration(ms: number): string {
   const seconds = Math.max(0, Math.round(ms / 1000));
   if (seconds < 120) return `${seconds} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
@@ -118,14 +118,14 @@ export function formatAge(ms: number): string {
 }
 
 /** Prints an error without a stack trace, and returns the matching exit code. */
-export function reportError(error: unknown, form: OutputForm = 'table'): number {
-  if (form === 'json') {
+export function reportError(error: unknown, outputFormat: OutputFormat = 'table'): number {
+  if (outputFormat === 'json') {
     const message = messageOf(error);
     const { code, outcome } =
       error instanceof KvError ? error : { code: null, outcome: 'notApplied' };
     printJson({ error: { code, outcome, message } });
   } else {
-    console.error(`${paint.red('error')}: ${visible(describe(error))}`);
+    console.error(`${paint.red('error')}: ${escapeControls(describeError(error))}`);
   }
   if (error instanceof KvError)
     return error.outcome === 'unknown' ? ExitCode.unknownOutcome : ExitCode.error;
@@ -133,7 +133,7 @@ export function reportError(error: unknown, form: OutputForm = 'table'): number 
   return error instanceof Unhealthy ? ExitCode.unhealthy : ExitCode.error;
 }
 
-function describe(error: unknown): string {
+function describeError(error: unknown): string {
   if (error instanceof KvError) {
     const { code, message, fields, outcome } = error;
     const remedy = message.includes('ECONNREFUSED')

@@ -1,32 +1,32 @@
 #!/usr/bin/env node
 /** The entry point of the `quorate` binary, which runs servers, administers clusters, and reads and writes keys. */
 import { CommanderError, type Command } from 'commander';
-import { ExitCode, reportError, type OutputForm } from './output.js';
+import { ExitCode, reportError, type OutputFormat } from './output.js';
 import { loadProgramFor } from './program.js';
-import { showControlCharacters, visible } from './terminal.js';
+import { installConsoleEscaping, escapeControls } from './terminal.js';
 
-function exitOnUsage(command: Command): void {
+function throwOnUsageErrors(command: Command): void {
   command.exitOverride().configureOutput({
-    writeErr: (text) => process.stderr.write(visible(text)),
+    writeErr: (text) => process.stderr.write(escapeControls(text)),
   });
-  for (const sub of command.commands) exitOnUsage(sub);
+  for (const sub of command.commands) throwOnUsageErrors(sub);
 }
 
 async function main(): Promise<void> {
-  let form: OutputForm = 'table';
+  let outputFormat: OutputFormat = 'table';
   const program = await loadProgramFor(process.argv.slice(2));
   program.hook('preAction', (_program, action) => {
-    const { output } = action.opts<{ output?: OutputForm }>();
-    form = output ?? 'table';
+    const { output } = action.opts<{ output?: OutputFormat }>();
+    outputFormat = output ?? 'table';
   });
-  exitOnUsage(program);
+  throwOnUsageErrors(program);
   try {
     await program.parseAsync();
   } catch (error) {
     // Commander has already printed the usage error or help text.
     if (error instanceof CommanderError)
       process.exitCode = error.exitCode === 0 ? ExitCode.ok : ExitCode.usage;
-    else process.exitCode = reportError(error, form);
+    else process.exitCode = reportError(error, outputFormat);
   }
 }
 
@@ -37,7 +37,7 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
   process.exit(reportError(new Error(`standard output: ${error.message}`)));
 });
 
-showControlCharacters();
+installConsoleEscaping();
 await main();
 // Exit once the output is flushed. A pending connection to an unreachable node would keep the
 // process alive for two minutes.

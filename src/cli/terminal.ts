@@ -12,35 +12,40 @@ import pc from 'picocolors';
  * Matches control characters other than tabs and line endings, and Unicode's bidirectional
  * overrides.
  */
-const controls = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)/g;
+const controlCharacters = /[\0-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]|\r(?!\n)/g;
 /**
  * A random number that marks this process's own colour codes. User data cannot predict it, and
  * terminals ignore it.
  */
-const ownNumber = randomInt(100_000, 1_000_000);
-const ownCodes = new RegExp(`\\x1b\\[${ownNumber};(?=\\d{1,2}m)`, 'g');
-const controlsButOwnCodes = new RegExp(`(?!${ownCodes.source})(?:${controls.source})`, 'g');
+const colourMarker = randomInt(100_000, 1_000_000);
+const markedColourCodes = new RegExp(`\\x1b\\[${colourMarker};(?=\\d{1,2}m)`, 'g');
+const controlsExceptColours = new RegExp(
+  `(?!${markedColourCodes.source})(?:${controlCharacters.source})`,
+  'g',
+);
 
-type Pen = (text: string) => string;
+type ColourFunction = (text: string) => string;
 
 /**
  * Wraps colour functions so that their escape codes are marked as our own, which
  * `escapeExceptColours` preserves.
  */
-export function ownPens(
-  pens: Record<'bold' | 'cyan' | 'green' | 'red' | 'yellow', Pen>,
-): typeof pens {
-  const own = (pen: Pen): Pen => {
-    const [open = '', close = ''] = pen(' ').replaceAll('\x1b[', `\x1b[${ownNumber};`).split(' ');
+export function markColours(
+  colours: Record<'bold' | 'cyan' | 'green' | 'red' | 'yellow', ColourFunction>,
+): typeof colours {
+  const mark = (colour: ColourFunction): ColourFunction => {
+    const [open = '', close = ''] = colour(' ')
+      .replaceAll('\x1b[', `\x1b[${colourMarker};`)
+      .split(' ');
     return (text) => `${open}${text}${close}`;
   };
-  const { bold, cyan, green, red, yellow } = pens;
+  const { bold, cyan, green, red, yellow } = colours;
   return {
-    bold: own(bold),
-    cyan: own(cyan),
-    green: own(green),
-    red: own(red),
-    yellow: own(yellow),
+    bold: mark(bold),
+    cyan: mark(cyan),
+    green: mark(green),
+    red: mark(red),
+    yellow: mark(yellow),
   };
 }
 
@@ -48,9 +53,9 @@ export function ownPens(
  * The colour functions for CLI output. They add no colour if the terminal or the user's environment
  * disables it.
  */
-export const paint = ownPens(pc);
+export const paint = markColours(pc);
 
-function escaped(control: string): string {
+function escapeCharacter(control: string): string {
   const code = control.charCodeAt(0);
   return code < 256
     ? `\\x${code.toString(16).padStart(2, '0')}`
@@ -61,21 +66,21 @@ function escaped(control: string): string {
  * Escapes control characters in user data or server messages, so that a key cannot clear the screen
  * or hide later output. Not used for raw or JSON output.
  */
-export function visible(text: string): string {
-  return text.replaceAll(controls, escaped);
+export function escapeControls(text: string): string {
+  return text.replaceAll(controlCharacters, escapeCharacter);
 }
 
 /** Escapes control characters, but preserves the colour codes that `paint` has added. */
-export function visibleInColour(text: string): string {
-  return text.replaceAll(controlsButOwnCodes, escaped);
+export function escapeExceptColours(text: string): string {
+  return text.replaceAll(controlsExceptColours, escapeCharacter);
 }
 
 /**
  * Escapes the control characters that JSON allows unescaped. The result parses to the same value.
  */
-export function visibleJson(json: string): string {
+export function escapeJsonControls(json: string): string {
   return json.replaceAll(
-    controls,
+    controlCharacters,
     (control) => `\\u${control.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
 }
@@ -84,13 +89,16 @@ export function visibleJson(json: string): string {
  * Patches console.error, and console.log on a terminal, to escape control characters. Piped output
  * stays unchanged, so scripts get the stored bytes.
  */
-export function showControlCharacters(): void {
+export function installConsoleEscaping(): void {
   for (const name of ['log', 'error'] as const) {
     const print = console[name].bind(console);
-    const isForPeople = name === 'error' || process.stdout.isTTY;
+    const shouldEscape = name === 'error' || process.stdout.isTTY;
     console[name] = (...values: unknown[]) => {
       const text = format(...values);
-      print('%s', (isForPeople ? visibleInColour(text) : text).replaceAll(ownCodes, '\x1b['));
+      print(
+        '%s',
+        (shouldEscape ? escapeExceptColours(text) : text).replaceAll(markedColourCodes, '\x1b['),
+      );
     };
   }
 }
@@ -98,7 +106,7 @@ export function showControlCharacters(): void {
 /** The progress bars that were started. Each hides the cursor until it is stopped. */
 const bars = new Set<cliProgress.SingleBar>();
 
-export function startBar(
+export function startProgressBar(
   total: number,
   options: cliProgress.Options,
   payload: object = {},
@@ -124,17 +132,17 @@ function stopBars(): void {
  * On SIGINT or SIGTERM, stops the progress bars, calls `report`, and terminates the process with
  * the same signal. Returns a function that removes the handlers.
  */
-export function onInterrupt(tell: () => void = () => undefined): () => void {
+export function onInterrupt(report: () => void = () => undefined): () => void {
   const signals = ['SIGINT', 'SIGTERM'] as const;
   const release = (): void => {
-    for (const signal of signals) process.removeListener(signal, act);
+    for (const signal of signals) process.removeListener(signal, handleSignal);
   };
-  const act = (signal: NodeJS.Signals): void => {
+  const handleSignal = (signal: NodeJS.Signals): void => {
     release();
     stopBars();
-    tell();
+    report();
     process.kill(process.pid, signal);
   };
-  for (const signal of signals) process.on(signal, act);
+  for (const signal of signals) process.on(signal, handleSignal);
   return release;
 }

@@ -1,14 +1,14 @@
 import { expect } from 'chai';
 import type { SlotInView } from '../../proto/backup-messages.js';
-import { takeCut, type ClusterCalls } from '../../src/backup/cut.js';
-import { chooseSlots, type ShardView } from '../../src/backup/cut-slots.js';
+import { takeCut, type ClusterAccess } from '../../src/backup/cut.js';
+import { chooseSlots, type ShardSnapshot } from '../../src/backup/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 
 type State = Partial<SlotInView>;
 
 /** Creates snapshots of shards 1, 2 and so on, each with the given slot states. */
-function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[] {
+function createSnapshots(...states: readonly (readonly State[])[]): readonly ShardSnapshot[] {
   return states.map((slots, n) => ({
     shard: n + 1,
     logTimeMs: 1000 + n,
@@ -20,31 +20,31 @@ function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[]
 }
 
 /** Returns the shard from which each slot is read. */
-function chosen(views: readonly ShardView[]): Readonly<Record<number, number>> | undefined {
-  const slots = chooseSlots(views)?.map(({ saved, view }) => [saved.slot, view.shard]);
+function chooseShards(views: readonly ShardSnapshot[]): Readonly<Record<number, number>> | undefined {
+  const slots = chooseSlots(views)?.map(({ metadata, snapshot: view }) => [metadata.slot, view.shard]);
   return slots && (Object.fromEntries(slots) as Record<number, number>);
 }
 
 describe('the choice of a snapshot for each slot', () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
-  const cases: readonly (readonly [string, readonly ShardView[], object | undefined])[] = [
-    ['picks the owner's snapshot', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
+  const cases: readonly (readonly [string, readonly ShardSnapshot[], object | undefined])[] = [
+    ['picks the snapshot of the owner', createSnapshots([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
     [
       'picks the new owner once it has activated the slot',
-      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
+      createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
       { 5: 2 },
     ],
     [
       'picks the old owner until the new one has activated the slot',
-      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
+      createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
       { 5: 1 },
     ],
-    ['fails if the new owner has no snapshot', viewsOf([{ epoch: 2, handedTo: 2 }]), undefined],
-    ['fails if the old owner no longer has the data', viewsOf([{ epoch: 2 }]), undefined],
-    ['skips a slot that was never written', viewsOf([{ epoch: 0 }]), {}],
+    ['fails if the new owner has no snapshot', createSnapshots([{ epoch: 2, handedTo: 2 }]), undefined],
+    ['fails if the old owner no longer has the data', createSnapshots([{ epoch: 2 }]), undefined],
+    ['skips a slot that was never written', createSnapshots([{ epoch: 0 }]), {}],
     [
       'may pick different shards for a pin and its hash slot',
-      viewsOf(
+      createSnapshots(
         [
           { epoch: 1, owned: true, pins },
           { slot: 16_384, epoch: 2 },
@@ -55,7 +55,7 @@ describe('the choice of a snapshot for each slot', () => {
     ],
     [
       'skips a pin that its hash slot no longer lists',
-      viewsOf([
+      createSnapshots([
         { epoch: 1, owned: true },
         { slot: 16_384, epoch: 1 },
       ]),
@@ -64,7 +64,7 @@ describe('the choice of a snapshot for each slot', () => {
   ];
   for (const [name, views, expected] of cases)
     it(name, () => {
-      expect(chosen(views)).to.deep.equal(expected);
+      expect(chooseShards(views)).to.deep.equal(expected);
     });
 });
 
@@ -79,7 +79,7 @@ interface Answers {
  * A fake cluster of two shards. `kept` says, for each attempt, whether the second shard's write
  * barrier held.
  */
-class FakeCluster implements ClusterCalls {
+class FakeCluster implements ClusterAccess {
   readonly open = new Set<string>();
   attempts = 0;
   private readonly answers: Answers;
@@ -88,7 +88,7 @@ class FakeCluster implements ClusterCalls {
     this.answers = answers;
   }
 
-  leaders(): ReturnType<ClusterCalls['leaders']> {
+  findLeaders(): ReturnType<ClusterAccess['findLeaders']> {
     this.attempts++;
     return Promise.resolve({
       clusterId: 'c',
@@ -99,13 +99,13 @@ class FakeCluster implements ClusterCalls {
     });
   }
 
-  at: ClusterCalls['at'] = async (address, called, request) => {
+  callNode: ClusterAccess['callNode'] = async (address, called, request) => {
     const reply = await Promise.resolve(this.answer(address, called.path, request));
     return called.reply.decode(called.reply.encode(reply as never));
   };
 
-  pause = (): Promise<void> => Promise.resolve();
-  every = () => (): void => undefined;
+  sleep = (): Promise<void> => Promise.resolve();
+  startInterval = () => (): void => undefined;
   wallMs = (): number => 7;
   random = (): number => 0;
 
@@ -126,7 +126,7 @@ class FakeCluster implements ClusterCalls {
   }
 }
 
-async function failureOf(cluster: FakeCluster, perShard = false): Promise<string> {
+async function captureFailure(cluster: FakeCluster, perShard = false): Promise<string> {
   try {
     await takeCut(cluster, perShard);
     return '';
@@ -148,7 +148,7 @@ describe('a consistent cut', () => {
 
   it('fails after three attempts, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
-    expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not keep.*--per-shard/);
+    expect(await captureFailure(cluster)).to.match(/in 3 attempts.*shard 2 could not keep.*--per-shard/);
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
     const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
     expect(cut.isConsistent).to.equal(false);
@@ -156,23 +156,23 @@ describe('a consistent cut', () => {
 
   it('fails with the connection error alone if no node is reachable', async () => {
     const cluster = new FakeCluster({});
-    cluster.leaders = () => Promise.reject(new Unhealthy('no node listens there'));
-    expect(await failureOf(cluster)).to.equal('Unhealthy: no node listens there');
+    cluster.findLeaders = () => Promise.reject(new Unhealthy('no node listens there'));
+    expect(await captureFailure(cluster)).to.equal('Unhealthy: no node listens there');
   });
 
   it('fails while a restore has not imported all slots', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     for (const perShard of [false, true])
-      expect(await failureOf(cluster, perShard)).to.match(/4 slots have no owner yet.*restore/);
+      expect(await captureFailure(cluster, perShard)).to.match(/4 slots have no owner yet.*restore/);
     expect(cluster.open.size).to.equal(0);
   });
 
   it('closes the snapshots of earlier attempts when the last attempt is rejected', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
-    const ask = cluster.leaders.bind(cluster);
+    const ask = cluster.findLeaders.bind(cluster);
     const refusal = new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
-    cluster.leaders = () => (cluster.attempts === 2 ? Promise.reject(refusal) : ask());
-    expect(await failureOf(cluster, true)).to.match(/revoked/);
+    cluster.findLeaders = () => (cluster.attempts === 2 ? Promise.reject(refusal) : ask());
+    expect(await captureFailure(cluster, true)).to.match(/revoked/);
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 2]);
   });
 
@@ -183,7 +183,7 @@ describe('a consistent cut', () => {
   ] as const)
     it(`fails when a node replies with ${code}`, async () => {
       const cluster = new FakeCluster({ failure: code });
-      expect(await failureOf(cluster)).to.match(message);
+      expect(await captureFailure(cluster)).to.match(message);
       expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, attempts]);
     });
 });

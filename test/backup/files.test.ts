@@ -4,32 +4,37 @@ import { randomBytes } from 'node:crypto';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { BackupFolder } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/repository.js';
 import { PackReader } from '../../src/backup/packs.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { checkBackup } from '../../src/backup/verify.js';
+import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { KeyKind } from '../../storage/index.js';
-import { bytesOf, madeCut, text, type MadeSlot } from './support/fake-cut.js';
+import {
+  encodeRecords,
+  createFakeCut,
+  createStringRecord,
+  type FakeSlot,
+} from './support/fake-cut.js';
 
 const slotOfKey = { a: 15495, b: 3300 } as const;
-const small: readonly MadeSlot[] = [
-  { slot: slotOfKey.a, pieces: [[text('a', '1')]] },
-  { slot: slotOfKey.b, pieces: [[text('b', '2')]] },
+const small: readonly FakeSlot[] = [
+  { slot: slotOfKey.a, chunks: [[createStringRecord('a', '1')]] },
+  { slot: slotOfKey.b, chunks: [[createStringRecord('b', '2')]] },
 ];
 
 describe('a backup repository', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
   let count = 0;
-  const newFolder = (): BackupFolder =>
-    new BackupFolder(new FolderStore(join(directory, String(count++))));
+  const createRepository = (): BackupRepository =>
+    new BackupRepository(new DirectoryStore(join(directory, String(count++))));
   after(() => {
     rmSync(directory, { recursive: true });
   });
-  const contentOf = async (folder: BackupFolder): Promise<ReadonlyMap<number, Buffer>> => {
-    const manifest = await folder.read();
-    const reader = new PackReader(folder.store, manifest);
+  const contentOf = async (repository: BackupRepository): Promise<ReadonlyMap<number, Buffer>> => {
+    const manifest = await repository.read();
+    const reader = new PackReader(repository.store, manifest);
     const found = new Map<number, Buffer>();
     for (const { slot, places } of manifest.slots) {
       const blocks: Buffer[] = [];
@@ -58,180 +63,195 @@ describe('a backup repository', () => {
         fc.integer({ min: 0, max: 5000 }).map((length) => randomBytes(length)),
       ),
     });
-    const pieces = fc.array(fc.array(record, { maxLength: 5 }), { maxLength: 4 });
+    const chunks = fc.array(fc.array(record, { maxLength: 5 }), { maxLength: 4 });
     const sizes = { packBytesMax: 3000, blockBytes: 500 };
-    const slots = fc.uniqueArray(fc.record({ slot: fc.nat(16383), pieces }), {
+    const slots = fc.uniqueArray(fc.record({ slot: fc.nat(16383), chunks }), {
       maxLength: 8,
       selector: ({ slot }) => slot,
     });
     await fc.assert(
       fc.asyncProperty(slots, async (made) => {
-        const folder = newFolder();
-        await writeBackup(folder, madeCut(made), { sizes });
+        const repository = createRepository();
+        await writeBackup(repository, createFakeCut(made), { sizes });
         const wanted = new Map(
-          made.map((each) => [each.slot, Buffer.concat(each.pieces.map(bytesOf))]),
+          made.map((each) => [each.slot, Buffer.concat(each.chunks.map(encodeRecords))]),
         );
-        const found = await contentOf(folder);
+        const found = await contentOf(repository);
         expect(found.size).to.equal(wanted.size);
         for (const [slot, bytes] of wanted) expect(found.get(slot)?.equals(bytes)).to.equal(true);
-        await checkBackup(folder, await folder.read());
+        await verifyBackup(repository, await repository.read());
       }),
       { numRuns: 50 },
     );
   });
 
   it('splits a slot that is larger than a pack', async () => {
-    const folder = newFolder();
+    const repository = createRepository();
     const value = randomBytes(1000);
     const sizes = { packBytesMax: 8000, blockBytes: 500 };
-    const pieces = Array.from({ length: 10 }, (_, n) => [text(`{a}${n}`, value)]);
-    const { manifest } = await writeBackup(folder, madeCut([{ slot: slotOfKey.a, pieces }]), {
-      sizes,
-    });
+    const chunks = Array.from({ length: 10 }, (_, n) => [createStringRecord(`{a}${n}`, value)]);
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot: slotOfKey.a, chunks }]),
+      {
+        sizes,
+      },
+    );
     expect(manifest.packs.length).to.equal(2);
     expect(manifest.slots[0]?.places.length).to.equal(2);
     expect(manifest.slots[0]?.keys).to.equal(10);
   });
 
   it('shares unchanged slots between an incremental backup and its base', async () => {
-    const folder = newFolder();
-    await writeBackup(folder, madeCut(small));
-    const [a, b] = small as [MadeSlot, MadeSlot];
-    const changed = { ...b, change: 10, pieces: [[text('b', '3', 10)]] };
+    const repository = createRepository();
+    await writeBackup(repository, createFakeCut(small));
+    const [a, b] = small as [FakeSlot, FakeSlot];
+    const changed = { ...b, change: 10, chunks: [[createStringRecord('b', '3', 10)]] };
     const pin = {
       slot: 16384,
       pin: { key: Buffer.from('a'), isPrefix: false },
-      pieces: [[text('a', '1')]],
+      chunks: [[createStringRecord('a', '1')]],
     };
-    const second = await writeBackup(folder, madeCut([a, changed]), { since: 'latest' });
+    const second = await writeBackup(repository, createFakeCut([a, changed]), { since: 'latest' });
     expect(second.copied.map(({ slot }) => slot)).to.deep.equal([b.slot]);
-    await checkBackup(folder, await folder.read());
-    expect((await contentOf(folder)).get(a.slot)).to.deep.equal(bytesOf([text('a', '1')]));
+    await verifyBackup(repository, await repository.read());
+    expect((await contentOf(repository)).get(a.slot)).to.deep.equal(
+      encodeRecords([createStringRecord('a', '1')]),
+    );
     // Keys move into a pin without a new change number of their hash slot.
-    const moved = [{ ...a, pieces: [] }, changed, pin];
-    const third = await writeBackup(folder, madeCut(moved), { since: 'latest' });
+    const moved = [{ ...a, chunks: [] }, changed, pin];
+    const third = await writeBackup(repository, createFakeCut(moved), { since: 'latest' });
     expect(third.copied.map(({ slot }) => slot)).to.have.members([a.slot, pin.slot]);
   });
 
   it('copies a slot again if its change number is the same but its data differs', async () => {
-    const folder = newFolder();
-    await writeBackup(folder, madeCut(small));
-    const [a, b] = small as [MadeSlot, MadeSlot];
-    const recovered = { ...b, pieces: [[text('b', '3')]] };
-    const next = await writeBackup(folder, madeCut([a, recovered]), { since: 'latest' });
+    const repository = createRepository();
+    await writeBackup(repository, createFakeCut(small));
+    const [a, b] = small as [FakeSlot, FakeSlot];
+    const recovered = { ...b, chunks: [[createStringRecord('b', '3')]] };
+    const next = await writeBackup(repository, createFakeCut([a, recovered]), { since: 'latest' });
     expect(next.copied.map(({ slot }) => slot)).to.deep.equal([b.slot]);
   });
 
   it('loses no data when backups and prunes run concurrently', async () => {
-    const folder = newFolder();
-    const written = Array.from({ length: 5 }, () => writeBackup(folder, madeCut(small)));
-    await Promise.all([...written, folder.names().then(() => pruneBackups(folder, 1))]);
-    expect((await pruneBackups(folder, 1)).running).to.equal(undefined);
-    expect((await folder.names()).length).to.equal(1);
-    await checkBackup(folder, await folder.read());
+    const repository = createRepository();
+    const written = Array.from({ length: 5 }, () => writeBackup(repository, createFakeCut(small)));
+    await Promise.all([
+      ...written,
+      repository.listCompleteBackups().then(() => pruneBackups(repository, 1)),
+    ]);
+    expect((await pruneBackups(repository, 1)).running).to.equal(undefined);
+    expect((await repository.listCompleteBackups()).length).to.equal(1);
+    await verifyBackup(repository, await repository.read());
   });
 
   it('loses no data when identical records are backed up while a prune deletes their old packs', async () => {
-    const folder = newFolder();
-    class SlowStore extends FolderStore {
+    const repository = createRepository();
+    class SlowStore extends DirectoryStore {
       override async remove(path: string): Promise<void> {
-        if (path.startsWith('data/')) await writeBackup(folder, madeCut(small));
+        if (path.startsWith('data/')) await writeBackup(repository, createFakeCut(small));
         await super.remove(path);
       }
     }
-    await writeBackup(folder, madeCut(small));
-    await writeBackup(folder, madeCut([]));
-    const { packs } = await pruneBackups(new BackupFolder(new SlowStore(folder.store.name)), 1);
+    await writeBackup(repository, createFakeCut(small));
+    await writeBackup(repository, createFakeCut([]));
+    const { packs } = await pruneBackups(
+      new BackupRepository(new SlowStore(repository.store.name)),
+      1,
+    );
     expect(packs).to.be.greaterThan(0);
-    await checkBackup(folder, await folder.read());
+    await verifyBackup(repository, await repository.read());
   });
 
   it('does not commit a backup that prune has treated as killed', async () => {
-    const folder = newFolder();
-    const { sources, ...cut } = madeCut(small);
-    const backups = join(folder.store.name, 'backups');
-    const late = sources.map(({ saved, pieces }) => ({
-      saved,
-      pieces: async function* () {
+    const repository = createRepository();
+    const { sources, ...cut } = createFakeCut(small);
+    const backups = join(repository.store.name, 'backups');
+    const late = sources.map(({ metadata, readChunks: chunks }) => ({
+      metadata,
+      readChunks: async function* () {
         // Delete the marker, as prune does for a backup that started two days ago.
-        for (const name of readdirSync(backups)) await folder.abandon(name.replace('.begun', ''));
-        yield* pieces();
+        for (const name of readdirSync(backups))
+          await repository.removeMarker(name.replace('.begun', ''));
+        yield* chunks();
       },
     }));
-    const work = writeBackup(folder, { ...cut, sources: late });
+    const work = writeBackup(repository, { ...cut, sources: late });
     expect(await failure(work)).to.match(/took more than a day, .* do not prune/);
     expect(readdirSync(backups)).to.deep.equal([]);
   });
 
   it('reports a flipped byte, a missing pack and a newer format', async () => {
-    const folder = newFolder();
-    const { manifest } = await writeBackup(folder, madeCut(small));
-    const pack = join(join(folder.store.name, 'data'), manifest.packs[0]?.sha256 ?? '');
-    const path = join(folder.store.name, 'backups', `${manifest.id}.json`);
+    const repository = createRepository();
+    const { manifest } = await writeBackup(repository, createFakeCut(small));
+    const pack = join(join(repository.store.name, 'data'), manifest.packs[0]?.sha256 ?? '');
+    const path = join(repository.store.name, 'backups', `${manifest.id}.json`);
     const [packBytes, json] = [readFileSync(pack), readFileSync(path, 'utf8')];
     for (let at = 0; at < packBytes.byteLength; at++) {
       const flipped = Buffer.from(packBytes);
       flipped[at] = (flipped[at] ?? 0) ^ 1;
       writeFileSync(pack, flipped);
-      expect(await failure(checkBackup(folder, manifest))).to.match(
+      expect(await failure(verifyBackup(repository, manifest))).to.match(
         /pack \w+ is damaged: copy data/,
       );
     }
     rmSync(pack);
-    expect(await failure(checkBackup(folder, manifest))).to.match(
+    expect(await failure(verifyBackup(repository, manifest))).to.match(
       /missing or incomplete: copy data/,
     );
     writeFileSync(path, json.replace('"keys":1', '"keys":2'));
-    expect(await failure(folder.read())).to.match(/manifest of backup \S+ is damaged/);
+    expect(await failure(repository.read())).to.match(/manifest of backup \S+ is damaged/);
     writeFileSync(path, json.replace('"format":1', '"format":2'));
-    expect(await failure(folder.read())).to.match(/format 2, .* a newer one/);
+    expect(await failure(repository.read())).to.match(/format 2, .* a newer one/);
   });
 
   it('rejects a backup of another cluster, and a directory with unrelated files', async () => {
-    const folder = newFolder();
-    await writeBackup(folder, madeCut(small));
-    const other = writeBackup(folder, madeCut(small, 'other'));
+    const repository = createRepository();
+    await writeBackup(repository, createFakeCut(small));
+    const other = writeBackup(repository, createFakeCut(small, 'other'));
     expect(await failure(other)).to.match(/cluster 'made', and this is cluster 'other'/);
-    expect(await folder.names()).to.have.length(1);
-    const strange = newFolder();
+    expect(await repository.listCompleteBackups()).to.have.length(1);
+    const strange = createRepository();
     mkdirSync(join(strange.store.name, 'raft'), { recursive: true });
-    expect(await failure(writeBackup(strange, madeCut(small)))).to.match(/name a new or empty/);
+    expect(await failure(writeBackup(strange, createFakeCut(small)))).to.match(
+      /name a new or empty/,
+    );
     expect(readdirSync(strange.store.name)).to.deep.equal(['raft']);
   });
 
   it('names the remedy when the disk is full, and leaves earlier backups intact', async () => {
-    const folder = newFolder();
-    await writeBackup(folder, madeCut(small));
-    class FullStore extends FolderStore {
+    const repository = createRepository();
+    await writeBackup(repository, createFakeCut(small));
+    class FullStore extends DirectoryStore {
       override write(path: string, bytes: Uint8Array): Promise<void> {
         const full = Object.assign(new Error('no space left on device'), { code: 'ENOSPC' });
         return path.startsWith('data/') ? Promise.reject(full) : super.write(path, bytes);
       }
     }
-    const onFullDisk = new BackupFolder(new FullStore(folder.store.name));
-    expect(await failure(writeBackup(onFullDisk, madeCut(small)))).to.match(
+    const onFullDisk = new BackupRepository(new FullStore(repository.store.name));
+    expect(await failure(writeBackup(onFullDisk, createFakeCut(small)))).to.match(
       /disk of .+ is full, .* quorate backup prune/,
     );
-    expect(readdirSync(join(folder.store.name, 'backups'))).to.have.length(1);
-    await checkBackup(folder, await folder.read());
+    expect(readdirSync(join(repository.store.name, 'backups'))).to.have.length(1);
+    await verifyBackup(repository, await repository.read());
   });
 
   it('keeps neither a manifest nor temporary files of a failed backup', async () => {
-    const folder = newFolder();
-    const cut = madeCut(small);
+    const repository = createRepository();
+    const cut = createFakeCut(small);
     const failing = {
-      saved: { slot: 1, epoch: 1, change: 1, shardSum: 1, logTimeMs: 1 },
-      pieces: async function* () {
-        yield await Promise.resolve(bytesOf([text('a', '1')]));
+      metadata: { slot: 1, epoch: 1, change: 1, shardSum: 1, logTimeMs: 1 },
+      readChunks: async function* () {
+        yield await Promise.resolve(encodeRecords([createStringRecord('a', '1')]));
         throw new Error('a node went away');
       },
     };
-    const work = writeBackup(folder, { ...cut, sources: [...cut.sources, failing] });
+    const work = writeBackup(repository, { ...cut, sources: [...cut.sources, failing] });
     expect(await failure(work)).to.match(/a node went away/);
-    expect(await folder.names()).to.deep.equal([]);
+    expect(await repository.listCompleteBackups()).to.deep.equal([]);
     expect(
-      readdirSync(join(folder.store.name, 'data')).filter((name) => name.endsWith('.part')),
+      readdirSync(join(repository.store.name, 'data')).filter((name) => name.endsWith('.part')),
     ).to.deep.equal([]);
-    expect(await failure(folder.read())).to.match(/no complete backup/);
+    expect(await failure(repository.read())).to.match(/no complete backup/);
   });
 });

@@ -3,24 +3,24 @@ import { rejects } from 'node:assert/strict';
 import { mkdtempSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { BackupFolder, manifestPath, markerPath } from '../../src/backup/repository.js';
+import { BackupRepository, manifestPath, markerPath } from '../../src/backup/repository.js';
 import { encodeManifest, type Manifest } from '../../src/backup/manifest.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { folderAt } from '../../src/cli/backup/repository-commands.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
-import { checkBackup } from '../../src/backup/verify.js';
+import { openRepository } from '../../src/cli/backup/repository-commands.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
+import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
 
-const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
+const cut = createFakeCut([{ slot: 15_495, chunks: [[createStringRecord('a', '1')]] }]);
 const packPath = ({ packs }: Manifest): string => `data/${packs[0]?.sha256 ?? ''}`;
 
 describe('a backup directory', () => {
   let store: MemoryStore;
-  let folder: BackupFolder;
+  let repository: BackupRepository;
   let warnings: string[];
-  const create = async (): Promise<Manifest> => (await writeBackup(folder, cut)).manifest;
+  const create = async (): Promise<Manifest> => (await writeBackup(repository, cut)).manifest;
   const paths = (): readonly string[] => [...store.files.keys()].sort();
   const pathsOf = (backup: Manifest): readonly string[] => [
     manifestPath(backup.id),
@@ -28,20 +28,24 @@ describe('a backup directory', () => {
   ];
   beforeEach(() => {
     [store, warnings] = [new MemoryStore(), []];
-    folder = new BackupFolder(store, (line) => warnings.push(line));
+    repository = new BackupRepository(store, (line) => warnings.push(line));
   });
 
   it("keeps unrelated files when it is pruned, and loses only Quorate's own leftovers (D60)", async () => {
     const [old, latest] = [await create(), await create()];
     const others = [
-      'data/customers.csv', 'data/2026/orders.csv', `data/${'a'.repeat(64)}`,
-      'data/film.0123456789ab.part', 'backups/job.begun', 'backups/2026/list.json',
+      'data/customers.csv',
+      'data/2026/orders.csv',
+      `data/${'a'.repeat(64)}`,
+      'data/film.0123456789ab.part',
+      'backups/job.begun',
+      'backups/2026/list.json',
     ];
     for (const path of others) await store.write(path, Buffer.alloc(100, 'x'));
     store.copy(packPath(old), `data/${'b'.repeat(64)}`);
     await store.write(`data/${'c'.repeat(64)}.0123456789ab.part`, Buffer.alloc(1));
     await store.write(markerPath('20200101-000000-000-abcdef'), Buffer.alloc(0));
-    expect(await pruneBackups(folder, 1)).to.deep.equal({
+    expect(await pruneBackups(repository, 1)).to.deep.equal({
       backups: [old.id],
       packs: 3,
       running: undefined,
@@ -58,7 +62,7 @@ describe('a backup directory', () => {
 
   it('accepts a first backup if it contains only the packs of a failed one', async () => {
     await store.remove(manifestPath((await create()).id));
-    expect((await create()).id).to.equal((await folder.read()).id);
+    expect((await create()).id).to.equal((await repository.read()).id);
   });
 
   for (const name of ['before-upgrade', '00-kept', '20991231-000000-000-abcdef'])
@@ -67,10 +71,10 @@ describe('a backup directory', () => {
       store.copy(manifestPath(old.id), manifestPath(name));
       const latest = await create();
       store.copy(manifestPath(old.id), manifestPath('21001231-000000-000-abcdef'));
-      expect((await folder.read()).id).to.equal(latest.id);
-      expect((await pruneBackups(folder, 1)).backups).to.deep.equal([old.id]);
-      await checkBackup(folder, await folder.read(name));
-      await checkBackup(folder, await folder.read(latest.id));
+      expect((await repository.read()).id).to.equal(latest.id);
+      expect((await pruneBackups(repository, 1)).backups).to.deep.equal([old.id]);
+      await verifyBackup(repository, await repository.read(name));
+      await verifyBackup(repository, await repository.read(latest.id));
     });
 
   it('treats a new backup as the latest even if the previous one came from a fast clock (D61)', async () => {
@@ -78,7 +82,7 @@ describe('a backup directory', () => {
     await store.write(manifestPath(ahead.id), Buffer.from(encodeManifest(ahead)));
     const latest = await create();
     expect(warnings.join()).to.match(/ahead of this machine's clock/);
-    await pruneBackups(folder, 1);
+    await pruneBackups(repository, 1);
     expect(paths()).to.deep.equal(pathsOf(latest));
   });
 
@@ -86,14 +90,14 @@ describe('a backup directory', () => {
     const [, kept] = [await create(), await create(), await create()];
     await store.write(manifestPath(kept.id), Buffer.from('{'));
     const before = paths();
-    await rejects(pruneBackups(folder, 2), /manifest of backup \S+ is damaged/);
+    await rejects(pruneBackups(repository, 2), /manifest of backup \S+ is damaged/);
     expect(paths()).to.deep.equal(before);
   });
 
   it('keeps older backups while the latest one lacks a pack (D60)', async () => {
     const [old, latest] = [await create(), await create()];
     await store.remove(packPath(latest));
-    await rejects(pruneBackups(folder, 1), /is missing or incomplete/);
+    await rejects(pruneBackups(repository, 1), /is missing or incomplete/);
     expect(paths()).to.include.members(pathsOf(old));
   });
 
@@ -107,10 +111,10 @@ describe('a backup directory', () => {
         if (directory === 'backups' && ++listings === wrong) found.delete(`${latest.id}.json`);
         return found;
       };
-      const pruning = pruneBackups(folder, 1);
+      const pruning = pruneBackups(repository, 1);
       await (wrong === 1 ? pruning : rejects(pruning, /has stopped listing backup/));
       expect(listings).to.be.at.least(wrong);
-      await checkBackup(folder, await folder.read(latest.id));
+      await verifyBackup(repository, await repository.read(latest.id));
     });
 
   it('accepts backups from credentials without delete permission, and can be pruned with other credentials', async () => {
@@ -119,7 +123,7 @@ describe('a backup directory', () => {
     const [old, latest] = [await create(), await create()];
     expect(warnings[0]).to.match(/\.begun stays .*: 403 AccessDenied/);
     store.remove = remove;
-    expect(await pruneBackups(folder, 1)).to.deep.equal({
+    expect(await pruneBackups(repository, 1)).to.deep.equal({
       backups: [old.id],
       packs: 1,
       running: undefined,
@@ -129,28 +133,29 @@ describe('a backup directory', () => {
 
   it('keeps no marker of a backup that was aborted while waiting for a node', async () => {
     const controller = new AbortController();
-    const sources = cut.sources.map(({ saved }) => ({
-      saved,
-      pieces: async function* (): AsyncGenerator<Uint8Array> {
+    const sources = cut.sources.map(({ metadata }) => ({
+      metadata,
+      readChunks: async function* (): AsyncGenerator<Uint8Array> {
         controller.abort(new Error('stopped'));
         yield await new Promise<Uint8Array>(() => undefined);
       },
     }));
     await rejects(
-      writeBackup(folder, { ...cut, sources }, { signal: controller.signal }),
+      writeBackup(repository, { ...cut, sources }, { signal: controller.signal }),
       /stopped/,
     );
     expect(paths()).to.deep.equal([]);
   });
 
   for (const name of ['gs://bucket/x', 'S3://bucket', 's3:/bucket', 'https://host/x', ''])
-    it(`rejects the invalid location '${name}'`, () => rejects(folderAt(name), /neither a directory nor s3:/));
+    it(`rejects the invalid location '${name}'`, () =>
+      rejects(openRepository(name), /neither a directory nor s3:/));
 
   describe('on a local disk', () => {
     let directory = '';
     beforeEach(() => {
       directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
-      folder = new BackupFolder(new FolderStore(join(directory, 'new')));
+      repository = new BackupRepository(new DirectoryStore(join(directory, 'new')));
     });
     afterEach(() => {
       rmSync(directory, { recursive: true });
@@ -165,12 +170,12 @@ describe('a backup directory', () => {
 
     it('is not pruned while a manifest is a link to a missing file (D60)', async () => {
       const ids = [(await create()).id, (await create()).id];
-      symlinkSync(join(directory, 'unmounted'), join(folder.store.name, manifestPath('kept')));
+      symlinkSync(join(directory, 'unmounted'), join(repository.store.name, manifestPath('kept')));
       await rejects(
-        pruneBackups(folder, 1),
+        pruneBackups(repository, 1),
         /lists backups\/kept.json, but the file cannot be found/,
       );
-      expect(await folder.names()).to.deep.equal(ids);
+      expect(await repository.listCompleteBackups()).to.deep.equal(ids);
     });
   });
 });

@@ -2,21 +2,21 @@ import { expect } from 'chai';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { BackupFolder } from '../../src/backup/repository.js';
-import { savedItems } from '../../src/backup/read-items.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
+import { BackupRepository } from '../../src/backup/repository.js';
+import { readDumpItems } from '../../src/backup/read-items.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
 import type { MovedRecord } from '../../src/shard/migration/migration-step.js';
 import { birthBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
-import { madeCut } from './support/fake-cut.js';
+import { createFakeCut } from './support/fake-cut.js';
 
 const change = 1;
 const birth = Buffer.alloc(birthBytes, 7);
 
 /** Creates the metadata record of a list whose two elements are stored as separate records. */
-function head(): MovedRecord {
+function createListMetadata(): MovedRecord {
   const bytes = Buffer.concat([birth, Buffer.alloc(24)]);
   bytes.writeBigUInt64BE(2n, birthBytes);
   const state = { revision: change, ordinal: 0, expiresAtMs: 0 };
@@ -24,32 +24,38 @@ function head(): MovedRecord {
   return { kind: KeyKind.value, key: Buffer.from('a'), change, stored };
 }
 
-function element(number: number): MovedRecord {
+function createElement(number: number): MovedRecord {
   const key = Buffer.concat([birth, Buffer.alloc(6), Buffer.of(number)]);
   const stored = encodeElement({ type: 'list', change, content: Buffer.from(String(number)) });
   return { kind: KeyKind.element, key, change, stored };
 }
 
 describe('the dump items of a backup', () => {
-  const folder = new BackupFolder(new FolderStore(mkdtempSync(join(tmpdir(), 'quorate-backup-'))));
+  const repository = new BackupRepository(
+    new DirectoryStore(mkdtempSync(join(tmpdir(), 'quorate-backup-'))),
+  );
   after(() => {
-    rmSync(folder.store.name, { recursive: true });
+    rmSync(repository.store.name, { recursive: true });
   });
 
   it('contain a large collection completely, or fail if some of its elements are in a pin', async () => {
     const ends = async (...records: readonly MovedRecord[]): Promise<readonly unknown[]> => {
       const { manifest } = await writeBackup(
-        folder,
-        madeCut([{ slot: 15_495, pieces: [records] }]),
+        repository,
+        createFakeCut([{ slot: 15_495, chunks: [records] }]),
       );
       const found = [];
-      for await (const { part } of savedItems(folder, manifest, Buffer.from('a')))
+      for await (const { part } of readDumpItems(repository, manifest, Buffer.from('a')))
         found.push(part?.isLast);
       return found;
     };
-    expect(await ends(head(), element(1), element(2))).to.deep.equal([true]);
+    expect(await ends(createListMetadata(), createElement(1), createElement(2))).to.deep.equal([
+      true,
+    ]);
     // The other element has already moved to a pin.
-    const reason: unknown = await ends(head(), element(2)).catch((error: unknown) => error);
+    const reason: unknown = await ends(createListMetadata(), createElement(2)).catch(
+      (error: unknown) => error,
+    );
     expect(String(reason)).to.match(/^Unhealthy: 'a' was being moved to or from a pin/);
   });
 });

@@ -3,50 +3,59 @@ import { rejects } from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 import { MiB } from '../../src/bytes.js';
-import { BackupFolder } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/repository.js';
 import type { Manifest } from '../../src/backup/manifest.js';
 import { PackReader } from '../../src/backup/packs.js';
-import { savedItems } from '../../src/backup/read-items.js';
+import { readDumpItems } from '../../src/backup/read-items.js';
 import type { Cut } from '../../src/backup/slot-source.js';
-import { checkBackup } from '../../src/backup/verify.js';
-import { ViewReader } from '../../src/backup/snapshot-reader.js';
+import { verifyBackup } from '../../src/backup/verify.js';
+import { SnapshotReader } from '../../src/backup/snapshot-reader.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
-import { wordsOf } from '../../src/cli/kv/collection-parts.js';
+import { parseBulkStrings } from '../../src/cli/kv/collection-parts.js';
 import { encodeValue } from '../../src/shard/apply/value-codec.js';
 import { birthBytes, encodeElement } from '../../src/shard/values/element-codec.js';
 import { KeyKind } from '../../storage/index.js';
-import { bytesOf, madeCut, text, type MadeSlot } from './support/fake-cut.js';
+import {
+  encodeRecords,
+  createFakeCut,
+  createStringRecord,
+  type FakeSlot,
+} from './support/fake-cut.js';
 import { MemoryStore } from './support/memory-store.js';
 
 const sum = (numbers: readonly number[]): number => numbers.reduce((a, b) => a + b, 0);
 
 /** Each slot changes on one of six nights, so neighbouring slots end up in different packs. */
-function slotsOfNight(night: number): readonly MadeSlot[] {
+function slotsOfNight(night: number): readonly FakeSlot[] {
   return Array.from({ length: 280 }, (_, slot) => {
     const change = slot % 7 <= night ? slot % 7 : 0;
-    return { slot, change, pieces: [[text(`key-${slot}`, `value ${slot} of night ${change}`)]] };
+    return {
+      slot,
+      change,
+      chunks: [[createStringRecord(`key-${slot}`, `value ${slot} of night ${change}`)]],
+    };
   });
 }
 
 describe('reading a backup', () => {
   let store: MemoryStore;
-  let folder: BackupFolder;
-  const create = async (slots: readonly MadeSlot[]): Promise<Manifest> =>
-    (await writeBackup(folder, madeCut(slots), { since: 'latest' })).manifest;
+  let repository: BackupRepository;
+  const create = async (slots: readonly FakeSlot[]): Promise<Manifest> =>
+    (await writeBackup(repository, createFakeCut(slots), { since: 'latest' })).manifest;
   const printed = async (manifest: Manifest): Promise<readonly Buffer[]> => {
     const values: Buffer[] = [];
-    for await (const { value } of savedItems(folder, manifest, Buffer.alloc(0)))
+    for await (const { value } of readDumpItems(repository, manifest, Buffer.alloc(0)))
       values.push(Buffer.from(value));
     return values;
   };
   beforeEach(() => {
     store = new MemoryStore();
-    folder = new BackupFolder(store);
+    repository = new BackupRepository(store);
   });
 
   it('fetches each pack once after six incremental backups', async () => {
     for (let night = 0; night <= 6; night++) await create(slotsOfNight(night));
-    const manifest = await folder.read();
+    const manifest = await repository.read();
     const packBytes = manifest.packs.map(({ bytes }) => bytes);
     expect(packBytes.length).to.be.greaterThan(20);
     store.packReads = [];
@@ -56,12 +65,14 @@ describe('reading a backup', () => {
     expect(store.packReads).to.have.length(packBytes.length);
     expect(sum(store.packReads)).to.be.at.most(sum(packBytes));
     store.packReads = [];
-    await checkBackup(folder, manifest);
+    await verifyBackup(repository, manifest);
     expect(store.packReads).to.deep.equal(packBytes);
   });
 
   it('reads ahead within a bounded window, and skips large gaps', async () => {
-    const { packs, slots } = await create([{ slot: 1, pieces: [[text('a', randomBytes(MiB))]] }]);
+    const { packs, slots } = await create([
+      { slot: 1, chunks: [[createStringRecord('a', randomBytes(MiB))]] },
+    ]);
     const [[, from, length] = [0, 0, 0]] = slots[0]?.places ?? [];
     const path = `data/${packs[0]?.sha256 ?? ''}`;
     const block = (await store.read(path, { from, length })) ?? Buffer.alloc(0);
@@ -91,17 +102,20 @@ describe('reading a backup', () => {
       stored: encodeElement({ type: 'set', change, content: Buffer.alloc(0) }),
     }));
     const head = { kind: KeyKind.value, key: Buffer.from('a'), change, stored };
-    const lines = await printed(await create([{ slot: 15_495, pieces: [[head, ...elements]] }]));
-    expect(lines.map((line) => wordsOf(line).length)).to.deep.equal([1000, 1000, 500]);
+    const lines = await printed(await create([{ slot: 15_495, chunks: [[head, ...elements]] }]));
+    expect(lines.map((line) => parseBulkStrings(line).length)).to.deep.equal([1000, 1000, 500]);
   });
 
-  const one: readonly MadeSlot[] = [{ slot: 1, pieces: [[text('a', '1')]] }];
+  const one: readonly FakeSlot[] = [{ slot: 1, chunks: [[createStringRecord('a', '1')]] }];
 
   for (const field of ['sum', 'keys', 'bytes'] as const)
     it(`fails verification if a slot differs from the manifest in its ${field}`, async () => {
       const manifest = await create(one);
       const slots = manifest.slots.map((slot) => ({ ...slot, [field]: slot[field] + 1 }));
-      await rejects(checkBackup(folder, { ...manifest, slots }), /slot 1 of backup \S+ has 1 keys/);
+      await rejects(
+        verifyBackup(repository, { ...manifest, slots }),
+        /slot 1 of backup \S+ has 1 keys/,
+      );
     });
 
   it('fails for a truncated pack', async () => {
@@ -117,7 +131,7 @@ describe('reading a backup', () => {
     store.write = (path, bytes) =>
       write(path, path.startsWith('data/') ? Buffer.from(bytes).fill(0, 0, 16) : bytes);
     await rejects(create(one), /pack \w+ is damaged/);
-    expect(await folder.names()).to.deep.equal([]);
+    expect(await repository.listCompleteBackups()).to.deep.equal([]);
   });
 });
 
@@ -126,25 +140,25 @@ describe("reading a node's snapshot", () => {
    * Creates a cut whose node returns at most `perReply` slots in a reply, and appends each slot
    * that it sends to `sent`.
    */
-  function cutOf(slots: readonly MadeSlot[], perReply: number, sent: number[]): Cut {
-    const reader = new ViewReader(
+  function createCut(slots: readonly FakeSlot[], perReply: number, sent: number[]): Cut {
+    const reader = new SnapshotReader(
       slots.map(({ slot }) => slot),
       async (asked) => {
         await nextTurn();
         const parts = asked.slice(0, perReply).map((slot) => {
           sent.push(slot);
-          const records = bytesOf(slots[slot]?.pieces.flat() ?? []);
+          const records = encodeRecords(slots[slot]?.chunks.flat() ?? []);
           return { slot, records, next: new Uint8Array(), end: true };
         });
         return { parts };
       },
     );
-    const cut = madeCut(slots);
-    const sources = cut.sources.map(({ saved }) => ({
-      saved,
-      pieces: () => reader.pieces(saved.slot),
+    const cut = createFakeCut(slots);
+    const sources = cut.sources.map(({ metadata }) => ({
+      metadata,
+      readChunks: () => reader.readChunks(metadata.slot),
       skip: () => {
-        reader.skip(saved.slot);
+        reader.skip(metadata.slot);
       },
     }));
     return { ...cut, sources };
@@ -152,11 +166,11 @@ describe("reading a node's snapshot", () => {
 
   for (const perReply of [1, 5, 1000])
     it(`fetches each changed slot once and no other, with up to ${perReply} slots in a reply`, async () => {
-      const folder = new BackupFolder(new MemoryStore());
+      const repository = new BackupRepository(new MemoryStore());
       for (const [night, count] of [280, 40].entries()) {
         const sent: number[] = [];
-        const cut = cutOf(slotsOfNight(night), perReply, sent);
-        const { copied } = await writeBackup(folder, cut, { since: 'latest' });
+        const cut = createCut(slotsOfNight(night), perReply, sent);
+        const { copied } = await writeBackup(repository, cut, { since: 'latest' });
         expect(sent).to.have.length(count);
         expect(sent).to.have.members(copied.map(({ slot }) => slot));
       }

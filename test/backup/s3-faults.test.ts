@@ -1,17 +1,17 @@
 import { expect } from 'chai';
 import { rejects } from 'node:assert/strict';
 import type { IncomingMessage } from 'node:http';
-import { BackupFolder } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/repository.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { networkFailure } from '../../src/backup/stores/s3-replies.js';
+import { createNetworkFailure } from '../../src/backup/stores/s3-replies.js';
 import { signRequest } from '../../src/backup/stores/s3-signature.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
-import { BucketServer, errorOf, type Fault } from './support/bucket-server.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { BucketServer, formatErrorXml, type Fault } from './support/bucket-server.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 const keys = { AWS_ACCESS_KEY_ID: 'id', AWS_SECRET_ACCESS_KEY: 'secret' };
-const cut = madeCut([{ slot: 15_495, pieces: [[text('a', '1')]] }]);
+const cut = createFakeCut([{ slot: 15_495, chunks: [[createStringRecord('a', '1')]] }]);
 const page = (content: string): string => `<ListBucketResult>${content}</ListBucketResult>`;
 const lastPage = '<IsTruncated>false</IsTruncated>';
 
@@ -68,9 +68,9 @@ describe('the S3 client', () => {
       return undefined;
     };
     const environment = { AWS_SESSION_TOKEN: 'token', AWS_DEFAULT_REGION: 'eu-west-1' };
-    const folder = new BackupFolder(open('s3://bucket/R&D (ä+b)', environment));
-    const { manifest } = await writeBackup(folder, cut);
-    expect(await folder.names()).to.deep.equal([manifest.id]);
+    const repository = new BackupRepository(open('s3://bucket/R&D (ä+b)', environment));
+    const { manifest } = await writeBackup(repository, cut);
+    expect(await repository.listCompleteBackups()).to.deep.equal([manifest.id]);
     expect(requests.map(({ method }) => method)).to.include.members(['GET', 'PUT', 'DELETE']);
     for (const { headers } of requests) {
       expect(headers['x-amz-security-token']).to.equal('token');
@@ -94,13 +94,13 @@ describe('the S3 client', () => {
   it('rejects a bucket that contains unrelated objects', async () => {
     server.objects.set('data/2026/orders.csv', Buffer.alloc(1));
     await rejects(
-      writeBackup(new BackupFolder(open()), cut),
+      writeBackup(new BackupRepository(open()), cut),
       /other files .* such as data\/2026\//,
     );
   });
 
   const wrongLists = {
-    'an error': errorOf('InternalError'),
+    'an error': formatErrorXml('InternalError'),
     'a web page': '<html><body>Please log in</body></html>',
     'cut off': `<ListBucketResult>${lastPage}`,
     'truncated without a token': page('<IsTruncated>true</IsTruncated>'),
@@ -112,19 +112,22 @@ describe('the S3 client', () => {
   for (const [name, body] of Object.entries(wrongLists))
     it(`fails a prune when a listing with status 200 is ${name} (D60)`, async () => {
       server.fault = () => ({ status: 200, body });
-      await rejects(pruneBackups(new BackupFolder(open()), 1), /LIST backups\/: .*given up after/);
+      await rejects(
+        pruneBackups(new BackupRepository(open()), 1),
+        /LIST backups\/: .*given up after/,
+      );
     });
 
   const transient: Readonly<Record<string, Fault>> = {
-    SlowDown: { status: 503, body: errorOf('SlowDown') },
-    RequestTimeout: { status: 400, body: errorOf('RequestTimeout') },
+    SlowDown: { status: 503, body: formatErrorXml('SlowDown') },
+    RequestTimeout: { status: 400, body: formatErrorXml('RequestTimeout') },
     'no reply': 'reset',
   };
   for (const [name, fault] of Object.entries(transient))
     it(`completes a backup after two minutes of ${name}, and warns while it retries`, async () => {
       server.fault = ({ url = '', method }) =>
         method === 'PUT' && url.includes('/data/') && nowMs < 120_000 ? fault : undefined;
-      await writeBackup(new BackupFolder(open()), cut);
+      await writeBackup(new BackupRepository(open()), cut);
       expect(nowMs).to.be.at.least(120_000);
       expect(warnings[0]).to.include(name).and.include('next attempt in 0.1 s');
     });
@@ -133,8 +136,8 @@ describe('the S3 client', () => {
     let isDown = false;
     server.fault = ({ url = '' }) =>
       (isDown ||= url.includes('/data/')) ? transient['SlowDown'] : undefined;
-    const folder = new BackupFolder(open(), (line) => warnings.push(line));
-    await rejects(writeBackup(folder, cut), /PUT data\/\w+: 503 SlowDown.*given up after 3\d\d s/);
+    const repository = new BackupRepository(open(), (line) => warnings.push(line));
+    await rejects(writeBackup(repository, cut), /PUT data\/\w+: 503 SlowDown.*given up after 3\d\d s/);
     expect(nowMs).to.be.within(300_000, 340_000);
     expect(warnings.at(-1)).to.match(/\.begun stays/);
   });
@@ -149,18 +152,21 @@ describe('the S3 client', () => {
 
   const refusals: readonly (readonly [Fault, RegExp])[] = [
     [
-      { status: 403, body: errorOf('SignatureDoesNotMatch', 'It isn&#39;t equal') },
+      { status: 403, body: formatErrorXml('SignatureDoesNotMatch', 'It isn&#39;t equal') },
       /403 SignatureDoesNotMatch: It isn't equal: check AWS_SECRET_ACCESS_KEY/,
     ],
     [
       {
         status: 301,
-        body: errorOf('PermanentRedirect'),
+        body: formatErrorXml('PermanentRedirect'),
         headers: { 'x-amz-bucket-region': 'eu-west-1' },
       },
       /301 PermanentRedirect: .*set AWS_REGION to eu-west-1/,
     ],
-    [{ status: 404, body: errorOf('NoSuchBucket') }, /404 NoSuchBucket: .*create the bucket/],
+    [
+      { status: 404, body: formatErrorXml('NoSuchBucket') },
+      /404 NoSuchBucket: .*create the bucket/,
+    ],
   ];
   for (const [fault, message] of refusals)
     it(`fails without retrying and reports ${message.source}`, async () => {
@@ -173,7 +179,10 @@ describe('the S3 client', () => {
     const cause = Object.assign(new Error('self-signed certificate'), {
       code: 'DEPTH_ZERO_SELF_SIGNED_CERT',
     });
-    const { message, isTransient } = networkFailure(new Error('fetch failed', { cause }), service);
+    const { message, isTransient } = createNetworkFailure(
+      new Error('fetch failed', { cause }),
+      service,
+    );
     expect(message).to.match(/self-signed certificate: set NODE_EXTRA_CA_CERTS/);
     expect(isTransient).to.equal(false);
   });

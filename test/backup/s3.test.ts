@@ -1,11 +1,11 @@
 import { expect } from 'chai';
-import { BackupFolder } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/repository.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { checkBackup } from '../../src/backup/verify.js';
+import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { BucketServer } from './support/bucket-server.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 const keys = { AWS_ACCESS_KEY_ID: 'S3RVER', AWS_SECRET_ACCESS_KEY: 'S3RVER' };
 
@@ -31,25 +31,28 @@ describe('backups in an S3 bucket', function () {
     );
 
   it('can be written, read, incrementally extended and pruned even though some requests fail', async () => {
-    const folder = new BackupFolder(storeOf('s3://bucket/a/path/'));
+    const repository = new BackupRepository(storeOf('s3://bucket/a/path/'));
     const slots = Array.from({ length: 8 }, (_, slot) => ({
       slot,
-      pieces: [[text(`key-${slot}`, Buffer.alloc(500, slot))]],
+      chunks: [[createStringRecord(`key-${slot}`, Buffer.alloc(500, slot))]],
     }));
     // These sizes give each slot its own pack.
     const sizes = { packBytesMax: 1, blockBytes: 100 };
-    await writeBackup(folder, madeCut(slots), { sizes });
-    const next = await writeBackup(folder, madeCut(slots.slice(1)), { since: 'latest', sizes });
+    await writeBackup(repository, createFakeCut(slots), { sizes });
+    const next = await writeBackup(repository, createFakeCut(slots.slice(1)), {
+      since: 'latest',
+      sizes,
+    });
     expect(next.copied).to.deep.equal([]);
-    await checkBackup(folder, await folder.read());
-    const { backups, packs } = await pruneBackups(folder, 1);
+    await verifyBackup(repository, await repository.read());
+    const { backups, packs } = await pruneBackups(repository, 1);
     expect([backups.length, packs]).to.deep.equal([1, 1]);
-    await checkBackup(folder, await folder.read());
+    await verifyBackup(repository, await repository.read());
     const { sha256 = '' } = next.manifest.packs[0] ?? {};
     const end = { from: 1_000_000, length: 10 };
-    expect((await folder.store.read(`data/${sha256}`, end))?.byteLength).to.equal(0);
-    await folder.store.remove(`data/${sha256}`);
-    const failure: unknown = await checkBackup(folder, next.manifest).catch((e: unknown) => e);
+    expect((await repository.store.read(`data/${sha256}`, end))?.byteLength).to.equal(0);
+    await repository.store.remove(`data/${sha256}`);
+    const failure: unknown = await verifyBackup(repository, next.manifest).catch((e: unknown) => e);
     expect(String(failure)).to.match(/is missing or incomplete/);
   });
 

@@ -4,15 +4,15 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader } from '../../src/bytes.js';
-import { BackupFolder } from '../../src/backup/repository.js';
-import { ShardImport, type SavedHome } from '../../src/backup/shard-import.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
+import { BackupRepository } from '../../src/backup/repository.js';
+import { ShardImport, type HashSlotData } from '../../src/backup/shard-import.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { decodeStep } from '../../src/shard/migration/migration-step.js';
 import { encodeSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { TwoShards } from '../shard/two-shards.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 /** A fake target shard that replies to a limited number of RPCs, and then loses the next reply. */
 class Target {
@@ -33,19 +33,19 @@ class Target {
 
 describe('the import of a slot from a backup', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
-  const folder = new BackupFolder(new FolderStore(directory));
+  const repository = new BackupRepository(new DirectoryStore(directory));
   const value = (n: number): Buffer => Buffer.alloc(3000, `value ${n}`);
-  const records = Array.from({ length: 1000 }, (_, n) => text(`{a}${n}`, value(n)));
+  const records = Array.from({ length: 1000 }, (_, n) => createStringRecord(`{a}${n}`, value(n)));
   const slot = slotOf(Buffer.from('a'));
   after(() => {
     rmSync(directory, { recursive: true });
   });
 
   it('resumes after interruptions, and raises the change number', async () => {
-    const { manifest } = await writeBackup(folder, madeCut([{ slot, pieces: [records] }]));
-    const homes = manifest.slots.map((each): SavedHome => ({ ...each, slot, content: each }));
+    const { manifest } = await writeBackup(repository, createFakeCut([{ slot, chunks: [records] }]));
+    const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each }));
     const target = new Target();
-    const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+    const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
     // Each attempt gets two replies, which is too few to import the slot in one go.
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
@@ -71,17 +71,17 @@ describe('the import of a slot from a backup', () => {
   for (const field of ['sum', 'keys'] as const)
     it(`fails before activating a slot that differs from the manifest in its ${field}`, async () => {
       const { manifest } = await writeBackup(
-        folder,
-        madeCut([{ slot, pieces: [records.slice(0, 10)] }]),
+        repository,
+        createFakeCut([{ slot, chunks: [records.slice(0, 10)] }]),
       );
-      const homes = manifest.slots.map((each): SavedHome => ({
+      const homes = manifest.slots.map((each): HashSlotData => ({
         ...each,
         slot,
-        content: { ...each, [field]: each[field] + 1 },
+        totals: { ...each, [field]: each[field] + 1 },
       }));
       const target = new Target();
       target.left = 100;
-      const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+      const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
       const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
       expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
       const { ownership } = target.shards.stateAt(target.shards.target, slot);

@@ -1,7 +1,10 @@
 import { expect } from 'chai';
 import { topologyReply } from '../../src/api/admin-service.js';
 import { emptyPermissions, type Permissions } from '../../src/auth/permissions.js';
-import { startNewRights, startRights } from '../../src/cli/security/auth-steps.js';
+import {
+  bootstrapPermissionsIfEmpty,
+  bootstrapPermissions,
+} from '../../src/cli/security/auth-steps.js';
 import { changePermissions } from '../../src/meta/rights.js';
 import type { PermissionCommand } from '../../src/meta/rights-commands.js';
 import { emptyTopology } from '../../src/meta/topology.js';
@@ -10,7 +13,7 @@ describe('bootstrapping permissions', () => {
   it('completes on a retry after the first attempt failed halfway', async () => {
     let rights: Permissions = emptyPermissions;
     let failing: PermissionCommand['kind'] | undefined = 'setUser';
-    const client: Parameters<typeof startRights>[0] = {
+    const client: Parameters<typeof bootstrapPermissions>[0] = {
       topology: () => Promise.resolve(topologyReply({ ...emptyTopology, level: 4 })),
       status: () => Promise.reject(new Error('the cluster has no nodes')),
       rights: () => Promise.resolve(rights),
@@ -23,14 +26,16 @@ describe('bootstrapping permissions', () => {
         return Promise.resolve({ version: rights.version, changed: true, issued: '{}' });
       },
     };
-    const failure = await startRights(client, 'ann').catch((error: unknown) => String(error));
+    const failure = await bootstrapPermissions(client, 'ann').catch((error: unknown) =>
+      String(error),
+    );
     expect([failure, rights.version]).to.deep.equal(['Error: no leader', 1]);
     failing = undefined;
-    expect((await startRights(client, 'ann'))?.user).to.equal('ann');
+    expect((await bootstrapPermissions(client, 'ann'))?.user).to.equal('ann');
     expect(rights.enabled).to.equal(true);
     // After an operator disables permissions, repeating `cluster init` does not enable them again.
     rights = { ...rights, enabled: false };
-    expect(await startRights(client, 'ann')).to.equal(undefined);
+    expect(await bootstrapPermissions(client, 'ann')).to.equal(undefined);
   });
 
   it('is skipped for a cluster that holds keys, because its clients have no tokens', async () => {
@@ -41,8 +46,10 @@ describe('bootstrapping permissions', () => {
     const client = {
       topology: () => Promise.resolve({ ...topology, shards: [shard] }),
       shardFigures: () => Promise.resolve(figures),
-      status: refused, rights: refused, changeCluster: refused,
+      status: refused,
+      rights: refused,
+      changeCluster: refused,
     };
-    expect(await startNewRights(client, 'ann')).to.equal(undefined);
+    expect(await bootstrapPermissionsIfEmpty(client, 'ann')).to.equal(undefined);
   });
 });

@@ -1,6 +1,6 @@
 import { expect } from 'chai';
 import type { ReplicaHashReply } from '../../proto/messages.js';
-import { Check } from '../../src/cli/cluster/cluster-check.js';
+import { ReplicaCheck } from '../../src/cli/cluster/cluster-check.js';
 import type { GroupOverview, NodeStatus } from '../../src/cli/cluster/cluster-overview.js';
 
 /**
@@ -23,8 +23,8 @@ async function check(pending: (poll: number) => Partial<ReplicaHashReply>): Prom
   };
   const group = { id: 1, name: 'shard 1', nodes: [1] } as unknown as GroupOverview;
   const node = { node: { nodeId: 1, clientAddress: '' }, reply: {} } as NodeStatus;
-  const run = new Check(client, { groups: [group], nodes: [node] }, 10);
-  const [verdict] = await run.all();
+  const run = new ReplicaCheck(client, { groups: [group], nodes: [node] }, 10);
+  const [verdict] = await run.checkAllGroups();
   return { replica: verdict?.replicas[0], progress: run.progress, hashesTaken };
 }
 

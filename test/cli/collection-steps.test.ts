@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { temporaryKey } from '../../src/cli/kv/collection-steps.js';
+import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { slotOf } from '../../src/slots/slot.js';
 
 describe('a temporary key', () => {
   const expectSameSlot = (key: Uint8Array): void => {
-    const copy = temporaryKey(key);
+    const copy = deriveTemporaryKey(key);
     expect(slotOf(copy), copy.toString()).to.equal(slotOf(key));
     expect(copy.subarray(0, key.byteLength).equals(key)).to.equal(true);
   };

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { cutToWholeLines, formatLine } from '../../src/cli/kv/load-dump.js';
+import { truncateToLastCompleteKey, formatLine } from '../../src/cli/kv/load-dump.js';
 
 describe('an interrupted dump', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-dump-'));
@@ -23,7 +23,7 @@ describe('an interrupted dump', () => {
         const text = Buffer.from(whole.join(''));
         const cut = text.subarray(0, at % (text.length + 1));
         writeFileSync(file, cut);
-        const key = cutToWholeLines(file);
+        const key = truncateToLastCompleteKey(file);
         const kept = readFileSync(file, 'utf8');
         const count = kept.split('\n').length - 1;
         expect(kept).to.equal(whole.slice(0, count).join(''));
@@ -42,6 +42,6 @@ describe('an interrupted dump', () => {
       file,
       `${formatLine({ key: Buffer.from('a'), value: Buffer.from('1') })}\n${big}\n{"key"`,
     );
-    expect(Buffer.from(cutToWholeLines(file) ?? []).toString()).to.equal('big');
+    expect(Buffer.from(truncateToLastCompleteKey(file) ?? []).toString()).to.equal('big');
   });
 });

@@ -1,7 +1,7 @@
 import { expect } from 'chai';
 import { Readable } from 'node:stream';
-import { textOf } from '../../src/cli/kv/json-input.js';
-import { formatLine, linesOf, parseLine } from '../../src/cli/kv/load-dump.js';
+import { decodeUtf8 } from '../../src/cli/kv/json-input.js';
+import { formatLine, readLines, parseLine } from '../../src/cli/kv/load-dump.js';
 import { UsageError } from '../../src/cli/output.js';
 import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
@@ -111,11 +111,13 @@ describe('JSON input', () => {
   });
 
   it('must be UTF-8, with or without a byte order mark', () => {
-    expect(textOf(bytes('\uFEFF{"ü"}'), 'line 1')).to.equal('{"ü"}');
-    expect(() => textOf(Buffer.from('Zürich', 'latin1'), 'line 7')).to.throw(/line 7 is not UTF-8/);
+    expect(decodeUtf8(bytes('\uFEFF{"ü"}'), 'line 1')).to.equal('{"ü"}');
+    expect(() => decodeUtf8(Buffer.from('Zürich', 'latin1'), 'line 7')).to.throw(
+      /line 7 is not UTF-8/,
+    );
     for (const mark of ['\uFEFF', '']) {
       const utf16 = Buffer.from(`${mark}{"key"`, 'utf16le');
-      expect(() => textOf(utf16, 'line 1')).to.throw(/line 1 is UTF-16.*UTF-8/);
+      expect(() => decodeUtf8(utf16, 'line 1')).to.throw(/line 1 is UTF-16.*UTF-8/);
     }
   });
 
@@ -126,7 +128,7 @@ describe('JSON input', () => {
         text.subarray(n * size, (n + 1) * size),
       );
       const lines: string[] = [];
-      for await (const line of linesOf(Readable.from(pieces))) lines.push(line.toString());
+      for await (const line of readLines(Readable.from(pieces))) lines.push(line.toString());
       expect(lines).to.deep.equal(['a\u2028b\r', '', 'ü\u2029', 'last']);
     }
   });

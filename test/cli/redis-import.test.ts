@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { once } from 'node:events';
 import { createServer, type AddressInfo } from 'node:net';
-import { serverOf } from '../../src/cli/redis/redis-commands.js';
-import { Connection } from '../../src/cli/redis/connection.js';
+import { parseRedisUrl } from '../../src/cli/redis/redis-commands.js';
+import { RedisConnection } from '../../src/cli/redis/connection.js';
 import { runImport } from '../../src/cli/redis/import-command.js';
-import { Store } from '../../src/cli/redis/store.js';
+import { RedisStore } from '../../src/cli/redis/store.js';
 import { CommandReader } from '../../src/resp/protocol/command-reader.js';
 import {
   array,
@@ -26,9 +26,16 @@ const ledisAnswers: Readonly<Record<string, Answer>> = {
   'XSCAN HASH  COUNT 1000': ['', ['hash']],
   'XSCAN SET  COUNT 1000': ['', []],
   'XSCAN ZSET  COUNT 1000': ['', ['zset']],
-  'EXISTS both': 1, 'LKEYEXISTS both': 1, 'EXISTS text': 1, 'LKEYEXISTS list': 1,
-  'HKEYEXISTS hash': 1, 'ZKEYEXISTS zset': 1, 'TTL text': 100,
-  'LTTL list': -1, 'HTTL hash': -1, 'ZTTL zset': -1,
+  'EXISTS both': 1,
+  'LKEYEXISTS both': 1,
+  'EXISTS text': 1,
+  'LKEYEXISTS list': 1,
+  'HKEYEXISTS hash': 1,
+  'ZKEYEXISTS zset': 1,
+  'TTL text': 100,
+  'LTTL list': -1,
+  'HTTL hash': -1,
+  'ZTTL zset': -1,
   'GETRANGE text 0 4194304': 'hello',
   'LRANGE list 0 2': ['b', 'a', 'b'],
   'LRANGE list 3 1002': [],
@@ -37,21 +44,23 @@ const ledisAnswers: Readonly<Record<string, Answer>> = {
   'XZSCAN zset  COUNT 3': ['', ['m', '-3', 'a', '20']],
 };
 
-function replyOf(answer: Answer): Reply {
+function toReply(answer: Answer): Reply {
   if (typeof answer === 'number') return integer(answer);
-  return typeof answer === 'string' ? bulk(answer) : array(answer.map(replyOf));
+  return typeof answer === 'string' ? bulk(answer) : array(answer.map(toReply));
 }
 
-async function withLedis(run: (store: Store, url: string) => Promise<void>): Promise<void> {
+async function withLedis(run: (store: RedisStore, url: string) => Promise<void>): Promise<void> {
   const server = createServer((socket) => {
     const reader = new CommandReader({
-      argumentBytesMax: 1000, commandBytesMax: 1000, argumentsMax: 10,
+      argumentBytesMax: 1000,
+      commandBytesMax: 1000,
+      argumentsMax: 10,
     });
     socket.on('data', (piece) => {
       for (const read of reader.push(piece)) {
         const command = read.kind === 'command' ? read.words.join(' ') : read.kind;
         const answer = ledisAnswers[command] ?? (/^.?(KEY)?EXISTS /.test(command) ? 0 : undefined);
-        const reply = answer === undefined ? error(`ERR not found: ${command}`) : replyOf(answer);
+        const reply = answer === undefined ? error(`ERR not found: ${command}`) : toReply(answer);
         socket.write(encodeReply(reply, 2));
       }
     });
@@ -59,9 +68,9 @@ async function withLedis(run: (store: Store, url: string) => Promise<void>): Pro
   await once(server, 'listening');
   const { port } = server.address() as AddressInfo;
   const url = `redis://127.0.0.1:${port}`;
-  const connection = await Connection.open(serverOf(url, 5000));
+  const connection = await RedisConnection.open(parseRedisUrl(url, 5000));
   try {
-    await run(new Store(connection), url);
+    await run(new RedisStore(connection), url);
   } finally {
     connection.close();
     server.close();
@@ -74,18 +83,20 @@ describe('quorate redis import', () => {
       const keys: string[] = [];
       for await (const page of store.keys()) keys.push(...page.map(String));
       expect(keys).to.deep.equal(['both', 'b', 'text', 'both', 'list', 'hash', 'zset']);
-      const read = (key: string): ReturnType<Store['read']> => store.read(Buffer.from(key));
+      const read = (key: string): ReturnType<RedisStore['read']> => store.read(Buffer.from(key));
       const text = await read('text');
       expect(text).to.include({ type: 'string' }).and.to.have.deep.property('words', ['hello']);
       expect(text?.expiresAtMs).to.be.within(Date.now() + 90_000, Date.now() + 100_000);
       const stays = { expiresAtMs: 0 };
       expect(await read('list')).to.deep.equal({ type: 'list', words: ['b', 'a', 'b'], ...stays });
       expect(await read('hash')).to.deep.equal({
-        type: 'hash', words: ['f', '2', 'g', '1'],
+        type: 'hash',
+        words: ['f', '2', 'g', '1'],
         ...stays,
       });
       expect(await read('zset')).to.deep.equal({
-        type: 'zset', words: ['20', 'a', '-3', 'm'],
+        type: 'zset',
+        words: ['20', 'a', '-3', 'm'],
         ...stays,
       });
       expect(await read('b')).to.equal(undefined);
@@ -95,7 +106,7 @@ describe('quorate redis import', () => {
 
   it('rejects a target that is not a Quorate node', () =>
     withLedis(async (_, url) => {
-      const source = serverOf(url, 5000);
+      const source = parseRedisUrl(url, 5000);
       const terms = { pattern: undefined, concurrency: 1, copies: true, replaces: true };
       const request = { ...terms, deletes: true, source, target: source, isJson: false };
       const problem = await runImport(request).catch((thrown: unknown) => thrown);
@@ -105,13 +116,18 @@ describe('quorate redis import', () => {
     }));
 
   it('parses the source server from a redis:// URL', () => {
-    expect(serverOf('redis://me:p%40ss@[::1]/2', 1)).to.deep.equal({
-      host: '::1', port: 6379, username: 'me', password: 'p@ss', database: 2,
-      isEncrypted: false, timeoutMs: 1,
+    expect(parseRedisUrl('redis://me:p%40ss@[::1]/2', 1)).to.deep.equal({
+      host: '::1',
+      port: 6379,
+      username: 'me',
+      password: 'p@ss',
+      database: 2,
+      isEncrypted: false,
+      timeoutMs: 1,
     });
-    expect(serverOf('rediss://old:1234', 1)).to.include({ port: 1234, isEncrypted: true });
-    expect(() => serverOf('redis://:100%@old', 1)).to.throw(/write %25/);
+    expect(parseRedisUrl('rediss://old:1234', 1)).to.include({ port: 1234, isEncrypted: true });
+    expect(() => parseRedisUrl('redis://:100%@old', 1)).to.throw(/write %25/);
     for (const wrong of ['old:6379', 'http://old', 'redis://', 'redis://old/x', 'redis://old:x'])
-      expect(() => serverOf(wrong, 1), wrong).to.throw(/^the URL must be redis:/);
+      expect(() => parseRedisUrl(wrong, 1), wrong).to.throw(/^the URL must be redis:/);
   });
 });

@@ -2,7 +2,7 @@ import { expect } from 'chai';
 import fc from 'fast-check';
 import { formatLine, parseLine } from '../../src/cli/kv/load-dump.js';
 import { formatBytes, UsageError } from '../../src/cli/output.js';
-import { splitWords } from '../../src/cli/kv/shell.js';
+import { splitArgs } from '../../src/cli/kv/shell.js';
 
 describe('dump lines', () => {
   it('round-trip arbitrary bytes', () => {
@@ -43,7 +43,7 @@ describe('a line in kv shell', () => {
     ['', []],
   ] as const) {
     it(`is split into arguments: ${JSON.stringify(line)}`, () => {
-      expect(splitWords(line)).to.deep.equal(words);
+      expect(splitArgs(line)).to.deep.equal(words);
     });
   }
 });

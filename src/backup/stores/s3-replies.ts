@@ -1,7 +1,7 @@
 /** Parses S3 replies: pages of an object listing, and errors, to which it adds remedies. */
 import { messageOf } from '../../errors.js';
 
-export interface Reply {
+export interface S3Reply {
   readonly status: number;
   readonly headers: Headers;
   readonly body: Buffer;
@@ -19,7 +19,7 @@ export class S3Failure extends Error {
   }
 }
 
-export interface Page {
+export interface ListingPage {
   /** Object keys with their sizes, and common prefixes with size 0. */
   readonly entries: readonly (readonly [key: string, bytes: number])[];
   /** The continuation token, or undefined on the last page. */
@@ -30,9 +30,10 @@ export interface Page {
  * Parses a ListObjectsV2 page, and throws if it is incomplete. Proxies may send errors with status
  * 200 (D60).
  */
-export function parsePage(reply: Reply): Page {
+export function parsePage(reply: S3Reply): ListingPage {
   const xml = reply.body.toString();
-  if (reply.status !== 200 || errorCode(reply) !== undefined) throw serviceFailure(reply);
+  if (reply.status !== 200 || parseErrorCode(reply) !== undefined)
+    throw createServiceFailure(reply);
   const incomplete = new S3Failure('the reply is not a complete list of objects', true);
   const [result = ''] = findElements(xml, 'ListBucketResult');
   const isTruncated = readText(result, 'IsTruncated');
@@ -49,14 +50,20 @@ export function parsePage(reply: Reply): Page {
   return { entries: [...objects, ...prefixes], next };
 }
 
-export function errorCode({ body }: Reply): string | undefined {
+export function parseErrorCode({ body }: S3Reply): string | undefined {
   return readText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
 }
 
 const transientCodes: ReadonlySet<string | undefined> = new Set([
-  'RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted',
+  'RequestTimeout',
+  'SlowDown',
+  'InternalError',
+  'ServiceUnavailable',
+  'OperationAborted',
   // The following codes mean that the request body was corrupted in transit.
-  'BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch',
+  'BadDigest',
+  'IncompleteBody',
+  'XAmzContentSHA256Mismatch',
 ]);
 
 const remedies: ReadonlyMap<string | undefined, string> = new Map([
@@ -70,13 +77,13 @@ const remedies: ReadonlyMap<string | undefined, string> = new Map([
 ]);
 
 /** Converts an error reply to an S3Failure with the service's code and message, and a remedy. */
-export function serviceFailure(reply: Reply): S3Failure {
+export function createServiceFailure(reply: S3Reply): S3Failure {
   const { status, headers } = reply;
-  const [xml, code] = [reply.body.toString(), errorCode(reply)];
+  const [xml, code] = [reply.body.toString(), parseErrorCode(reply)];
   const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
   // The region alone does not prove a wrong region, because S3 includes it in other replies too.
-  const isElsewhere = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
-  const remedy = isElsewhere
+  const isWrongRegion = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
+  const remedy = isWrongRegion
     ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`
     : remedies.get(code);
   const parts = [`${status} ${code ?? 'without an error code'}`, readText(xml, 'Message'), remedy];
@@ -89,7 +96,7 @@ export function serviceFailure(reply: Reply): S3Failure {
  * Converts a network error to an S3Failure. `fetch` only says "fetch failed", and puts the reason
  * in `cause`.
  */
-export function networkFailure(error: unknown, origin: string): S3Failure {
+export function createNetworkFailure(error: unknown, origin: string): S3Failure {
   const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
   const code = String((cause as NodeJS.ErrnoException).code);
   const reason = `no reply from ${origin}: ${messageOf(cause).trim() || code}`;

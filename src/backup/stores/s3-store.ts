@@ -3,15 +3,15 @@ import { createHash } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { UsageError } from '../../command-errors.js';
 import {
-  errorCode,
-  networkFailure,
+  parseErrorCode,
+  createNetworkFailure,
   parsePage,
   S3Failure,
-  serviceFailure,
-  type Reply,
+  createServiceFailure,
+  type S3Reply,
 } from './s3-replies.js';
 import { escapeUri, signRequest, type Credentials } from './s3-signature.js';
-import type { Store } from './store.js';
+import type { BackupStore } from './store.js';
 
 /** How long a request is retried after its first failure. */
 const retryMsMax = 5 * 60_000;
@@ -20,26 +20,26 @@ const retryMsMax = 5 * 60_000;
  * has been abandoned.
  */
 const shortRetryMsMax = 10_000;
-const [firstPauseMs, pauseMsMax] = [100, 15_000];
+const [firstBackoffMs, backoffMsMax] = [100, 15_000];
 /** The timeout of a single HTTP request. */
-const requestMsMax = 120_000;
+const requestTimeoutMs = 120_000;
 
 type Environment = Readonly<Record<string, string | undefined>>;
 
 /** The clock, timer and warning output that the retry loop uses. Tests replace them. */
-export interface RetryHost {
+export interface RetryEnvironment {
   monotonicMs(): number;
   pause(ms: number): Promise<void>;
   warn(line: string): void;
 }
 
-const realHost: RetryHost = {
+const systemEnvironment: RetryEnvironment = {
   monotonicMs: () => performance.now(),
   pause: (ms) => sleep(ms),
   warn: console.error,
 };
 
-interface Request {
+interface S3Request {
   readonly method: 'GET' | 'PUT' | 'DELETE';
   /** A file path relative to the store, or the directory that `query` lists. */
   readonly path: string;
@@ -48,13 +48,13 @@ interface Request {
   readonly body?: Uint8Array;
 }
 
-export class S3Store implements Store {
+export class S3Store implements BackupStore {
   readonly name: string;
   readonly bucketUrl: string;
   /** The prefix of all object keys. It is empty or ends with a slash. */
   private readonly prefix: string;
   private readonly credentials: Credentials;
-  private readonly host: RetryHost;
+  private readonly host: RetryEnvironment;
   private hasAnswered = false;
   private hasGivenUp = false;
 
@@ -62,28 +62,28 @@ export class S3Store implements Store {
    * `name` is s3://BUCKET/PATH. Throws UsageError if it is malformed, or if the environment has no
    * credentials.
    */
-  constructor(name: string, environment: Environment, host = realHost) {
+  constructor(name: string, environment: Environment, host = systemEnvironment) {
     const [, bucket, path = ''] = /^s3:\/\/([a-z0-9][a-z0-9.-]+)(?:\/(.*))?$/.exec(name) ?? [];
     // Paths with '.' or '..' are rejected, because URLs resolve these segments and listings do not.
     if (bucket === undefined || /(^|\/)\.\.?(\/|$)|^\//.test(path))
       throw new UsageError(`'${name}' must be s3://BUCKET or s3://BUCKET/PATH`);
-    const firstSet = (...names: readonly string[]): string | undefined =>
+    const readFirstVariable = (...names: readonly string[]): string | undefined =>
       names.map((each) => environment[each]?.trim()).find((value) => (value ?? '') !== '');
-    const accessKeyId = firstSet('AWS_ACCESS_KEY_ID');
-    const secretAccessKey = firstSet('AWS_SECRET_ACCESS_KEY');
+    const accessKeyId = readFirstVariable('AWS_ACCESS_KEY_ID');
+    const secretAccessKey = readFirstVariable('AWS_SECRET_ACCESS_KEY');
     if (accessKeyId === undefined || secretAccessKey === undefined)
       throw new UsageError(
         `${name} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY: profiles and instance roles are not read`,
       );
-    const region = firstSet('AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
+    const region = readFirstVariable('AWS_REGION', 'AWS_DEFAULT_REGION') ?? 'us-east-1';
     const service =
-      firstSet('AWS_ENDPOINT_URL_S3', 'AWS_ENDPOINT_URL') ?? `s3.${region}.amazonaws.com`;
+      readFirstVariable('AWS_ENDPOINT_URL_S3', 'AWS_ENDPOINT_URL') ?? `s3.${region}.amazonaws.com`;
     const endpoint = service.includes('://') ? service : `https://${service}`;
     if (!/^https?:\/\/[^/]/i.test(endpoint) || !URL.canParse(endpoint))
       throw new UsageError(
         `'${service}' is not a valid S3 endpoint: check AWS_ENDPOINT_URL and AWS_REGION`,
       );
-    const sessionToken = firstSet('AWS_SESSION_TOKEN');
+    const sessionToken = readFirstVariable('AWS_SESSION_TOKEN');
     this.name = name;
     this.bucketUrl = `${endpoint.replace(/\/+$/, '')}/${bucket}`;
     this.prefix = path === '' ? '' : `${path.replace(/\/+$/, '')}/`;
@@ -91,21 +91,24 @@ export class S3Store implements Store {
     this.host = host;
   }
 
-  async list(folder: string): Promise<ReadonlyMap<string, number>> {
-    const path = folder === '' ? '' : `${folder}/`;
+  async list(directory: string): Promise<ReadonlyMap<string, number>> {
+    const path = directory === '' ? '' : `${directory}/`;
     const prefix = this.prefix + path;
     const found = new Map<string, number>();
     const tokens = new Set<string>();
     for (let token: string | undefined; ;) {
       const from = token === undefined ? {} : { 'continuation-token': token };
       const query = { ...from, delimiter: '/', 'list-type': '2', prefix };
-      const { entries, next } = await this.ask({ method: 'GET', path, query }, (reply) => {
-        const page = parsePage(reply);
-        const isRepeated = page.next !== undefined && tokens.has(page.next);
-        if (isRepeated || page.entries.some(([key]) => !key.startsWith(prefix)))
-          throw new S3Failure('the reply does not match the requested listing', true);
-        return page;
-      });
+      const { entries, next } = await this.sendWithRetries(
+        { method: 'GET', path, query },
+        (reply) => {
+          const page = parsePage(reply);
+          const isRepeated = page.next !== undefined && tokens.has(page.next);
+          if (isRepeated || page.entries.some(([key]) => !key.startsWith(prefix)))
+            throw new S3Failure('the reply does not match the requested listing', true);
+          return page;
+        },
+      );
       // Skip the empty object that web consoles create to represent a directory.
       for (const [key, bytes] of entries)
         if (key !== prefix) found.set(key.slice(prefix.length), bytes);
@@ -120,14 +123,14 @@ export class S3Store implements Store {
   ): Promise<Buffer | undefined> {
     const { from = 0, length = Infinity } = part ?? {};
     const headers = part === undefined ? {} : { range: `bytes=${from}-${from + length - 1}` };
-    return this.ask({ method: 'GET', path, headers }, (reply) => {
+    return this.sendWithRetries({ method: 'GET', path, headers }, (reply) => {
       if (reply.status === 206) return reply.body;
       // A proxy may ignore the Range header and return the whole object.
       if (reply.status === 200) return reply.body.subarray(from, from + length);
       // Status 416 means that the object ends before the requested range.
       if (reply.status === 416) return Buffer.alloc(0);
       if (isAbsent(reply)) return undefined;
-      throw serviceFailure(reply);
+      throw createServiceFailure(reply);
     });
   }
 
@@ -135,11 +138,11 @@ export class S3Store implements Store {
     // Buckets with Object Lock reject an upload without this checksum.
     const md5 = createHash('md5').update(body).digest('base64');
     const headers = { 'content-md5': md5, 'content-type': 'application/octet-stream' };
-    return this.ask({ method: 'PUT', path, headers, body }, requireSuccess);
+    return this.sendWithRetries({ method: 'PUT', path, headers, body }, requireSuccess);
   }
 
   remove(path: string): Promise<void> {
-    return this.ask({ method: 'DELETE', path }, (reply) => {
+    return this.sendWithRetries({ method: 'DELETE', path }, (reply) => {
       if (!isAbsent(reply)) requireSuccess(reply);
     });
   }
@@ -148,11 +151,11 @@ export class S3Store implements Store {
    * Sends a request and retries transient failures with exponential backoff. The service may
    * execute a request twice.
    */
-  private async ask<T>(request: Request, accept: (reply: Reply) => T): Promise<T> {
+  private async sendWithRetries<T>(request: S3Request, accept: (reply: S3Reply) => T): Promise<T> {
     const { host } = this;
     const action = request.query === undefined ? request.method : 'LIST';
     let firstFailureMs: number | undefined;
-    for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(2 * pauseMs, pauseMsMax))
+    for (let backoffMs = firstBackoffMs; ; backoffMs = Math.min(2 * backoffMs, backoffMsMax))
       try {
         return accept(await this.send(request));
       } catch (error) {
@@ -167,12 +170,12 @@ export class S3Store implements Store {
             cause: error,
           });
         }
-        host.warn(`warning: ${text} (next attempt in ${pauseMs / 1000} s)`);
-        await host.pause(pauseMs);
+        host.warn(`warning: ${text} (next attempt in ${backoffMs / 1000} s)`);
+        await host.pause(backoffMs);
       }
   }
 
-  private async send({ method, path, query, headers = {}, body }: Request): Promise<Reply> {
+  private async send({ method, path, query, headers = {}, body }: S3Request): Promise<S3Reply> {
     const key = (this.prefix + path).split('/').map(escapeUri).join('/');
     const pairs = Object.entries(query ?? {}).map(([name, value]) => `${name}=${escapeUri(value)}`);
     const url = new URL(`${this.bucketUrl}/${query ? `?${pairs.join('&')}` : key}`);
@@ -185,21 +188,21 @@ export class S3Store implements Store {
         // Redirects are not followed: the signature is valid for one host, and the session token
         // must not reach another.
         redirect: 'manual',
-        signal: AbortSignal.timeout(requestMsMax),
+        signal: AbortSignal.timeout(requestTimeoutMs),
       });
       this.hasAnswered = true;
       const content = Buffer.from(await response.arrayBuffer());
       return { status: response.status, headers: response.headers, body: content };
     } catch (error) {
-      throw networkFailure(error, url.origin);
+      throw createNetworkFailure(error, url.origin);
     }
   }
 }
 
-function isAbsent(reply: Reply): boolean {
-  return reply.status === 404 && errorCode(reply) !== 'NoSuchBucket';
+function isAbsent(reply: S3Reply): boolean {
+  return reply.status === 404 && parseErrorCode(reply) !== 'NoSuchBucket';
 }
 
-function requireSuccess(reply: Reply): void {
-  if (reply.status >= 300 || errorCode(reply) !== undefined) throw serviceFailure(reply);
+function requireSuccess(reply: S3Reply): void {
+  if (reply.status >= 300 || parseErrorCode(reply) !== undefined) throw createServiceFailure(reply);
 }

@@ -6,14 +6,14 @@ import { randomBytes } from 'node:crypto';
 import { lstat, mkdir, open, readdir, readFile, rename, rm, stat } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 
-export interface Store {
+export interface BackupStore {
   /** The store's path or URL, as the user gave it. */
   readonly name: string;
   /**
    * Returns the size of each entry in a directory ('' is the root), by name. Subdirectory names end
    * with a slash. Rejects unless the listing is complete.
    */
-  list(folder: string): Promise<ReadonlyMap<string, number>>;
+  list(directory: string): Promise<ReadonlyMap<string, number>>;
   /**
    * Reads a whole file or a range of it, which is cut short at the end of the file. Returns
    * undefined if the file does not exist.
@@ -33,25 +33,25 @@ const [fileMode, directoryMode] = [0o600, 0o700];
  * Returns the name that a temporary file gets when it is complete. Other names are returned
  * unchanged.
  */
-export function finalName(name: string): string {
+export function stripTemporarySuffix(name: string): string {
   return name.replace(/\.[0-9a-f]{12}\.part$/, '');
 }
 
-export class FolderStore implements Store {
+export class DirectoryStore implements BackupStore {
   readonly name: string;
 
   constructor(path: string) {
     this.name = path;
   }
 
-  async list(folder: string): Promise<ReadonlyMap<string, number>> {
-    const path = join(this.name, folder);
-    const names = (await ifThere(readdir(path))) ?? [];
+  async list(directory: string): Promise<ReadonlyMap<string, number>> {
+    const path = join(this.name, directory);
+    const names = (await ignoreNotFound(readdir(path))) ?? [];
     const sizes = names.map(async (name): Promise<readonly [string, number][]> => {
       const file = join(path, name);
       // A dangling symbolic link is listed too, because it may point to a manifest on a disk that
       // is not mounted.
-      const found = (await ifThere(stat(file))) ?? (await ifThere(lstat(file)));
+      const found = (await ignoreNotFound(stat(file))) ?? (await ignoreNotFound(lstat(file)));
       return found === undefined ? [] : [[found.isDirectory() ? `${name}/` : name, found.size]];
     });
     return new Map((await Promise.all(sizes)).flat());
@@ -61,8 +61,8 @@ export class FolderStore implements Store {
     path: string,
     part?: { readonly from: number; readonly length: number },
   ): Promise<Buffer | undefined> {
-    if (part === undefined) return ifThere(readFile(join(this.name, path)));
-    const file = await ifThere(open(join(this.name, path)));
+    if (part === undefined) return ignoreNotFound(readFile(join(this.name, path)));
+    const file = await ignoreNotFound(open(join(this.name, path)));
     if (file === undefined) return undefined;
     try {
       const buffer = Buffer.allocUnsafe(part.length);
@@ -90,8 +90,8 @@ export class FolderStore implements Store {
       await rm(part, { force: true });
       throw error;
     }
-    const folder = await open(dirname(target));
-    await folder.sync().finally(() => folder.close());
+    const directory = await open(dirname(target));
+    await directory.sync().finally(() => directory.close());
   }
 
   async remove(path: string): Promise<void> {
@@ -99,9 +99,9 @@ export class FolderStore implements Store {
   }
 }
 
-async function ifThere<T>(work: Promise<T>): Promise<T | undefined> {
+async function ignoreNotFound<T>(operation: Promise<T>): Promise<T | undefined> {
   try {
-    return await work;
+    return await operation;
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return undefined;
     throw error;

@@ -3,12 +3,12 @@ import { Command } from 'commander';
 import type * as reports from './repository-commands.js';
 import type { CreateFlags } from './create-command.js';
 import type { RestoreFlags } from './restore-command.js';
-import { parseForm, withClientFlags } from '../options.js';
+import { parseOutputFormat, withClientFlags } from '../options.js';
 
-type Reports = typeof reports;
+type RepositoryCommands = typeof reports;
 
 /** Imported lazily, because the backup code loads server modules that `--help` does not need. */
-const load = (): Promise<Reports> => import('./repository-commands.js');
+const load = (): Promise<RepositoryCommands> => import('./repository-commands.js');
 
 export function backupCommand(): Command {
   const backup = new Command('backup').addHelpText(
@@ -27,14 +27,17 @@ Examples:
   );
   addCreate(backup);
   addRestore(backup);
-  addFolderCommands(backup);
+  addRepositoryCommands(backup);
   return backup;
 }
 
 function addCreate(backup: Command): void {
   withClientFlags(backup.command('create <directory>'))
     .description('back up a running cluster, and verify the backup')
-    .option('--since <backup>', 'incremental backup: copy only the slots changed since this backup (a name, or latest)')
+    .option(
+      '--since <backup>',
+      'incremental backup: copy only the slots changed since this backup (a name, or latest)',
+    )
     .option('--rate <bytes>', 'maximum bytes read per second, e.g. 20MiB (default: none)')
     .option('--per-shard', 'snapshot each shard independently instead of taking a consistent cut')
     .option(
@@ -47,8 +50,8 @@ function addCreate(backup: Command): void {
 Writes pause for a few milliseconds while all shards open a snapshot. Run this command close to the nodes: network
 latency adds to the pause. With --per-shard, a backup may contain a write but lack an earlier one to another shard.`,
     )
-    .action(async (folder: string, flags: CreateFlags) =>
-      (await import('./create-command.js')).create(folder, flags),
+    .action(async (location: string, flags: CreateFlags) =>
+      (await import('./create-command.js')).runCreate(location, flags),
     );
 }
 
@@ -64,35 +67,50 @@ Start the nodes as for quorate cluster init, with a new --cluster-id and empty d
 --endpoints. Repeat the same command to resume an interrupted restore. Each slot is available once it is complete.
 If all nodes have TLS, permissions are enabled from the start: the first user has all of them, and its token is printed once.`,
     )
-    .action(async (folder: string, name: string | undefined, flags: RestoreFlags) =>
-      (await import('./restore-command.js')).restore(folder, name, flags),
+    .action(async (location: string, name: string | undefined, flags: RestoreFlags) =>
+      (await import('./restore-command.js')).runRestore(location, name, flags),
     );
 }
 
 /** Adds the subcommands that work on a backup repository alone, without a cluster. */
-function addFolderCommands(backup: Command): void {
-  withForm(backup.command('list <directory>'))
+function addRepositoryCommands(backup: Command): void {
+  withOutputFlag(backup.command('list <directory>'))
     .description('list the backups in a directory')
-    .action(async (...given: Parameters<Reports['list']>) => (await load()).list(...given));
-  withForm(backup.command('show <directory> [backup]'))
+    .action(async (...args: Parameters<RepositoryCommands['runList']>) =>
+      (await load()).runList(...args),
+    );
+  withOutputFlag(backup.command('show <directory> [backup]'))
     .description('summarize a backup, and print the commands that recreate its pins')
-    .action(async (...given: Parameters<Reports['show']>) => (await load()).show(...given));
+    .action(async (...args: Parameters<RepositoryCommands['runShow']>) =>
+      (await load()).runShow(...args),
+    );
   backup
     .command('verify <directory> [backup]')
     .description('read and verify a whole backup; exit code 3 if something is missing or damaged')
-    .action(async (...given: Parameters<Reports['verify']>) => (await load()).verify(...given));
+    .action(async (...args: Parameters<RepositoryCommands['runVerify']>) =>
+      (await load()).runVerify(...args),
+    );
   backup
     .command('cat <directory> [backup]')
     .description('print keys and values as JSON lines for quorate kv load')
     .option('--prefix <prefix>', 'only keys with this prefix', '')
-    .action(async (...given: Parameters<Reports['cat']>) => (await load()).cat(...given));
+    .action(async (...args: Parameters<RepositoryCommands['runCat']>) =>
+      (await load()).runCat(...args),
+    );
   backup
     .command('prune <directory>')
     .description('remove old backups, and files that no backup needs')
     .requiredOption('--keep <n>', 'number of backups to keep, 1 to 100000')
-    .action(async (...given: Parameters<Reports['prune']>) => (await load()).prune(...given));
+    .action(async (...args: Parameters<RepositoryCommands['runPrune']>) =>
+      (await load()).runPrune(...args),
+    );
 }
 
-function withForm(command: Command): Command {
-  return command.option('-o, --output <form>', 'output format: table or json', parseForm, 'table');
+function withOutputFlag(command: Command): Command {
+  return command.option(
+    '-o, --output <form>',
+    'output format: table or json',
+    parseOutputFormat,
+    'table',
+  );
 }

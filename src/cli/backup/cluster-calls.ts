@@ -6,14 +6,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { QuorateClient } from '../../client/index.js';
 import { readOverview } from '../cluster/cluster-overview.js';
 import { Unhealthy } from '../output.js';
-import type { ClusterCalls } from '../../backup/cut.js';
+import type { ClusterAccess } from '../../backup/cut.js';
 
-export function clusterCalls(client: QuorateClient): ClusterCalls {
+export function createClusterAccess(client: QuorateClient): ClusterAccess {
   return {
-    leaders: () => leadersOf(client),
-    at: (address, called, request, options) => client.at(address, called, request, options),
-    pause: (ms) => sleep(ms),
-    every: (ms, run) => {
+    findLeaders: () => findShardLeaders(client),
+    callNode: (address, method, request, options) => client.at(address, method, request, options),
+    sleep: (ms) => sleep(ms),
+    startInterval: (ms, run) => {
       const timer = setInterval(run, ms);
       return () => {
         clearInterval(timer);
@@ -24,7 +24,7 @@ export function clusterCalls(client: QuorateClient): ClusterCalls {
   };
 }
 
-async function leadersOf(client: QuorateClient): ReturnType<ClusterCalls['leaders']> {
+async function findShardLeaders(client: QuorateClient): ReturnType<ClusterAccess['findLeaders']> {
   const { topology, groups } = await readOverview(client);
   const addresses = new Map(topology.nodes.map((node) => [node.nodeId, node.clientAddress]));
   const leaders = new Map<number, string>();

@@ -2,11 +2,11 @@
 import type { QuorateClient } from '../../client/index.js';
 import { parseBytes, withClient, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, reportError, UsageError } from '../output.js';
-import { startBar } from '../terminal.js';
-import { clusterCalls } from './cluster-calls.js';
+import { startProgressBar } from '../terminal.js';
+import { createClusterAccess } from './cluster-calls.js';
 import { takeCut } from '../../backup/cut.js';
 import { writeMetrics } from '../../backup/metrics-file.js';
-import { barOptions, folderAt, summaryOf } from './repository-commands.js';
+import { barOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { writeBackup, type WrittenBackup } from '../../backup/write-backup.js';
 
 export interface CreateFlags extends ClientFlags {
@@ -16,30 +16,30 @@ export interface CreateFlags extends ClientFlags {
   readonly metricsFile?: string;
 }
 
-export async function create(path: string, flags: CreateFlags): Promise<void> {
+export async function runCreate(path: string, flags: CreateFlags): Promise<void> {
   const { since, rate, perShard = false, metricsFile } = flags;
   const bytesPerSecond = rate === undefined ? undefined : parseBytes('--rate', rate);
   if (bytesPerSecond === 0) throw new UsageError('--rate must be at least 1 byte per second');
-  const folder = await folderAt(path);
+  const repository = await openRepository(path);
   let heldMs = 0;
   const write = async (client: QuorateClient, signal: AbortSignal): Promise<WrittenBackup> => {
-    const cut = await takeCut(clusterCalls(client), perShard);
+    const cut = await takeCut(createClusterAccess(client), perShard);
     heldMs = cut.heldMs;
-    const bar = process.stderr.isTTY ? startBar(cut.sources.length, barOptions) : undefined;
+    const bar = process.stderr.isTTY ? startProgressBar(cut.sources.length, barOptions) : undefined;
     try {
       const onProgress = ({ slots }: { readonly slots: number }): void => {
         bar?.update(slots);
       };
-      return await writeBackup(folder, cut, { since, bytesPerSecond, onProgress, signal });
+      return await writeBackup(repository, cut, { since, bytesPerSecond, onProgress, signal });
     } finally {
       bar?.stop();
       await cut.close();
     }
   };
-  const { manifest, copied } = await withCleanStop((signal) =>
+  const { manifest, copied } = await withAbortOnSignal((signal) =>
     withClient(flags, (client) => write(client, signal)),
   );
-  const summary = summaryOf(manifest);
+  const summary = summarizeBackup(manifest);
   if (metricsFile !== undefined) await writeMetrics(metricsFile, summary);
   if (flags.output === 'json') {
     printJson({ ...summary, slots: manifest.slots.length, slotsCopied: copied.length, heldMs });
@@ -58,7 +58,7 @@ export async function create(path: string, flags: CreateFlags): Promise<void> {
  * snapshots. The process then terminates with that signal, as its parent expects. A second signal
  * terminates it immediately.
  */
-async function withCleanStop<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+async function withAbortOnSignal<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
   const controller = new AbortController();
   let received: NodeJS.Signals | undefined;
   const stopListening = (): void => {

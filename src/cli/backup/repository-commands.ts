@@ -8,27 +8,27 @@ import {
   formatCount,
   printJson,
   printTable,
-  textOrBase64,
+  encodeBytesField,
   UsageError,
-  type OutputForm,
+  type OutputFormat,
 } from '../output.js';
 import { formatLine } from '../kv/load-dump.js';
-import { startBar } from '../terminal.js';
-import { BackupFolder } from '../../backup/repository.js';
-import type { Manifest, StoredSlot } from '../../backup/manifest.js';
+import { startProgressBar } from '../terminal.js';
+import { BackupRepository } from '../../backup/repository.js';
+import type { Manifest, ManifestSlot } from '../../backup/manifest.js';
 import { pruneBackups } from '../../backup/prune.js';
-import { FolderStore } from '../../backup/stores/store.js';
-import { savedItems } from '../../backup/read-items.js';
-import { checkBackup } from '../../backup/verify.js';
+import { DirectoryStore } from '../../backup/stores/store.js';
+import { readDumpItems } from '../../backup/read-items.js';
+import { verifyBackup } from '../../backup/verify.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
 /**
  * Opens the repository at a directory or at s3://BUCKET/PATH. Throws UsageError for any other URL.
  */
-export async function folderAt(path: string): Promise<BackupFolder> {
+export async function openRepository(path: string): Promise<BackupRepository> {
   if (path.startsWith('s3://')) {
     const { S3Store } = await import('../../backup/stores/s3-store.js');
-    return new BackupFolder(new S3Store(path, process.env));
+    return new BackupRepository(new S3Store(path, process.env));
   }
   // An unset shell variable gives an empty path, and tools that normalize paths turn s3:// into
   // s3:/.
@@ -37,22 +37,25 @@ export async function folderAt(path: string): Promise<BackupFolder> {
       `'${path}' is neither a directory nor s3://BUCKET/PATH: for an S3-compatible service, use s3:// ` +
         'and set AWS_ENDPOINT_URL',
     );
-  return new BackupFolder(new FolderStore(path));
+  return new BackupRepository(new DirectoryStore(path));
 }
 
-interface FormFlag {
-  readonly output: OutputForm;
+interface OutputFlag {
+  readonly output: OutputFormat;
 }
 
-export async function list(path: string, { output }: FormFlag): Promise<void> {
-  const folder = await folderAt(path);
-  const { manifests } = await folder.list();
-  if (manifests.length === 0) await folder.read();
-  const copies: Summary[] = [];
-  const originals: Summary[] = [];
+export async function runList(path: string, { output }: OutputFlag): Promise<void> {
+  const repository = await openRepository(path);
+  const { manifests } = await repository.list();
+  if (manifests.length === 0) await repository.read();
+  const copies: BackupSummary[] = [];
+  const originals: BackupSummary[] = [];
   for (const name of manifests) {
-    const manifest = await folder.readListed(name);
-    (manifest.id === name ? originals : copies).push({ ...summaryOf(manifest), backup: name });
+    const manifest = await repository.readListed(name);
+    (manifest.id === name ? originals : copies).push({
+      ...summarizeBackup(manifest),
+      backup: name,
+    });
   }
   const all = [...copies, ...originals];
   if (output === 'json') {
@@ -73,7 +76,7 @@ export async function list(path: string, { output }: FormFlag): Promise<void> {
   );
 }
 
-interface Summary {
+interface BackupSummary {
   readonly backup: string;
   readonly taken: string;
   readonly clusterId: string;
@@ -83,37 +86,37 @@ interface Summary {
   readonly fileBytes: number;
 }
 
-export function summaryOf({
+export function summarizeBackup({
   id,
   clusterId,
   takenMs,
   isConsistent,
   packs,
   slots,
-}: Manifest): Summary {
+}: Manifest): BackupSummary {
   return {
     backup: id,
     taken: new Date(takenMs).toISOString(),
     clusterId,
     isConsistent,
-    keys: sumOf(slots, ({ keys }) => keys),
-    bytes: sumOf(slots, ({ bytes }) => bytes),
-    fileBytes: sumOf(packs, ({ bytes }) => bytes),
+    keys: sumBy(slots, ({ keys }) => keys),
+    bytes: sumBy(slots, ({ bytes }) => bytes),
+    fileBytes: sumBy(packs, ({ bytes }) => bytes),
   };
 }
 
-function sumOf<T>(all: readonly T[], numberOf: (each: T) => number): number {
-  return all.reduce((sum, each) => sum + numberOf(each), 0);
+function sumBy<T>(all: readonly T[], getNumber: (each: T) => number): number {
+  return all.reduce((sum, each) => sum + getNumber(each), 0);
 }
 
-export async function show(
+export async function runShow(
   path: string,
   name: string | undefined,
-  { output }: FormFlag,
+  { output }: OutputFlag,
 ): Promise<void> {
-  const manifest = await (await folderAt(path)).read(name);
-  const summary = summaryOf(manifest);
-  const pins = manifest.slots.flatMap(pinOf);
+  const manifest = await (await openRepository(path)).read(name);
+  const summary = summarizeBackup(manifest);
+  const pins = manifest.slots.flatMap(describePin);
   if (output === 'json') {
     const slots = manifest.slots.map(({ places: _, ...slot }) => slot);
     printJson({ ...summary, pins, slots });
@@ -139,21 +142,25 @@ export async function show(
     );
 }
 
-function pinOf({ pin }: StoredSlot): readonly {
+function describePin({ pin }: ManifestSlot): readonly {
   readonly key?: string;
   readonly key_base64?: string;
   readonly isPrefix: boolean;
 }[] {
   if (pin === undefined) return [];
-  return [{ ...textOrBase64('key', Buffer.from(pin.key, 'base64')), isPrefix: pin.isPrefix }];
+  return [{ ...encodeBytesField('key', Buffer.from(pin.key, 'base64')), isPrefix: pin.isPrefix }];
 }
 
-export async function verify(path: string, name: string | undefined): Promise<void> {
-  const folder = await folderAt(path);
-  const manifest = await folder.read(name);
-  const bar = process.stderr.isTTY ? startBar(manifest.slots.length, barOptions) : undefined;
-  await checkBackup(folder, manifest, (slots) => bar?.update(slots)).finally(() => bar?.stop());
-  const { keys, bytes } = summaryOf(manifest);
+export async function runVerify(path: string, name: string | undefined): Promise<void> {
+  const repository = await openRepository(path);
+  const manifest = await repository.read(name);
+  const bar = process.stderr.isTTY
+    ? startProgressBar(manifest.slots.length, barOptions)
+    : undefined;
+  await verifyBackup(repository, manifest, (slots) => bar?.update(slots)).finally(() =>
+    bar?.stop(),
+  );
+  const { keys, bytes } = summarizeBackup(manifest);
   console.log(
     `backup ${manifest.id} is complete: ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
   );
@@ -164,23 +171,23 @@ export const barOptions = {
   stream: process.stderr,
 };
 
-export async function cat(
+export async function runCat(
   path: string,
   name: string | undefined,
   { prefix }: { readonly prefix: string },
 ): Promise<void> {
-  const folder = await folderAt(path);
-  const manifest = await folder.read(name);
-  for await (const item of savedItems(folder, manifest, Buffer.from(prefix)))
+  const repository = await openRepository(path);
+  const manifest = await repository.read(name);
+  for await (const item of readDumpItems(repository, manifest, Buffer.from(prefix)))
     if (!process.stdout.write(`${formatLine(item)}\n`)) await once(process.stdout, 'drain');
 }
 
-export async function prune(path: string, flags: { readonly keep: string }): Promise<void> {
+export async function runPrune(path: string, flags: { readonly keep: string }): Promise<void> {
   const keep = parseInteger('--keep', flags.keep, 1, 100_000);
-  const folder = await folderAt(path);
+  const repository = await openRepository(path);
   // Reading the latest manifest fails with a helpful error if the repository has no backup.
-  await folder.read();
-  const { backups, packs, running } = await pruneBackups(folder, keep);
+  await repository.read();
+  const { backups, packs, running } = await pruneBackups(repository, keep);
   console.log(`${backups.length} backups and ${packs} files removed`);
   if (running === undefined) return;
   console.error(

@@ -6,62 +6,75 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
 import { rpc } from '../../wire/rpc.js';
-import { startNewRights, userOf, type MadeToken } from '../security/auth-steps.js';
-import { accessOf, endpointsOf, parseInteger, withClient, type ClientFlags } from '../options.js';
+import {
+  bootstrapPermissionsIfEmpty,
+  readCertificateUser,
+  type CreatedToken,
+} from '../security/auth-steps.js';
+import {
+  readCredentials,
+  parseEndpoints,
+  parseInteger,
+  withClient,
+  type ClientFlags,
+} from '../options.js';
 import { formatBytes, formatCount, printJson, Unhealthy } from '../output.js';
-import { startBar } from '../terminal.js';
-import { barOptions, folderAt, summaryOf } from './repository-commands.js';
+import { startProgressBar } from '../terminal.js';
+import { barOptions, openRepository, summarizeBackup } from './repository-commands.js';
 import { createCluster, restoreBackup } from '../../backup/restore.js';
 
 /**
  * The timeout for all nodes to enforce permissions. A change normally reaches each node within 2 s,
  * and a failed node is marked as down.
  */
-const waitMsMax = 60_000;
-const askEveryMs = 100;
-const replyMsMax = 3000;
+const enforcementTimeoutMs = 60_000;
+const pollIntervalMs = 100;
+const requestTimeoutMs = 3000;
 
 export interface RestoreFlags extends ClientFlags {
   readonly shards: string;
   readonly replicas: string;
 }
 
-export async function restore(
+export async function runRestore(
   path: string,
   name: string | undefined,
   flags: RestoreFlags,
 ): Promise<void> {
-  const folder = await folderAt(path);
-  const manifest = await folder.read(name);
+  const repository = await openRepository(path);
+  const manifest = await repository.read(name);
   const options = {
-    endpoints: endpointsOf(flags.endpoints),
+    endpoints: parseEndpoints(flags.endpoints),
     shards: parseInteger('--shards', flags.shards, 1, 1024),
     replicas: parseInteger('--replicas', flags.replicas, 1, 7),
   };
-  const { tls } = accessOf(flags);
+  const { tls } = readCredentials(flags);
   const first =
     typeof tls === 'string'
       ? await withClient(flags, async (client) => {
           await createCluster(client, manifest, options);
-          return startNewRights(client, userOf(tls) ?? 'admin', { evenWithTokens: true });
+          return bootstrapPermissionsIfEmpty(client, readCertificateUser(tls) ?? 'admin', {
+            evenWithTokens: true,
+          });
         })
       : undefined;
   // The token is printed immediately, because a user without a certificate needs it to continue an
   // interrupted restore.
-  if (first !== undefined) (flags.output === 'json' ? console.error : console.log)(describe(first));
-  const login = { ...flags, ...(first && { authToken: first.token }) };
-  const { clusterId } = await withClient(login, async (client) => {
+  if (first !== undefined)
+    (flags.output === 'json' ? console.error : console.log)(formatFirstToken(first));
+  const authenticatedFlags = { ...flags, ...(first && { authToken: first.token }) };
+  const { clusterId } = await withClient(authenticatedFlags, async (client) => {
     if (tls !== undefined) {
       if (first !== undefined || (await client.rights()).enabled) await awaitEnforcement(client);
-      else console.error(openWarning);
+      else console.error(permissionsOffWarning);
     }
-    const bar = process.stderr.isTTY ? startBar(slotCount, barOptions) : undefined;
-    return restoreBackup(client, folder, manifest, {
+    const bar = process.stderr.isTTY ? startProgressBar(slotCount, barOptions) : undefined;
+    return restoreBackup(client, repository, manifest, {
       ...options,
       onProgress: ({ slots }) => bar?.update(slots),
     }).finally(() => bar?.stop());
   });
-  const { backup, keys, bytes } = summaryOf(manifest);
+  const { backup, keys, bytes } = summarizeBackup(manifest);
   if (flags.output === 'json')
     printJson({ backup, clusterId, keys, bytes, ...(first && { first }) });
   else
@@ -70,11 +83,11 @@ export async function restore(
     );
 }
 
-const openWarning =
+const permissionsOffWarning =
   'warning: permissions are off in this cluster, so everyone who reaches a node may read and write all keys: ' +
   'start every node with --tls-mode require, create users, and run quorate auth enable';
 
-function describe({ user, token }: MadeToken): string {
+function formatFirstToken({ user, token }: CreatedToken): string {
   return `Users need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`;
 }
 
@@ -83,13 +96,14 @@ function describe({ user, token }: MadeToken): string {
  * restored keys to anyone.
  */
 async function awaitEnforcement(client: QuorateClient): Promise<void> {
-  const deadlineMs = performance.now() + waitMsMax;
+  const deadlineMs = performance.now() + enforcementTimeoutMs;
   const enforcing = new Set<number>();
   for (;;) {
     const { nodes } = await client.topology();
     const waiting = nodes.filter(({ state }) => state !== 'removed' && state !== 'down');
     for (const { nodeId, clientAddress } of waiting)
-      if (!enforcing.has(nodeId) && (await enforces(client, clientAddress))) enforcing.add(nodeId);
+      if (!enforcing.has(nodeId) && (await enforcesPermissions(client, clientAddress)))
+        enforcing.add(nodeId);
     const late = waiting.find(({ nodeId }) => !enforcing.has(nodeId));
     if (late === undefined) return;
     if (performance.now() > deadlineMs)
@@ -97,13 +111,18 @@ async function awaitEnforcement(client: QuorateClient): Promise<void> {
         `node ${late.nodeId} does not confirm that it enforces permissions: see quorate cluster status, then repeat ` +
           'the same command',
       );
-    await sleep(askEveryMs);
+    await sleep(pollIntervalMs);
   }
 }
 
-async function enforces(client: QuorateClient, address: string): Promise<boolean> {
+async function enforcesPermissions(client: QuorateClient, address: string): Promise<boolean> {
   try {
-    const { document } = await client.at(address, rpc.getRights, {}, { timeoutMs: replyMsMax });
+    const { document } = await client.at(
+      address,
+      rpc.getRights,
+      {},
+      { timeoutMs: requestTimeoutMs },
+    );
     return (JSON.parse(document) as { readonly enabled: boolean }).enabled;
   } catch (error) {
     // The node is not listening yet, or is still fetching the permissions.

@@ -6,7 +6,7 @@ import { Command } from 'commander';
 import { ReadLevel } from '../../../proto/messages.js';
 import {
   parseInteger,
-  parseLevel,
+  parseReadLevel,
   parseMaxStalenessMs,
   withClient,
   withClientFlags,
@@ -92,7 +92,7 @@ function parseFlags(flags: BenchFlags): BenchOptions {
   const optional = (name: string, text: string | undefined, max: number): number | undefined =>
     text === undefined ? undefined : parseInteger(name, text, 1, max);
   const operations = optional('--operations', flags.operations, Number.MAX_SAFE_INTEGER);
-  const level = parseLevel(flags.level);
+  const level = parseReadLevel(flags.level);
   return {
     workload: { ...workload, keys: parseDistribution(flags.keys) ?? workload.keys },
     records: optional('--records', flags.records, recordsMax),
@@ -103,7 +103,7 @@ function parseFlags(flags: BenchFlags): BenchOptions {
     },
     prefix: flags.prefix,
     phases: parsePhases(flags.phases, flags.clean ?? false),
-    drive: {
+    driverOptions: {
       clients: parseInteger('--clients', flags.clients, 1, clientsMax),
       operations: operations ?? Infinity,
       seconds: parseSeconds(flags.time) ?? (operations === undefined ? secondsDefault : Infinity),

@@ -4,20 +4,20 @@ import { ReadLevel } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import type { ClientFlags } from '../options.js';
 import { ExitCode, formatCount, printJson, UsageError } from '../output.js';
-import { Drive, type DriveFigures, type DriveOptions } from './driver.js';
-import { Records, type Loaded } from './records.js';
-import { phaseJson, printPhase, problems, type PhaseFigures } from './report.js';
+import { LoadDriver, type DriverStats, type DriverOptions } from './driver.js';
+import { BenchRecords, type LoadedState } from './records.js';
+import { formatPhaseJson, printPhase, countProblems, type PhaseStats } from './report.js';
 import {
-  Loading,
-  Running,
+  InsertGenerator,
+  OperationGenerator,
   recordsDefault,
-  type Action,
-  type ReadForm,
-  type Subject,
+  type BenchOperation,
+  type ReadOptions,
+  type BenchTarget,
   type Workload,
 } from './workload.js';
 
-const progressMs = 1000;
+const progressIntervalMs = 1000;
 
 export type Phase = 'load' | 'run' | 'clean';
 
@@ -29,10 +29,10 @@ export interface BenchOptions {
    */
   readonly records: number | undefined;
   readonly valueBytes: number;
-  readonly reads: ReadForm;
+  readonly reads: ReadOptions;
   readonly prefix: string;
   readonly phases: ReadonlySet<Phase>;
-  readonly drive: Omit<DriveOptions, 'stop'>;
+  readonly driverOptions: Omit<DriverOptions, 'stop'>;
 }
 
 export async function runBench(
@@ -49,34 +49,34 @@ export async function runBench(
     process.stderr.write('\nstopping; press Ctrl-C again to stop at once\n');
     stop.abort();
   });
-  const records = new Records(client, options.prefix);
+  const records = new BenchRecords(client, options.prefix);
   const bench = new Bench(client, records, options, stop.signal);
-  const measured = await bench.measure((figures) => {
-    if (flags.output === 'table') printPhase(figures);
+  const measured = await bench.measure((stats) => {
+    if (flags.output === 'table') printPhase(stats);
   });
-  const removed = options.phases.has('clean') ? await records.remove() : undefined;
+  const removed = options.phases.has('clean') ? await records.deleteAll() : undefined;
   if (flags.output === 'json')
-    printJson({ phases: measured.map(phaseJson), removed: removed ?? null });
+    printJson({ phases: measured.map(formatPhaseJson), removed: removed ?? null });
   else if (removed !== undefined) console.log(`clean: ${formatCount(removed)} records removed`);
-  for (const text of complaints(measured, options, stop.signal)) {
+  for (const text of listProblems(measured, options, stop.signal)) {
     console.error(text);
     process.exitCode = ExitCode.unhealthy;
   }
 }
 
-function complaints(
-  measured: readonly PhaseFigures[],
+function listProblems(
+  measured: readonly PhaseStats[],
   { reads }: BenchOptions,
   stop: AbortSignal,
 ): readonly string[] {
-  const isCurrent = reads.level === ReadLevel.LINEARIZABLE || reads.level === ReadLevel.LEASE;
-  const found = measured.map(problems);
+  const isLinearizable = reads.level === ReadLevel.LINEARIZABLE || reads.level === ReadLevel.LEASE;
+  const found = measured.map(countProblems);
   const errors = found.reduce((sum, each) => sum + each.errors, 0);
   const missing = found.reduce((sum, each) => sum + each.missing, 0);
   return [
     ...(stop.aborted ? ['interrupted: the results cover the time until then'] : []),
     ...(errors > 0 ? [`${formatCount(errors)} operations failed`] : []),
-    ...(missing > 0 && isCurrent
+    ...(missing > 0 && isLinearizable
       ? [`${formatCount(missing)} operations did not find an acknowledged record`]
       : []),
   ];
@@ -84,11 +84,16 @@ function complaints(
 
 class Bench {
   private readonly client: QuorateClient;
-  private readonly records: Records;
+  private readonly records: BenchRecords;
   private readonly options: BenchOptions;
   private readonly stop: AbortSignal;
 
-  constructor(client: QuorateClient, records: Records, options: BenchOptions, stop: AbortSignal) {
+  constructor(
+    client: QuorateClient,
+    records: BenchRecords,
+    options: BenchOptions,
+    stop: AbortSignal,
+  ) {
     this.client = client;
     this.records = records;
     this.options = options;
@@ -99,67 +104,67 @@ class Bench {
    * Runs the load and run phases, and calls `onPhase` with the results of each as soon as it
    * finishes.
    */
-  async measure(onPhase: (figures: PhaseFigures) => void): Promise<readonly PhaseFigures[]> {
+  async measure(onPhase: (stats: PhaseStats) => void): Promise<readonly PhaseStats[]> {
     const { phases, valueBytes } = this.options;
-    let loaded: Loaded = (await this.records.loaded()) ?? { records: 0, valueBytes };
-    const measured: PhaseFigures[] = [];
-    const show = (figures: PhaseFigures): void => {
-      measured.push(figures);
-      onPhase(figures);
+    let loaded: LoadedState = (await this.records.readMarker()) ?? { records: 0, valueBytes };
+    const measured: PhaseStats[] = [];
+    const show = (stats: PhaseStats): void => {
+      measured.push(stats);
+      onPhase(stats);
     };
     if (phases.has('load')) {
       const count = this.options.records ?? recordsDefault;
-      const figures = await this.load(count, loaded);
-      show(figures);
-      if (figures.interrupted || problems(figures).errors > 0) return measured;
+      const stats = await this.load(count, loaded);
+      show(stats);
+      if (stats.interrupted || countProblems(stats).errors > 0) return measured;
       loaded = { records: Math.max(count, loaded.records), valueBytes };
-      await this.records.mark(loaded);
+      await this.records.writeMarker(loaded);
     }
     if (phases.has('run') && !this.stop.aborted) show(await this.run(loaded));
     return measured;
   }
 
-  private async load(count: number, loaded: Loaded): Promise<PhaseFigures> {
+  private async load(count: number, loaded: LoadedState): Promise<PhaseStats> {
     // The marker is written before the first record, so that after an interruption the next run
     // recognizes the records as its own.
-    await this.records.mark(loaded);
-    const loading = new Loading(this.subject(this.options.valueBytes));
-    const { drive } = this.options;
-    const whole = { operations: count, seconds: Infinity, ratePerSecond: 0 };
-    const figures = await this.drive(() => loading.next(), { ...drive, ...whole });
-    return { phase: 'load', ...figures };
+    await this.records.writeMarker(loaded);
+    const loading = new InsertGenerator(this.createTarget(this.options.valueBytes));
+    const { driverOptions } = this.options;
+    const loadOptions = { operations: count, seconds: Infinity, ratePerSecond: 0 };
+    const stats = await this.runDriver(() => loading.next(), { ...driverOptions, ...loadOptions });
+    return { phase: 'load', ...stats };
   }
 
-  private async run(loaded: Loaded): Promise<PhaseFigures> {
-    const { records = loaded.records, workload, reads, drive } = this.options;
+  private async run(loaded: LoadedState): Promise<PhaseStats> {
+    const { records = loaded.records, workload, reads, driverOptions } = this.options;
     if (records > loaded.records || records === 0)
       throw new UsageError(
         `${loaded.records} records are loaded below '${this.options.prefix}'` +
           `${records > 0 ? `, not ${records}` : ''}: load them first (--phases load,run)`,
       );
-    const subject = this.subject(this.options.valueBytes);
-    const running = new Running(subject, { workload, records, reads });
-    return { phase: 'run', ...(await this.drive(() => running.next(), drive)) };
+    const target = this.createTarget(this.options.valueBytes);
+    const running = new OperationGenerator(target, { workload, records, reads });
+    return { phase: 'run', ...(await this.runDriver(() => running.next(), driverOptions)) };
   }
 
-  private subject(valueBytes: number): Subject {
+  private createTarget(valueBytes: number): BenchTarget {
     const { client, records } = this;
-    return { client, keyOf: records.keyOf, prefix: records.prefix, valueBytes };
+    return { client, formatKey: records.formatKey, prefix: records.prefix, valueBytes };
   }
 
-  private async drive(
-    next: () => Action,
-    options: Omit<DriveOptions, 'stop'>,
-  ): Promise<DriveFigures> {
-    const drive = new Drive(next, { ...options, stop: this.stop });
+  private async runDriver(
+    next: () => BenchOperation,
+    options: Omit<DriverOptions, 'stop'>,
+  ): Promise<DriverStats> {
+    const driver = new LoadDriver(next, { ...options, stop: this.stop });
     const timer = process.stderr.isTTY
       ? setInterval(
-          () => process.stderr.write(`\r${formatCount(drive.ended)} operations `),
-          progressMs,
+          () => process.stderr.write(`\r${formatCount(driver.finishedCount)} operations `),
+          progressIntervalMs,
         )
       : undefined;
     try {
-      return await drive.run();
+      return await driver.run();
     } finally {
       clearInterval(timer);
       if (timer !== undefined) process.stderr.write('\r');

@@ -7,12 +7,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { build, type Histogram } from 'hdr-histogram-js';
 import { SessionToken, type OperationOptions } from '../../client/index.js';
 import { KvError } from '../../errors.js';
-import type { Action, Kind } from './workload.js';
+import type { BenchOperation, OperationKind } from './workload.js';
 
 /** The histogram's upper bound is one hour, which exceeds any realistic latency or backlog. */
 const latencyUsMax = 3_600_000_000;
 
-export interface DriveOptions {
+export interface DriverOptions {
   /** The maximum number of concurrent operations. */
   readonly clients: number;
   /** The maximum number of operations to start, or Infinity. */
@@ -31,7 +31,7 @@ export interface DriveOptions {
  * Statistics for one kind of operation. Latencies are in microseconds and cover successful
  * operations only.
  */
-export class KindFigures {
+export class OperationStats {
   readonly latencyUs: Histogram = newHistogram();
   errors = 0;
   /** The number of operations that did not find their record. */
@@ -44,8 +44,8 @@ export interface FailureCount {
   readonly message: string;
 }
 
-export interface DriveFigures {
-  readonly kinds: ReadonlyMap<Kind, KindFigures>;
+export interface DriverStats {
+  readonly kinds: ReadonlyMap<OperationKind, OperationStats>;
   /** The failures, grouped by error code. */
   readonly failures: ReadonlyMap<string, FailureCount>;
   /**
@@ -57,7 +57,7 @@ export interface DriveFigures {
    * In an open loop, the number of operations that were due but had not started when the phase
    * ended.
    */
-  readonly notBegun: number;
+  readonly notStarted: number;
   readonly seconds: number;
   readonly interrupted: boolean;
 }
@@ -70,19 +70,19 @@ function newHistogram(): Histogram {
   });
 }
 
-export class Drive {
-  readonly kinds = new Map<Kind, KindFigures>();
+export class LoadDriver {
+  readonly kinds = new Map<OperationKind, OperationStats>();
   readonly failures = new Map<string, FailureCount>();
   readonly lateUs = newHistogram();
   /** The number of finished operations, including failed ones. */
-  ended = 0;
-  private readonly next: () => Action;
-  private readonly options: DriveOptions;
+  finishedCount = 0;
+  private readonly next: () => BenchOperation;
+  private readonly options: DriverOptions;
   private startedMs = 0;
-  private taken = 0;
-  private begun = 0;
+  private scheduledCount = 0;
+  private startedCount = 0;
 
-  constructor(next: () => Action, options: DriveOptions) {
+  constructor(next: () => BenchOperation, options: DriverOptions) {
     this.next = next;
     this.options = options;
   }
@@ -91,19 +91,21 @@ export class Drive {
    * Runs all clients to completion. A KvError is counted as a failed operation; any other error
    * rejects.
    */
-  async run(): Promise<DriveFigures> {
+  async run(): Promise<DriverStats> {
     const { clients, operations, sessions, stop } = this.options;
     this.startedMs = performance.now();
     await Promise.all(
       Array.from({ length: Math.min(clients, operations) }, () =>
-        this.work(sessions ? { token: new SessionToken() } : {}),
+        this.runClient(sessions ? { token: new SessionToken() } : {}),
       ),
     );
     const { kinds, failures, lateUs } = this;
     const endedMs = performance.now();
     return {
-      kinds, failures, lateUs,
-      notBegun: this.notBegun(endedMs),
+      kinds,
+      failures,
+      lateUs,
+      notStarted: this.countNotStarted(endedMs),
       seconds: (endedMs - this.startedMs) / 1000,
       interrupted: stop.aborted,
     };
@@ -114,29 +116,29 @@ export class Drive {
   }
 
   /** Runs the loop of one client until no more operations may start. */
-  private async work(session: OperationOptions): Promise<void> {
+  private async runClient(session: OperationOptions): Promise<void> {
     for (;;) {
-      const dueMs = this.take();
-      if (dueMs === undefined || !(await this.isDue(dueMs))) return;
-      await this.carryOut(dueMs, session);
+      const dueMs = this.scheduleNext();
+      if (dueMs === undefined || !(await this.waitUntilDue(dueMs))) return;
+      await this.executeOperation(dueMs, session);
     }
   }
 
   /**
    * Claims the next operation and returns its scheduled time, or undefined if the phase is over.
    */
-  private take(): number | undefined {
+  private scheduleNext(): number | undefined {
     const { operations, ratePerSecond, stop } = this.options;
     const nowMs = performance.now();
-    if (stop.aborted || nowMs >= this.endMs || this.taken >= operations) return undefined;
+    if (stop.aborted || nowMs >= this.endMs || this.scheduledCount >= operations) return undefined;
     const dueMs =
-      ratePerSecond === 0 ? nowMs : this.startedMs + (this.taken * 1000) / ratePerSecond;
+      ratePerSecond === 0 ? nowMs : this.startedMs + (this.scheduledCount * 1000) / ratePerSecond;
     if (dueMs >= this.endMs) return undefined;
-    this.taken += 1;
+    this.scheduledCount += 1;
     return dueMs;
   }
 
-  private async isDue(dueMs: number): Promise<boolean> {
+  private async waitUntilDue(dueMs: number): Promise<boolean> {
     const { stop } = this.options;
     try {
       for (let ms = dueMs - performance.now(); ms > 0; ms = dueMs - performance.now())
@@ -148,39 +150,42 @@ export class Drive {
     return true;
   }
 
-  private async carryOut(dueMs: number, session: OperationOptions): Promise<void> {
+  private async executeOperation(dueMs: number, session: OperationOptions): Promise<void> {
     const { kind, run } = this.next();
-    const figures = this.figuresOf(kind);
-    this.begun += 1;
-    if (this.options.ratePerSecond > 0) record(this.lateUs, dueMs);
+    const stats = this.getStats(kind);
+    this.startedCount += 1;
+    if (this.options.ratePerSecond > 0) recordLatency(this.lateUs, dueMs);
     try {
-      if (!(await run(session))) figures.missing += 1;
-      record(figures.latencyUs, dueMs);
+      if (!(await run(session))) stats.missing += 1;
+      recordLatency(stats.latencyUs, dueMs);
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
-      figures.errors += 1;
+      stats.errors += 1;
       const seen = this.failures.get(error.code);
       if (seen === undefined) this.failures.set(error.code, { count: 1, message: error.message });
       else seen.count += 1;
     }
-    this.ended += 1;
+    this.finishedCount += 1;
   }
 
-  private figuresOf(kind: Kind): KindFigures {
-    const known = this.kinds.get(kind) ?? new KindFigures();
+  private getStats(kind: OperationKind): OperationStats {
+    const known = this.kinds.get(kind) ?? new OperationStats();
     this.kinds.set(kind, known);
     return known;
   }
 
-  private notBegun(nowMs: number): number {
+  private countNotStarted(nowMs: number): number {
     const { operations, ratePerSecond, stop } = this.options;
     if (ratePerSecond === 0 || stop.aborted) return 0;
     const ms = Math.min(nowMs, this.endMs) - this.startedMs;
-    return Math.max(0, Math.min(operations, Math.floor((ms * ratePerSecond) / 1000)) - this.begun);
+    return Math.max(
+      0,
+      Math.min(operations, Math.floor((ms * ratePerSecond) / 1000)) - this.startedCount,
+    );
   }
 }
 
-function record(histogram: Histogram, sinceMs: number): void {
+function recordLatency(histogram: Histogram, sinceMs: number): void {
   const us = Math.round((performance.now() - sinceMs) * 1000);
   histogram.recordValue(Math.min(latencyUsMax, Math.max(1, us)));
 }

@@ -2,27 +2,27 @@
 export class InsertSequence {
   /** Every insert with a lower record number has succeeded or failed. */
   acknowledged: number;
-  private begun: number;
-  private readonly ended = new Set<number>();
+  private nextRecord: number;
+  private readonly finished = new Set<number>();
   private readonly failures = new Set<number>();
 
   constructor(records: number) {
     this.acknowledged = records;
-    this.begun = records;
+    this.nextRecord = records;
   }
 
   begin(): number {
-    return this.begun++;
+    return this.nextRecord++;
   }
 
   /** Marks an insert as finished. If `written` is false, the record may or may not exist. */
   end(record: number, written: boolean): void {
     if (!written) this.failures.add(record);
-    this.ended.add(record);
-    while (this.ended.delete(this.acknowledged)) this.acknowledged += 1;
+    this.finished.add(record);
+    while (this.finished.delete(this.acknowledged)) this.acknowledged += 1;
   }
 
-  failed(record: number): boolean {
+  hasFailed(record: number): boolean {
     return this.failures.has(record);
   }
 }

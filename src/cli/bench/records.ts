@@ -10,51 +10,51 @@ import { errorOfDetail } from '../../wire/status.js';
 const digits = 12;
 const recordName = /^user\d{12}$/;
 
-const markerShape = z.object({
+const markerSchema = z.object({
   benchmark: z.literal('quorate bench'),
   /** All records below this number have been loaded. */
   records: z.int().min(0),
   valueBytes: z.int().min(0),
 });
 
-export type Loaded = Omit<z.infer<typeof markerShape>, 'benchmark'>;
+export type LoadedState = Omit<z.infer<typeof markerSchema>, 'benchmark'>;
 
-export class Records {
+export class BenchRecords {
   readonly prefix: Uint8Array;
   private readonly client: QuorateClient;
-  private readonly shown: string;
+  private readonly prefixText: string;
   private readonly marker: Uint8Array;
 
   constructor(client: QuorateClient, prefix: string) {
     this.client = client;
-    this.shown = prefix;
+    this.prefixText = prefix;
     this.prefix = Buffer.from(prefix, 'utf8');
     this.marker = Buffer.from(`${prefix}.quorate-bench`, 'utf8');
   }
 
-  readonly keyOf = (record: number): Uint8Array =>
-    Buffer.from(`${this.shown}user${String(record).padStart(digits, '0')}`, 'utf8');
+  readonly formatKey = (record: number): Uint8Array =>
+    Buffer.from(`${this.prefixText}user${String(record).padStart(digits, '0')}`, 'utf8');
 
   /**
    * Returns what the marker says is loaded, or undefined if the prefix is empty. Throws if the
    * prefix holds other data.
    */
-  async loaded(): Promise<Loaded | undefined> {
+  async readMarker(): Promise<LoadedState | undefined> {
     const { kv } = await this.client.get({ key: this.marker });
-    if (kv) return this.parse(kv.value);
+    if (kv) return this.parseMarker(kv.value);
     for await (const { kvs } of this.client.scan({ prefix: this.prefix, limit: 1, keysOnly: true }))
       if (kvs !== undefined && kvs.length > 0)
         throw new Error(
-          `other data has keys that begin with '${this.shown}': ` +
+          `other data has keys that begin with '${this.prefixText}': ` +
             'nothing was written; choose another --prefix',
         );
     return undefined;
   }
 
-  private parse(value: Uint8Array): Loaded {
+  private parseMarker(value: Uint8Array): LoadedState {
     const text = Buffer.from(value).toString('utf8');
     try {
-      return markerShape.parse(JSON.parse(text));
+      return markerSchema.parse(JSON.parse(text));
     } catch (cause) {
       const name = Buffer.from(this.marker).toString('utf8');
       throw new Error(
@@ -68,7 +68,7 @@ export class Records {
    * Writes the marker key, which claims the prefix for the benchmark and records how much is
    * loaded.
    */
-  async mark(loaded: Loaded): Promise<void> {
+  async writeMarker(loaded: LoadedState): Promise<void> {
     const value = Buffer.from(JSON.stringify({ benchmark: 'quorate bench', ...loaded }));
     await this.client.put({ key: this.marker, value });
   }
@@ -77,8 +77,8 @@ export class Records {
    * Deletes every record. The marker is deleted last, so that an interrupted cleanup can be
    * repeated.
    */
-  async remove(): Promise<number> {
-    const prefix = Buffer.from(`${this.shown}user`, 'utf8');
+  async deleteAll(): Promise<number> {
+    const prefix = Buffer.from(`${this.prefixText}user`, 'utf8');
     const begin = this.prefix.byteLength;
     let removed = 0;
     for await (const { kvs = [] } of this.client.scan({ prefix, keysOnly: true })) {

@@ -8,12 +8,12 @@ import type { OperationOptions, QuorateClient } from '../../client/index.js';
 import { InsertSequence } from './insert-sequence.js';
 import { ScrambledZipfian, Zipfian } from './zipfian.js';
 
-export type Kind = 'insert' | 'read' | 'update' | 'scan' | 'read-modify-write';
+export type OperationKind = 'insert' | 'read' | 'update' | 'scan' | 'read-modify-write';
 export type Distribution = 'zipfian' | 'uniform' | 'latest';
 
 export interface Workload {
   /** The percentage of each kind of operation. The percentages add up to 100. */
-  readonly shares: readonly (readonly [Kind, number])[];
+  readonly shares: readonly (readonly [OperationKind, number])[];
   readonly keys: Distribution;
 }
 
@@ -63,74 +63,74 @@ export const workloads: Readonly<Record<string, Workload>> = {
 const scanLengthMax = 100;
 
 /** One benchmark operation. `run` resolves to false if the record that it reads is missing. */
-export interface Action {
-  readonly kind: Kind;
+export interface BenchOperation {
+  readonly kind: OperationKind;
   readonly run: (options: OperationOptions) => Promise<boolean>;
 }
 
-export interface Subject {
+export interface BenchTarget {
   readonly client: Pick<QuorateClient, 'get' | 'put' | 'scan'>;
-  readonly keyOf: (record: number) => Uint8Array;
+  readonly formatKey: (record: number) => Uint8Array;
   /** The prefix of all benchmark keys. */
   readonly prefix: Uint8Array;
   readonly valueBytes: number;
 }
 
-export interface ReadForm {
+export interface ReadOptions {
   readonly level: number;
   readonly maxStalenessMs: number;
 }
 
 /** Generates the inserts of the load phase, in order of record number. */
-export class Loading {
-  private readonly subject: Subject;
+export class InsertGenerator {
+  private readonly target: BenchTarget;
   private readonly value: () => Uint8Array;
   private record = 0;
 
-  constructor(subject: Subject) {
-    this.subject = subject;
-    this.value = values(subject.valueBytes);
+  constructor(target: BenchTarget) {
+    this.target = target;
+    this.value = createValueGenerator(target.valueBytes);
   }
 
-  next(): Action {
-    const { client, keyOf } = this.subject;
-    const put = { key: keyOf(this.record++), value: this.value() };
+  next(): BenchOperation {
+    const { client, formatKey } = this.target;
+    const put = { key: formatKey(this.record++), value: this.value() };
     return { kind: 'insert', run: (options) => client.put(put, options).then(() => true) };
   }
 }
 
 /** Generates the random operations of a workload over records that are already loaded. */
-export class Running {
-  private readonly subject: Subject;
+export class OperationGenerator {
+  private readonly target: BenchTarget;
   private readonly shares: Workload['shares'];
-  private readonly reads: ReadForm;
-  private readonly choose: () => number;
+  private readonly reads: ReadOptions;
+  private readonly chooseRecord: () => number;
   private readonly inserts: InsertSequence;
   private readonly value: () => Uint8Array;
 
   constructor(
-    subject: Subject,
+    target: BenchTarget,
     options: {
       readonly workload: Workload;
       readonly records: number;
-      readonly reads: ReadForm;
+      readonly reads: ReadOptions;
     },
   ) {
     const { workload, records, reads } = options;
-    this.subject = subject;
+    this.target = target;
     this.shares = workload.shares;
     this.reads = reads;
     this.inserts = new InsertSequence(records);
-    this.choose = chooser(workload.keys, records, this.inserts);
-    this.value = values(subject.valueBytes);
+    this.chooseRecord = createRecordChooser(workload.keys, records, this.inserts);
+    this.value = createValueGenerator(target.valueBytes);
   }
 
-  next(): Action {
-    const kind = this.kind();
-    return { kind, run: (options) => this.carryOut(kind, options) };
+  next(): BenchOperation {
+    const kind = this.drawKind();
+    return { kind, run: (options) => this.execute(kind, options) };
   }
 
-  private kind(): Kind {
+  private drawKind(): OperationKind {
     let left = Math.random() * 100;
     for (const [kind, share] of this.shares) {
       left -= share;
@@ -139,12 +139,12 @@ export class Running {
     return 'read';
   }
 
-  private carryOut(kind: Kind, options: OperationOptions): Promise<boolean> {
+  private execute(kind: OperationKind, options: OperationOptions): Promise<boolean> {
     switch (kind) {
       case 'read':
-        return this.read(this.subject.keyOf(this.choose()), options);
+        return this.read(this.target.formatKey(this.chooseRecord()), options);
       case 'update':
-        return this.update(this.subject.keyOf(this.choose()), options);
+        return this.update(this.target.formatKey(this.chooseRecord()), options);
       case 'insert':
         return this.insert(options);
       case 'scan':
@@ -156,11 +156,11 @@ export class Running {
 
   private async read(key: Uint8Array, options: OperationOptions): Promise<boolean> {
     const request: GetRequest = { key, ...this.reads };
-    return (await this.subject.client.get(request, options)).found;
+    return (await this.target.client.get(request, options)).found;
   }
 
   private async update(key: Uint8Array, options: OperationOptions): Promise<boolean> {
-    await this.subject.client.put({ key, value: this.value() }, options);
+    await this.target.client.put({ key, value: this.value() }, options);
     return true;
   }
 
@@ -169,7 +169,7 @@ export class Running {
    * between.
    */
   private async readModifyWrite(options: OperationOptions): Promise<boolean> {
-    const key = this.subject.keyOf(this.choose());
+    const key = this.target.formatKey(this.chooseRecord());
     const found = await this.read(key, options);
     await this.update(key, options);
     return found;
@@ -179,7 +179,7 @@ export class Running {
     const record = this.inserts.begin();
     let written = false;
     try {
-      written = await this.update(this.subject.keyOf(record), options);
+      written = await this.update(this.target.formatKey(record), options);
       return written;
     } finally {
       this.inserts.end(record, written);
@@ -188,9 +188,9 @@ export class Running {
 
   /** Scans from a random record onwards, in Quorate's scan order: by slot, then by key. */
   private async scan(options: OperationOptions): Promise<boolean> {
-    const { client, keyOf, prefix } = this.subject;
+    const { client, formatKey, prefix } = this.target;
     const limit = 1 + Math.floor(Math.random() * scanLengthMax);
-    const afterKey = keyOf(this.choose());
+    const afterKey = formatKey(this.chooseRecord());
     const request: ScanRequest = { prefix, afterKey, limit, ...this.reads };
     for await (const page of client.scan(request, options)) if (page.done === true) break;
     return true;
@@ -201,7 +201,11 @@ export class Running {
  * Returns a function that draws record numbers. `latest` favours recent inserts; `uniform` and
  * `zipfian` draw only from the initially loaded records.
  */
-function chooser(keys: Distribution, records: number, inserts: InsertSequence): () => number {
+function createRecordChooser(
+  keys: Distribution,
+  records: number,
+  inserts: InsertSequence,
+): () => number {
   if (keys === 'uniform') return () => Math.floor(Math.random() * records);
   if (keys === 'zipfian') {
     const scrambled = new ScrambledZipfian(records);
@@ -212,7 +216,7 @@ function chooser(keys: Distribution, records: number, inserts: InsertSequence): 
     for (;;) {
       ages.resize(inserts.acknowledged);
       const record = inserts.acknowledged - 1 - ages.next();
-      if (!inserts.failed(record)) return record;
+      if (!inserts.hasFailed(record)) return record;
     }
   };
 }
@@ -220,7 +224,7 @@ function chooser(keys: Distribution, records: number, inserts: InsertSequence): 
 /**
  * Returns a function that produces incompressible values, each a random slice of one shared buffer.
  */
-function values(length: number): () => Uint8Array {
+function createValueGenerator(length: number): () => Uint8Array {
   const pool = randomBytes(length * 2);
   return () => {
     const from = Math.floor(Math.random() * length);

@@ -21,10 +21,10 @@ import { paint } from '../terminal.js';
  * The number of groups that are hashed concurrently. Each costs every replica a full pass over its
  * data.
  */
-const atOnceMax = 4;
+const concurrentGroupsMax = 4;
 const pollMs = 50;
 const progressEveryMs = 500;
-const noProgress =
+const noProgressMessage =
   'did not reach the index in time, or stopped hashing: raise --within, or check its lag';
 /**
  * The maximum attempts per group. A replica that skips the log index by installing a snapshot has
@@ -32,7 +32,7 @@ const noProgress =
  */
 const roundsMax = 3;
 
-interface ReplicaVerdict {
+interface ReplicaResult {
   readonly node: number;
   /** The replica's state hash. It is empty if `error` is set. */
   readonly hash: string;
@@ -40,13 +40,13 @@ interface ReplicaVerdict {
   readonly error: string;
 }
 
-interface GroupVerdict {
+interface GroupResult {
   readonly id: number;
   readonly name: string;
   /** The log index of the hashes, or 0 if no leader accepted the command. */
   readonly index: number;
   readonly error: string;
-  readonly replicas: readonly ReplicaVerdict[];
+  readonly replicas: readonly ReplicaResult[];
 }
 
 export interface CheckFlags extends ClientFlags {
@@ -54,38 +54,38 @@ export interface CheckFlags extends ClientFlags {
   readonly within: string;
 }
 
-export async function clusterCheck(
+export async function runClusterCheck(
   client: QuorateClient,
   flags: CheckFlags,
   withinMs: number,
 ): Promise<void> {
   const overview = await readOverview(client);
-  const verdicts = await withProgress(new Check(client, overview, withinMs));
-  const problems = [...verdicts.flatMap(problemsOf), ...unfinished(overview)];
-  const warnings = withoutRedis(overview);
+  const results = await withProgress(new ReplicaCheck(client, overview, withinMs));
+  const problems = [...results.flatMap(listProblems), ...listRunningReplacements(overview)];
+  const warnings = findRedisPortWarnings(overview);
   if (problems.length > 0) process.exitCode = ExitCode.unhealthy;
   if (flags.output === 'json') {
     const { clusterId, version } = overview.topology;
     const ok = problems.length === 0;
-    const hash = combined(verdicts);
-    printJson({ ok, clusterId, mapVersion: version, hash, problems, warnings, groups: verdicts });
+    const hash = combineHashes(results);
+    printJson({ ok, clusterId, mapVersion: version, hash, problems, warnings, groups: results });
     return;
   }
   for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
   for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
-  console.log(lastLine(overview, verdicts, problems.length === 0));
+  console.log(formatSummary(overview, results, problems.length === 0));
 }
 
 /**
  * Runs the check and shows its progress, but only on a terminal, because it would clutter a pipe or
  * a log.
  */
-async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
-  if (!process.stderr.isTTY) return check.all();
+async function withProgress(check: ReplicaCheck): Promise<readonly GroupResult[]> {
+  if (!process.stderr.isTTY) return check.checkAllGroups();
   const show = (text: string): boolean => process.stderr.write(`\r${text}\x1b[K`);
   const timer = setInterval(() => show(check.progress), progressEveryMs);
   try {
-    return await check.all();
+    return await check.checkAllGroups();
   } finally {
     clearInterval(timer);
     show('');
@@ -96,14 +96,14 @@ async function withProgress(check: Check): Promise<readonly GroupVerdict[]> {
  * Lists running replica replacements as problems, because the replica that is being replaced still
  * counts for its node.
  */
-function unfinished({ topology }: Overview): readonly string[] {
+function listRunningReplacements({ topology }: Overview): readonly string[] {
   return topology.operations
     .filter(({ kind, state }) => kind === 'replaceReplica' && state === 'running')
     .map(({ operationId, what }) => `${what}: is still running (operation ${operationId})`);
 }
 
 /** Returns a warning for each node without a Redis port, if other nodes have one. */
-function withoutRedis({ nodes }: Overview): readonly string[] {
+function findRedisPortWarnings({ nodes }: Overview): readonly string[] {
   const answering = nodes.filter(({ reply }) => reply !== undefined);
   const without = answering.filter(({ reply }) => !reply?.redisAddress);
   if (without.length === 0 || without.length === answering.length) return [];
@@ -114,66 +114,70 @@ function withoutRedis({ nodes }: Overview): readonly string[] {
   );
 }
 
-export class Check {
+export class ReplicaCheck {
   private readonly client: Pick<QuorateClient, 'takeHash' | 'replicaHash'>;
   private readonly overview: Pick<Overview, 'groups' | 'nodes'>;
   private readonly withinMs: number;
-  private readonly verdicts: GroupVerdict[] = [];
+  private readonly results: GroupResult[] = [];
   private hashedBytes = 0;
 
   /**
    * `withinMs` limits only the time during which a replica neither applies entries nor hashes data.
    */
-  constructor(client: Check['client'], overview: Check['overview'], withinMs: number) {
+  constructor(
+    client: ReplicaCheck['client'],
+    overview: ReplicaCheck['overview'],
+    withinMs: number,
+  ) {
     this.client = client;
     this.overview = overview;
     this.withinMs = withinMs;
   }
 
   get progress(): string {
-    const groups = `${this.verdicts.length} of ${counted(this.overview.groups.length, 'group')}`;
+    const groups = `${this.results.length} of ${countNoun(this.overview.groups.length, 'group')}`;
     return `${groups} checked, ${formatBytes(this.hashedBytes)} hashed`;
   }
 
-  async all(): Promise<readonly GroupVerdict[]> {
+  async checkAllGroups(): Promise<readonly GroupResult[]> {
     const waiting = [...this.overview.groups];
-    const { verdicts } = this;
+    const { results } = this;
     const work = async (): Promise<void> => {
       for (let group = waiting.shift(); group !== undefined; group = waiting.shift())
-        verdicts.push(await this.group(group));
+        results.push(await this.group(group));
     };
-    await Promise.all(Array.from({ length: atOnceMax }, work));
-    return verdicts.sort((a, b) => a.id - b.id);
+    await Promise.all(Array.from({ length: concurrentGroupsMax }, work));
+    return results.sort((a, b) => a.id - b.id);
   }
 
-  private async group(group: GroupOverview): Promise<GroupVerdict> {
+  private async group(group: GroupOverview): Promise<GroupResult> {
     const { id, name } = group;
-    let verdict: GroupVerdict = { id, name, index: 0, error: '', replicas: [] };
+    let result: GroupResult = { id, name, index: 0, error: '', replicas: [] };
     for (let round = 0; round < roundsMax; round++) {
       try {
         const { index } = await this.client.takeHash({ groupId: id });
         const members = group.leader?.status.voters ?? group.nodes;
         const replicas = await Promise.all(members.map((node) => this.replica(id, index, node)));
-        verdict = { id, name, index, error: '', replicas };
+        result = { id, name, index, error: '', replicas };
       } catch (error) {
         const why = group.leader === undefined ? 'no leader: ' : '';
-        return { ...verdict, error: `${why}${textOf(error)}` };
+        return { ...result, error: `${why}${describeError(error)}` };
       }
-      const isWorthAnother = verdict.replicas.some(
-        ({ node, error }) => error !== '' && this.nodeOf(node)?.reply !== undefined,
+      const shouldRetry = result.replicas.some(
+        ({ node, error }) => error !== '' && this.findNode(node)?.reply !== undefined,
       );
-      if (!isWorthAnother || verdict.replicas.some(({ error }) => error === noProgress)) break;
+      if (!shouldRetry || result.replicas.some(({ error }) => error === noProgressMessage)) break;
     }
-    return verdict;
+    return result;
   }
 
-  private nodeOf(id: number): NodeStatus | undefined {
+  private findNode(id: number): NodeStatus | undefined {
     return this.overview.nodes.find(({ node }) => node.nodeId === id);
   }
 
-  private async replica(groupId: number, atIndex: number, node: number): Promise<ReplicaVerdict> {
+  private async replica(groupId: number, atIndex: number, node: number): Promise<ReplicaResult> {
     const none = { node, hash: '', keys: 0 };
-    const found = this.nodeOf(node);
+    const found = this.findNode(node);
     if (found?.reply === undefined)
       return { ...none, error: found?.error ?? 'was removed from the cluster' };
     let seen = { appliedIndex: 0, hashedBytes: 0, atMs: performance.now() };
@@ -187,16 +191,16 @@ export class Check {
           this.hashedBytes += hashedBytes - seen.hashedBytes;
           seen = { appliedIndex, hashedBytes, atMs: performance.now() };
         } else if (performance.now() - seen.atMs > this.withinMs)
-          return { ...none, error: noProgress };
+          return { ...none, error: noProgressMessage };
         await sleep(pollMs);
       }
     } catch (error) {
-      return { ...none, error: textOf(error) };
+      return { ...none, error: describeError(error) };
     }
   }
 }
 
-function problemsOf({ name, index, error, replicas }: GroupVerdict): readonly string[] {
+function listProblems({ name, index, error, replicas }: GroupResult): readonly string[] {
   if (error !== '') return [`${name} could not be checked: ${error}`];
   const missing = replicas
     .filter((replica) => replica.error !== '')
@@ -204,19 +208,19 @@ function problemsOf({ name, index, error, replicas }: GroupVerdict): readonly st
   const hashed = replicas.filter(({ hash }) => hash !== '');
   if (new Set(hashed.map(({ hash }) => hash)).size <= 1) return missing;
   const each = hashed.map(
-    ({ node, hash, keys }) => `node ${node} ${short(hash)} (${formatCount(keys)} keys)`,
+    ({ node, hash, keys }) => `node ${node} ${shortenHash(hash)} (${formatCount(keys)} keys)`,
   );
   return [`${name} DIFFERS at index ${index}: ${each.join(', ')}`, ...missing];
 }
 
 /** Formats the one-line summary that ends the output. */
-function lastLine(
+function formatSummary(
   { topology, groups }: Overview,
-  verdicts: readonly GroupVerdict[],
-  whole: boolean,
+  results: readonly GroupResult[],
+  isComplete: boolean,
 ): string {
-  const shards = verdicts.filter(({ id }) => id > 0);
-  const replicas = shards.flatMap((verdict) => verdict.replicas);
+  const shards = results.filter(({ id }) => id > 0);
+  const replicas = shards.flatMap((result) => result.replicas);
   // A group that did not accept the hash command reports no replicas, so its assigned nodes are
   // counted instead.
   const all = shards.reduce(
@@ -226,42 +230,42 @@ function lastLine(
   );
   const compared = replicas.filter(({ hash }) => hash !== '').length;
   const keys = shards.reduce((sum, shard) => sum + (shard.replicas[0]?.keys ?? 0), 0);
-  const differing = verdicts
-    .filter(isDiffering)
+  const differing = results
+    .filter(hasDivergentReplicas)
     .map(({ name, index }) => `${name} at index ${index}`);
   const at = `at map version ${topology.version}`;
   if (differing.length > 0)
     return paint.red(
-      `DIFFERENT: ${differing.join(', ')}, of ${counted(shards.length, 'shard')} ${at}`,
+      `DIFFERENT: ${differing.join(', ')}, of ${countNoun(shards.length, 'shard')} ${at}`,
     );
-  const counts = `${counted(shards.length, 'shard')}, ${compared} of ${all} replicas`;
-  if (!whole) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
+  const counts = `${countNoun(shards.length, 'shard')}, ${compared} of ${all} replicas`;
+  if (!isComplete) return paint.red(`incomplete: ${counts} compared and equal ${at}`);
   return (
-    `${paint.green('ok')}: ${counted(shards.length, 'shard')}, ${counted(replicas.length, 'replica')}, ` +
-    `${counted(keys, 'key')}, hash ${short(combined(verdicts))} ${at}`
+    `${paint.green('ok')}: ${countNoun(shards.length, 'shard')}, ${countNoun(replicas.length, 'replica')}, ` +
+    `${countNoun(keys, 'key')}, hash ${shortenHash(combineHashes(results))} ${at}`
   );
 }
 
-function isDiffering({ replicas }: GroupVerdict): boolean {
+function hasDivergentReplicas({ replicas }: GroupResult): boolean {
   return new Set(replicas.map(({ hash }) => hash).filter((hash) => hash !== '')).size > 1;
 }
 
 /** Combines the state hashes of all groups into one hash for the cluster. */
-function combined(verdicts: readonly GroupVerdict[]): string {
+function combineHashes(results: readonly GroupResult[]): string {
   const hash = createHash('sha256');
-  for (const { id, replicas } of verdicts) hash.update(`${id} ${replicas[0]?.hash ?? ''}\n`);
+  for (const { id, replicas } of results) hash.update(`${id} ${replicas[0]?.hash ?? ''}\n`);
   return hash.digest('hex');
 }
 
 /** Formats a count with its noun, such as '1 key' or '1,234 keys'. */
-function counted(count: number, what: string): string {
+function countNoun(count: number, what: string): string {
   return `${formatCount(count)} ${what}${count === 1 ? '' : 's'}`;
 }
 
-function short(hash: string): string {
+function shortenHash(hash: string): string {
   return hash.slice(0, 16);
 }
 
-function textOf(error: unknown): string {
+function describeError(error: unknown): string {
   return error instanceof KvError ? `${error.message} [${error.code}]` : String(error);
 }

@@ -5,15 +5,19 @@
 import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { startNewRights, userOf, type MadeToken } from '../security/auth-steps.js';
-import { clusterCheck, type CheckFlags } from './cluster-check.js';
-import { slotsOf, topologyOf } from './cluster-overview.js';
-import { rebalance, type RebalanceFlags } from '../resharding/cluster-rebalance.js';
-import { clusterStatus, clusterVersion } from './cluster-status.js';
-import { upgrade, type UpgradeFlags } from './cluster-upgrade.js';
-import { change } from './metadata-change.js';
 import {
-  accessOf,
+  bootstrapPermissionsIfEmpty,
+  readCertificateUser,
+  type CreatedToken,
+} from '../security/auth-steps.js';
+import { runClusterCheck, type CheckFlags } from './cluster-check.js';
+import { formatShardSlots, fetchTopology } from './cluster-overview.js';
+import { runRebalance, type RebalanceFlags } from '../resharding/cluster-rebalance.js';
+import { runClusterStatus, runClusterVersion } from './cluster-status.js';
+import { runUpgrade, type UpgradeFlags } from './cluster-upgrade.js';
+import { applyChange } from './metadata-change.js';
+import {
+  readCredentials,
   parseInteger,
   parseNumber,
   withClient,
@@ -72,14 +76,14 @@ permissions are enabled from the start: the first user has all of them, and its 
           shards: parseInteger('--shards', flags.shards, 1, 1024),
           replicas: parseInteger('--replicas', flags.replicas, 1, 7),
         });
-        const { tls } = accessOf(flags);
+        const { tls } = readCredentials(flags);
         const first =
           typeof tls === 'string'
-            ? await startNewRights(client, userOf(tls) ?? 'admin')
+            ? await bootstrapPermissionsIfEmpty(client, readCertificateUser(tls) ?? 'admin')
             : undefined;
         if (flags.output === 'json') printJson({ ...topology, ...(first && { first }) });
         else printTopology(topology);
-        if (first !== undefined && flags.output === 'table') printFirst(first);
+        if (first !== undefined && flags.output === 'table') printFirstToken(first);
       }),
     );
 }
@@ -98,12 +102,12 @@ replicas: voters with complete data, of the replicas that the shard should have.
 lag: committed entries that the slowest replica has not applied yet.
 Exit code 3 if a node is down or does not answer, or if a shard has no leader or lacks a replica.`,
     )
-    .action((flags: ClientFlags) => withClient(flags, (client) => clusterStatus(client, flags)));
+    .action((flags: ClientFlags) => withClient(flags, (client) => runClusterStatus(client, flags)));
   withClientFlags(
     cluster
       .command('version')
       .description('show map version, cluster level, and the software version of each node'),
-  ).action((flags: ClientFlags) => withClient(flags, (client) => clusterVersion(client, flags)));
+  ).action((flags: ClientFlags) => withClient(flags, (client) => runClusterVersion(client, flags)));
 }
 
 function addCheck(cluster: Command): void {
@@ -124,7 +128,7 @@ Exit code 3 if replicas differ or one could not be compared.`,
     )
     .action((flags: CheckFlags) => {
       const withinMs = parseDurationMs('--within', flags.within, { unit: 's', min: 1, max: 3600 });
-      return withClient(flags, (client) => clusterCheck(client, flags, withinMs));
+      return withClient(flags, (client) => runClusterCheck(client, flags, withinMs));
     });
 }
 
@@ -141,7 +145,7 @@ function addUpgrade(cluster: Command): void {
 Raises the cluster level. Before that, you can return each node to the previous version; afterwards
 you cannot. Exit code 3 if nodes prevent the upgrade.`,
     )
-    .action((flags: UpgradeFlags) => withClient(flags, (client) => upgrade(client, flags)));
+    .action((flags: UpgradeFlags) => withClient(flags, (client) => runUpgrade(client, flags)));
 }
 
 function addRebalance(cluster: Command): void {
@@ -161,7 +165,7 @@ function addRebalance(cluster: Command): void {
 The default weight of a shard is the average weight of its nodes. As few slots as possible move,
 by ordinary migrations: see quorate migration list, pause, cancel.`,
     )
-    .action((flags: RebalanceFlags) => withClient(flags, (client) => rebalance(client, flags)));
+    .action((flags: RebalanceFlags) => withClient(flags, (client) => runRebalance(client, flags)));
 }
 
 function addSettings(cluster: Command): void {
@@ -175,7 +179,7 @@ function addSettings(cluster: Command): void {
       if (value === undefined) await listSettings(client, flags, name);
       else {
         const command = { kind: 'setSetting', name, value: parseSettingValue(name ?? '', value) };
-        await change(client, flags, command);
+        await applyChange(client, flags, command);
       }
     }),
   );
@@ -192,7 +196,7 @@ async function listSettings(
   flags: ClientFlags,
   name: string | undefined,
 ): Promise<void> {
-  const { settings } = await topologyOf(client);
+  const { settings } = await fetchTopology(client);
   const shown = settings.filter((setting) => name === undefined || setting.name === name);
   if (shown.length === 0)
     throw new UsageError(
@@ -224,7 +228,9 @@ function addChange(cluster: Command): void {
     .option('--if-version <n>', 'only at this map version; 0: any', '0')
     .action((json: string, flags: ChangeFlags) => {
       const ifVersion = parseInteger('--if-version', flags.ifVersion, 0, Number.MAX_SAFE_INTEGER);
-      return withClient(flags, (client) => change(client, flags, parseCommand(json), ifVersion));
+      return withClient(flags, (client) =>
+        applyChange(client, flags, parseCommand(json), ifVersion),
+      );
     });
 }
 
@@ -239,7 +245,7 @@ function parseCommand(json: string): object {
   throw new UsageError('the command must be a JSON object, e.g. {"kind": "drain", "node": 3}');
 }
 
-function printFirst({ user, token }: MadeToken): void {
+function printFirstToken({ user, token }: CreatedToken): void {
   console.log(
     `\nUsers need permissions (quorate auth). '${user}' may do everything; its token is shown only now:\n${token}`,
   );
@@ -251,7 +257,7 @@ function printTopology(topology: TopologyReply): void {
     topology.shards.map(({ shardId, nodes }) => [
       String(shardId),
       nodes.join(' '),
-      slotsOf(topology, shardId),
+      formatShardSlots(topology, shardId),
     ]),
   );
   console.log(`\ncluster '${topology.clusterId}', map version ${topology.version}`);

@@ -17,7 +17,7 @@ import { Unhealthy } from '../output.js';
 export const metadataGroup = 0;
 
 /** The timeout for a node's status request. */
-const statusMs = 3000;
+const statusTimeoutMs = 3000;
 
 export interface NodeStatus {
   readonly node: NodeInfo;
@@ -41,7 +41,7 @@ export interface GroupOverview {
   /** The status of each replica by node id, for the nodes that replied. */
   readonly replicas: ReadonlyMap<number, GroupStatusMessage>;
   /** The nodes whose replica is a voter and is not being rebuilt from a snapshot. */
-  readonly present: readonly number[];
+  readonly availableNodes: readonly number[];
   /** A description of why the group is unhealthy, or '' if it is healthy. */
   readonly problem: string;
 }
@@ -62,7 +62,7 @@ export interface Overview {
 }
 
 /** Fetches the topology. Rejects with Unhealthy if the cluster has not been initialized. */
-export async function topologyOf(client: QuorateClient): Promise<TopologyReply> {
+export async function fetchTopology(client: QuorateClient): Promise<TopologyReply> {
   const topology = await client.topology();
   if (topology.version > 0) return topology;
   throw new Unhealthy(
@@ -74,11 +74,11 @@ export async function topologyOf(client: QuorateClient): Promise<TopologyReply> 
  * Fetches the topology and the status of every node. Rejects only if the topology is unavailable.
  */
 export async function readOverview(client: QuorateClient): Promise<Overview> {
-  const topology = await topologyOf(client);
+  const topology = await fetchTopology(client);
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
-  const nodes = await Promise.all(present.map((node) => askNode(client, node)));
+  const nodes = await Promise.all(present.map((node) => fetchNodeStatus(client, node)));
   const groups = [
-    groupOverview(
+    buildGroupOverview(
       {
         shardId: metadataGroup,
         nodes: topology.metadataNodes,
@@ -86,10 +86,10 @@ export async function readOverview(client: QuorateClient): Promise<Overview> {
       },
       nodes,
     ),
-    ...topology.shards.map((shard) => groupOverview(shard, nodes)),
+    ...topology.shards.map((shard) => buildGroupOverview(shard, nodes)),
   ];
   const problems = [
-    ...nodes.map(problemOfNode),
+    ...nodes.map(describeNodeProblem),
     ...groups.map(({ name, problem }) => (problem === '' ? '' : `${name}: ${problem}`)),
   ].filter((problem) => problem !== '');
   const warnings = nodes.flatMap(({ node, reply }) =>
@@ -98,9 +98,9 @@ export async function readOverview(client: QuorateClient): Promise<Overview> {
   return { topology, nodes, groups, problems, warnings };
 }
 
-async function askNode(client: QuorateClient, node: NodeInfo): Promise<NodeStatus> {
+async function fetchNodeStatus(client: QuorateClient, node: NodeInfo): Promise<NodeStatus> {
   try {
-    const reply = await client.status(node.clientAddress, { timeoutMs: statusMs });
+    const reply = await client.status(node.clientAddress, { timeoutMs: statusTimeoutMs });
     if (reply.nodeId === node.nodeId) return { node, reply, error: '' };
     return {
       node,
@@ -113,14 +113,14 @@ async function askNode(client: QuorateClient, node: NodeInfo): Promise<NodeStatu
   }
 }
 
-function problemOfNode({ node, reply, error }: NodeStatus): string {
+function describeNodeProblem({ node, reply, error }: NodeStatus): string {
   const name = `node ${node.nodeId}`;
   if (reply === undefined) return `${name} ${error}`;
   if (reply.diskFull) return `${name}: disk nearly full: free space there`;
   return node.state === 'suspect' || node.state === 'down' ? `${name} is ${node.state}` : '';
 }
 
-function groupOverview(
+function buildGroupOverview(
   shard: Pick<ShardInfo, 'shardId' | 'nodes' | 'replication'>,
   nodes: readonly NodeStatus[],
 ): GroupOverview {
@@ -132,8 +132,8 @@ function groupOverview(
     const found = reply?.groups.find(({ groupId }) => groupId === id);
     if (found !== undefined) replicas.set(node.nodeId, found);
   }
-  const leader = leaderAmong(replicas);
-  const present = (leader?.status.voters ?? [])
+  const leader = findLeader(replicas);
+  const availableNodes = (leader?.status.voters ?? [])
     .filter((node) => replicas.get(node)?.restoring === false)
     .sort((a, b) => a - b);
   return {
@@ -143,15 +143,22 @@ function groupOverview(
     replication,
     leader,
     replicas,
-    present,
-    problem: problemOfGroup({ wanted, replication, leader, present, replicas, silent }),
+    availableNodes,
+    problem: describeGroupProblem({
+      wanted,
+      replication,
+      leader,
+      availableNodes,
+      replicas,
+      silent,
+    }),
   };
 }
 
 /**
  * Returns the leader with the highest term, because a deposed leader may still claim leadership.
  */
-function leaderAmong(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOverview['leader'] {
+function findLeader(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOverview['leader'] {
   let leader: GroupOverview['leader'];
   for (const [node, status] of replicas) {
     if (status.role === 'leader' && status.term > (leader?.status.term ?? -1))
@@ -160,39 +167,42 @@ function leaderAmong(replicas: ReadonlyMap<number, GroupStatusMessage>): GroupOv
   return leader;
 }
 
-function problemOfGroup({
+function describeGroupProblem({
   wanted,
   replication,
   leader,
-  present,
+  availableNodes,
   replicas,
   silent,
-}: Pick<GroupOverview, 'replication' | 'leader' | 'present' | 'replicas'> & {
+}: Pick<GroupOverview, 'replication' | 'leader' | 'availableNodes' | 'replicas'> & {
   readonly wanted: readonly number[];
   readonly silent: ReadonlySet<number>;
 }): string {
   if (leader === undefined) return 'no reachable leader';
-  if (present.length >= replication) return '';
+  if (availableNodes.length >= replication) return '';
   const lacking = wanted
-    .filter((node) => !present.includes(node))
+    .filter((node) => !availableNodes.includes(node))
     .map((node) => {
       const state = silent.has(node)
         ? 'does not answer'
-        : stateOf(replicas.get(node), leader.status);
+        : describeReplicaState(replicas.get(node), leader.status);
       return `node ${node} ${state}`;
     });
   const few = wanted.length < replication ? [`only ${wanted.length} placed`] : [];
-  return `${present.length} of ${replication} replicas: ${[...few, ...lacking].join(', ')}`;
+  return `${availableNodes.length} of ${replication} replicas: ${[...few, ...lacking].join(', ')}`;
 }
 
-function stateOf(replica: GroupStatusMessage | undefined, leader: GroupStatusMessage): string {
+function describeReplicaState(
+  replica: GroupStatusMessage | undefined,
+  leader: GroupStatusMessage,
+): string {
   if (replica === undefined) return 'has no replica yet';
   if (replica.restoring) return 'is being rebuilt from a snapshot';
   return leader.learners.length > 0 ? 'is catching up with the leader' : 'does not vote yet';
 }
 
 /** Formats the slot ranges of a shard, such as '0-4095 8192'. */
-export function slotsOf({ slots }: TopologyReply, shard: number): string {
+export function formatShardSlots({ slots }: TopologyReply, shard: number): string {
   return slots
     .filter(({ shardId }) => shardId === shard)
     .map(({ first, last }) => (first === last ? String(first) : `${first}-${last}`))
@@ -200,7 +210,7 @@ export function slotsOf({ slots }: TopologyReply, shard: number): string {
 }
 
 /** Returns the node with this id, or throws an error that lists the existing ids. */
-export function nodeIn({ topology }: Pick<Overview, 'topology'>, id: number): NodeInfo {
+export function requireNode({ topology }: Pick<Overview, 'topology'>, id: number): NodeInfo {
   const found = topology.nodes.find(({ nodeId }) => nodeId === id);
   if (found !== undefined) return found;
   throw new Error(
@@ -210,7 +220,7 @@ export function nodeIn({ topology }: Pick<Overview, 'topology'>, id: number): No
 }
 
 /** Returns the shard with this id, or throws an error that says which shards exist. */
-export function shardIn({ topology }: Pick<Overview, 'topology'>, id: number): ShardInfo {
+export function requireShard({ topology }: Pick<Overview, 'topology'>, id: number): ShardInfo {
   const found = topology.shards.find(({ shardId }) => shardId === id);
   if (found !== undefined) return found;
   const last = topology.shards.at(-1)?.shardId ?? 0;

@@ -4,35 +4,47 @@
  */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
-import { slotsOf, readOverview, type GroupOverview, type Overview } from './cluster-overview.js';
-import { isOpen, movedText, progressOf } from '../resharding/migration-progress.js';
+import {
+  formatShardSlots,
+  readOverview,
+  type GroupOverview,
+  type Overview,
+} from './cluster-overview.js';
+import { isUnfinished, formatMovedSlots, sumProgress } from '../resharding/migration-progress.js';
 import type { ClientFlags } from '../options.js';
-import { ExitCode, formatAge, formatBytes, formatCount, printJson, printTable } from '../output.js';
+import {
+  ExitCode,
+  formatDuration,
+  formatBytes,
+  formatCount,
+  printJson,
+  printTable,
+} from '../output.js';
 import { paint } from '../terminal.js';
 
 /** With more groups than this, the table omits the healthy shards. */
 const shardsShownMax = 32;
 
-export async function clusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
+export async function runClusterStatus(client: QuorateClient, flags: ClientFlags): Promise<void> {
   const overview = await readOverview(client);
-  if (flags.output === 'json') printJson(jsonOf(overview));
+  if (flags.output === 'json') printJson(formatStatusJson(overview));
   else printStatus(overview);
   if (overview.problems.length > 0) process.exitCode = ExitCode.unhealthy;
 }
 
-export async function clusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
+export async function runClusterVersion(client: QuorateClient, flags: ClientFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
   const { clusterId, version } = topology;
   const level = decodeClusterLevel(topology.level);
   if (nodes.some(({ reply }) => reply === undefined)) process.exitCode = ExitCode.unhealthy;
-  const programs = nodes.map(({ node, reply }) => ({
+  const nodeVersions = nodes.map(({ node, reply }) => ({
     node: node.nodeId,
     version: reply?.version ?? null,
     level: reply === undefined ? null : decodeClusterLevel(reply.level),
     uptimeMs: reply?.uptimeMs ?? null,
   }));
   if (flags.output === 'json') {
-    printJson({ clusterId, mapVersion: version, level, nodes: programs });
+    printJson({ clusterId, mapVersion: version, level, nodes: nodeVersions });
     return;
   }
   console.log(`cluster '${clusterId}', map version ${version}\ncluster level ${level}\n`);
@@ -42,16 +54,18 @@ export async function clusterVersion(client: QuorateClient, flags: ClientFlags):
       String(node.nodeId),
       reply?.version ?? paint.red(error),
       reply === undefined ? '' : String(decodeClusterLevel(reply.level)),
-      reply === undefined ? '' : formatAge(reply.uptimeMs),
+      reply === undefined ? '' : formatDuration(reply.uptimeMs),
       node.clientAddress,
     ]),
   );
-  const versions = new Set(programs.map((each) => each.version).filter((each) => each !== null));
+  const versions = new Set(
+    nodeVersions.map((each) => each.version).filter((each) => each !== null),
+  );
   if (versions.size > 1)
     console.log(
       paint.yellow(`\nthe nodes run ${versions.size} different versions: finish the upgrade`),
     );
-  else if (programs.every((each) => each.level !== null && each.level > level))
+  else if (nodeVersions.every((each) => each.level !== null && each.level > level))
     console.log(
       paint.yellow(
         '\nall nodes support a higher cluster level: raise it with quorate cluster upgrade',
@@ -67,14 +81,14 @@ function printStatus(overview: Overview): void {
   printOperations(overview);
   printMigrations(overview);
   const answering = nodes.filter(({ reply }) => reply !== undefined).length;
-  const whole = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
+  const healthyShards = overview.groups.slice(1).filter(({ problem }) => problem === '').length;
   console.log('');
   for (const problem of problems) console.log(`${paint.red('!')} ${problem}`);
   for (const warning of warnings) console.log(`${paint.yellow('!')} ${warning}`);
   console.log(
     `cluster '${topology.clusterId}', map version ${topology.version}: ` +
       `${answering} of ${nodes.length} nodes answer, ` +
-      `${whole} of ${topology.shards.length} shards complete; ` +
+      `${healthyShards} of ${topology.shards.length} shards complete; ` +
       (problems.length === 0 ? paint.green('healthy') : paint.red('not healthy')),
   );
 }
@@ -84,7 +98,7 @@ function printNodes({ nodes, groups }: Overview): void {
     ['node', 'state', 'clients', 'program', 'replicas', 'leads', 'memory', 'disk free'],
     nodes.map(({ node, reply }) => [
       String(node.nodeId),
-      reply === undefined ? paint.red('no answer') : stateText(node.state),
+      reply === undefined ? paint.red('no answer') : formatNodeState(node.state),
       node.clientAddress,
       reply?.version ?? '',
       String(groups.filter((group) => group.nodes.includes(node.nodeId)).length),
@@ -103,22 +117,22 @@ function printGroups(overview: Overview): void {
       : groups.filter(({ id, problem }) => id === 0 || problem !== '').slice(0, shardsShownMax);
   printTable(
     ['group', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys'],
-    shown.map((group) => groupRow(group, slotsOf(topology, group.id))),
+    shown.map((group) => formatGroupRow(group, formatShardSlots(topology, group.id))),
   );
   const hidden = groups.length - shown.length;
   if (hidden > 0) console.log(`and ${hidden} more shards (quorate shard list)`);
 }
 
 /** Formats a group's table row: name, slots, leader, nodes, available replicas, lag and keys. */
-export function groupRow(group: GroupOverview, slots: string): string[] {
-  const { id, name, leader, nodes, present, replication, problem } = group;
-  const there = `${present.length} of ${replication}`;
+export function formatGroupRow(group: GroupOverview, slots: string): string[] {
+  const { id, name, leader, nodes, availableNodes: present, replication, problem } = group;
+  const replicaCount = `${present.length} of ${replication}`;
   return [
     name,
     id === 0 ? '' : slots === '' ? 'none' : slots,
     leader === undefined ? paint.red('none') : `node ${leader.node}`,
     nodes.join(' '),
-    problem === '' ? there : paint.red(there),
+    problem === '' ? replicaCount : paint.red(replicaCount),
     leader === undefined ? '' : formatCount(behind(group)),
     leader === undefined || id === 0 ? '' : formatCount(leader.status.keys),
   ];
@@ -139,28 +153,28 @@ function printOperations({ topology }: Overview): void {
     running.map(({ operationId, what, sinceMs, progress }) => [
       String(operationId),
       what,
-      formatAge(Date.now() - sinceMs),
+      formatDuration(Date.now() - sinceMs),
       progress,
     ]),
   );
 }
 
 function printMigrations({ topology }: Overview): void {
-  const open = topology.migrations.filter(isOpen);
+  const open = topology.migrations.filter(isUnfinished);
   if (open.length === 0) return;
   const states = [...new Set(open.map(({ state }) => state))].map((state) => {
     const count = open.filter((each) => each.state === state).length;
     return `${count} ${state}`;
   });
-  const moved = movedText(progressOf(open));
+  const moved = formatMovedSlots(sumProgress(open));
   console.log(`\nmigrations: ${states.join(', ')}; ${moved} slots moved (quorate migration list)`);
 }
 
-export function stateText(state: string): string {
+export function formatNodeState(state: string): string {
   return state === 'up' ? paint.green(state) : paint.yellow(state);
 }
 
-function jsonOf({ topology, nodes, groups, problems, warnings }: Overview): object {
+function formatStatusJson({ topology, nodes, groups, problems, warnings }: Overview): object {
   const { clusterId, version, operations } = topology;
   return {
     clusterId,
@@ -177,16 +191,16 @@ function jsonOf({ topology, nodes, groups, problems, warnings }: Overview): obje
     })),
     groups: groups.map((group) => ({
       id: group.id,
-      slots: slotsOf(topology, group.id),
+      slots: formatShardSlots(topology, group.id),
       leader: group.leader?.node ?? null,
       nodes: group.nodes,
-      present: group.present,
+      present: group.availableNodes,
       replication: group.replication,
       behind: behind(group),
       keys: group.leader?.status.keys ?? null,
       problem: group.problem,
     })),
     operations: operations.filter(({ state }) => state === 'running'),
-    migrations: topology.migrations.filter(isOpen),
+    migrations: topology.migrations.filter(isUnfinished),
   };
 }

@@ -5,7 +5,7 @@
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { readOverview, type NodeStatus } from './cluster-overview.js';
-import { change } from './metadata-change.js';
+import { applyChange } from './metadata-change.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, printTable, Unhealthy } from '../output.js';
 
@@ -13,7 +13,7 @@ export interface UpgradeFlags extends ClientFlags {
   readonly dryRun?: boolean;
 }
 
-interface Candidate {
+interface NodeReadiness {
   readonly node: number;
   readonly version: string | null;
   readonly level: number | null;
@@ -25,26 +25,29 @@ interface Candidate {
  * Raises the cluster level. Rejects with Unhealthy if nodes block the upgrade. The metadata leader
  * repeats this check.
  */
-export async function upgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
+export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
-  const has = decodeClusterLevel(topology.level);
-  const wanted = Math.max(has, ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)));
-  const candidates = nodes.map((node) => candidateOf(node, wanted));
-  const inTheWay = candidates.filter(({ problem }) => problem !== '');
-  if (inTheWay.length > 0 || flags.dryRun === true) {
-    if (flags.output === 'json') printJson({ level: has, wanted, nodes: candidates });
-    else printCandidates(candidates);
+  const currentLevel = decodeClusterLevel(topology.level);
+  const wanted = Math.max(
+    currentLevel,
+    ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)),
+  );
+  const readiness = nodes.map((node) => assessNode(node, wanted));
+  const blockers = readiness.filter(({ problem }) => problem !== '');
+  if (blockers.length > 0 || flags.dryRun === true) {
+    if (flags.output === 'json') printJson({ level: currentLevel, wanted, nodes: readiness });
+    else printReadiness(readiness);
   }
-  if (inTheWay.length > 0)
+  if (blockers.length > 0)
     throw new Unhealthy(
-      `the cluster stays at level ${has}: ` +
-        inTheWay.map(({ node, problem }) => `node ${node} ${problem}`).join('; '),
+      `the cluster stays at level ${currentLevel}: ` +
+        blockers.map(({ node, problem }) => `node ${node} ${problem}`).join('; '),
     );
-  if (flags.dryRun !== true) await change(client, flags, { kind: 'setLevel', level: wanted });
-  else if (flags.output !== 'json') console.log(`\n${forecast(has, wanted)}`);
+  if (flags.dryRun !== true) await applyChange(client, flags, { kind: 'setLevel', level: wanted });
+  else if (flags.output !== 'json') console.log(`\n${describeDryRun(currentLevel, wanted)}`);
 }
 
-function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candidate {
+function assessNode({ node, reply, error }: NodeStatus, wanted: number): NodeReadiness {
   if (reply === undefined)
     return {
       node: node.nodeId,
@@ -60,10 +63,10 @@ function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candid
   return { node: node.nodeId, version: reply.version, level, problem };
 }
 
-function printCandidates(candidates: readonly Candidate[]): void {
+function printReadiness(readiness: readonly NodeReadiness[]): void {
   printTable(
     ['node', 'program', 'max level', 'problem'],
-    candidates.map(({ node, version, level, problem }) => [
+    readiness.map(({ node, version, level, problem }) => [
       String(node),
       version ?? '',
       level === null ? '' : String(level),
@@ -72,9 +75,9 @@ function printCandidates(candidates: readonly Candidate[]): void {
   );
 }
 
-function forecast(has: number, wanted: number): string {
-  return wanted === has
-    ? `the cluster already has level ${has}: nothing to do`
-    : `the cluster can go from level ${has} to ${wanted}: run this without --dry-run; afterwards no node can ` +
+function describeDryRun(currentLevel: number, wanted: number): string {
+  return wanted === currentLevel
+    ? `the cluster already has level ${currentLevel}: nothing to do`
+    : `the cluster can go from level ${currentLevel} to ${wanted}: run this without --dry-run; afterwards no node can ` +
         'return to the previous version';
 }

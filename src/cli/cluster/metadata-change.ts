@@ -15,7 +15,7 @@ const pollMs = 500;
  * Submits a metadata command, prints the result, and returns the ids that it issued. A non-zero
  * `ifVersion` makes the command conditional on that map version.
  */
-export async function carryOut(
+export async function submitChange(
   client: QuorateClient,
   flags: ClientFlags,
   command: object,
@@ -27,16 +27,16 @@ export async function carryOut(
     printJson({ changed, version, issued: ids });
     return ids;
   }
-  const given = Object.entries(ids).map(([name, id]) => `, ${name} ${briefIds(id)}`);
+  const given = Object.entries(ids).map(([name, id]) => `, ${name} ${formatIds(id)}`);
   // An unchanged map with an operation id means that this is a retry of a command whose first reply
   // was lost.
-  const begun = ids.operation === undefined ? 'nothing to change' : 'ok, started before';
-  console.log(`${changed ? 'ok' : begun}, map version ${version}${given.join('')}`);
+  const unchangedText = ids.operation === undefined ? 'nothing to change' : 'ok, started before';
+  console.log(`${changed ? 'ok' : unchangedText}, map version ${version}${given.join('')}`);
   return ids;
 }
 
 /** Formats ids compactly, such as '3', '3 to 9' or '1, 4, 5'. */
-function briefIds(ids: number | readonly number[]): string {
+function formatIds(ids: number | readonly number[]): string {
   if (typeof ids === 'number') return String(ids);
   const [first = 0, last = first] = [ids[0], ids.at(-1)];
   return ids.length > 3 && last - first === ids.length - 1 ? `${first} to ${last}` : ids.join(', ');
@@ -45,22 +45,22 @@ function briefIds(ids: number | readonly number[]): string {
 /**
  * Submits a metadata command and prints the result, for callers that do not need the issued ids.
  */
-export async function change(...given: Parameters<typeof carryOut>): Promise<void> {
-  await carryOut(...given);
+export async function applyChange(...given: Parameters<typeof submitChange>): Promise<void> {
+  await submitChange(...given);
 }
 
 /**
  * Prints the progress of an operation until it finishes. Rejects with Unhealthy (exit code 3)
  * unless it succeeds.
  */
-export async function follow(
+export async function followOperation(
   client: QuorateClient,
   flags: ClientFlags,
   { operation: id }: IssuedIds,
 ): Promise<void> {
   let shown = '';
   for (;;) {
-    const operation = await operationOf(client, id);
+    const operation = await fetchOperation(client, id);
     const { what, state, progress } = operation;
     const line = flags.output === 'json' ? JSON.stringify(operation) : `${state}: ${progress}`;
     if (line !== shown) console.log(line);
@@ -71,7 +71,10 @@ export async function follow(
   }
 }
 
-async function operationOf(client: QuorateClient, id: number | undefined): Promise<OperationInfo> {
+async function fetchOperation(
+  client: QuorateClient,
+  id: number | undefined,
+): Promise<OperationInfo> {
   const { operations } = await client.topology();
   const found = operations.find(({ operationId }) => operationId === id);
   if (found !== undefined) return found;

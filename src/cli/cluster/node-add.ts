@@ -5,9 +5,9 @@
 import type { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import { parseAddress } from '../../config/address.js';
-import { topologyOf } from './cluster-overview.js';
+import { fetchTopology } from './cluster-overview.js';
 import {
-  accessOf,
+  readCredentials,
   parseInteger,
   withClient,
   withClientFlags,
@@ -17,7 +17,7 @@ import { printJson, UsageError } from '../output.js';
 import { shellQuote } from '../../config/shell-quote.js';
 
 /** The maximum number of addresses printed after --join. One reachable node is enough to join. */
-const joinMax = 3;
+const joinAddressesMax = 3;
 
 interface AddFlags extends ClientFlags {
   readonly host: string;
@@ -45,28 +45,38 @@ If the cluster uses TLS, create the node's certificate first: quorate cert node`
     )
     .action((flags: AddFlags) =>
       withClient(flags, async (client) => {
-        const words = commandFor(await topologyOf(client), flags);
-        if (flags.output === 'json') printJson({ command: words });
-        else console.log(words.map(shellQuote).join(' '));
+        const argv = buildServerArgv(await fetchTopology(client), flags);
+        if (flags.output === 'json') printJson({ command: argv });
+        else console.log(argv.map(shellQuote).join(' '));
       }),
     );
 }
 
-function commandFor(topology: TopologyReply, flags: AddFlags): readonly string[] {
+function buildServerArgv(topology: TopologyReply, flags: AddFlags): readonly string[] {
   const first = parseInteger('--port', flags.port, 1, 65_533);
   const [client = '', peer = '', http = ''] = [0, 1, 2].map((n) => `${flags.host}:${first + n}`);
   if (parseAddress(client) === undefined)
     throw new UsageError(`--host must be a name or an address, got '${flags.host}'`);
   const present = topology.nodes.filter(({ state }) => state !== 'removed');
-  for (const address of [client, peer, http]) refuseTaken(present, address);
-  const { tls, tlsName } = accessOf(flags);
-  const join = present.filter(({ state }) => state === 'up').slice(0, joinMax);
+  for (const address of [client, peer, http]) rejectUsedAddress(present, address);
+  const { tls, tlsName } = readCredentials(flags);
+  const join = present.filter(({ state }) => state === 'up').slice(0, joinAddressesMax);
   return [
-    'npx', 'quorate', 'server',
-    '--cluster-id', topology.clusterId,
-    '--join', join.map(({ clientAddress }) => clientAddress).join(','),
-    '--data-directory', flags.dataDirectory,
-    '--client-address', client, '--peer-address', peer, '--http-address', http,
+    'npx',
+    'quorate',
+    'server',
+    '--cluster-id',
+    topology.clusterId,
+    '--join',
+    join.map(({ clientAddress }) => clientAddress).join(','),
+    '--data-directory',
+    flags.dataDirectory,
+    '--client-address',
+    client,
+    '--peer-address',
+    peer,
+    '--http-address',
+    http,
     ...(tls === undefined ? [] : ['--tls', 'node']),
     ...(tlsName === undefined ? [] : ['--tls-name', tlsName]),
     ...(flags.labels === undefined ? [] : ['--labels', flags.labels]),
@@ -76,7 +86,7 @@ function commandFor(topology: TopologyReply, flags: AddFlags): readonly string[]
   ];
 }
 
-function refuseTaken(nodes: TopologyReply['nodes'], address: string): void {
+function rejectUsedAddress(nodes: TopologyReply['nodes'], address: string): void {
   const owner = nodes.find(
     ({ clientAddress, peerAddress }) => clientAddress === address || peerAddress === address,
   );

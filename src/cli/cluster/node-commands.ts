@@ -3,14 +3,14 @@ import { Command } from 'commander';
 import type { TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import {
-  nodeIn,
+  requireNode,
   readOverview,
-  topologyOf,
+  fetchTopology,
   type NodeStatus,
   type Overview,
 } from './cluster-overview.js';
-import { stateText } from './cluster-status.js';
-import { carryOut, change, follow } from './metadata-change.js';
+import { formatNodeState } from './cluster-status.js';
+import { submitChange, applyChange, followOperation } from './metadata-change.js';
 import { addNodeAdd } from './node-add.js';
 import {
   parseInteger,
@@ -19,7 +19,7 @@ import {
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
-import { formatAge, formatBytes, printJson, printTable, UsageError } from '../output.js';
+import { formatDuration, formatBytes, printJson, printTable, UsageError } from '../output.js';
 import { paint } from '../terminal.js';
 
 interface RemoveFlags extends ClientFlags {
@@ -30,7 +30,7 @@ interface WaitFlags extends ClientFlags {
   readonly wait?: boolean;
 }
 
-const idOf = (text: string): number => parseInteger('node', text, 1, 0xffff_ffff);
+const parseNodeId = (text: string): number => parseInteger('node', text, 1, 0xffff_ffff);
 
 export function nodeCommand(): Command {
   const node = new Command('node').addHelpText(
@@ -42,36 +42,38 @@ Examples:
   quorate node replace 2 5 --wait         move all replicas of node 2 to node 5
   quorate node label 4 host=d zone=2      set failure domains: replicas of a shard use different hosts`,
   );
-  addLooks(node);
+  addListAndShow(node);
   addNodeAdd(node);
-  addMoves(node);
+  addDrainCommands(node);
   addRemove(node);
-  addProperties(node);
+  addWeightAndLabel(node);
   return node;
 }
 
-function addLooks(node: Command): void {
+function addListAndShow(node: Command): void {
   withClientFlags(
     node.command('list').description('list all nodes and their number of replicas'),
-  ).action((flags: ClientFlags) => withClient(flags, (client) => list(client, flags.output)));
+  ).action((flags: ClientFlags) => withClient(flags, (client) => listNodes(client, flags.output)));
   withClientFlags(
     node.command('show <node>').description('show the state, addresses and replicas of a node'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
       const overview = await readOverview(client);
-      show(overview, idOf(id), flags.output);
+      showNode(overview, parseNodeId(id), flags.output);
     }),
   );
 }
 
-function addMoves(node: Command): void {
+function addDrainCommands(node: Command): void {
   withClientFlags(
     node
       .command('drain <node>')
       .description('move its replicas to other nodes, so that it can be removed'),
   )
     .option('--wait', 'show the progress until the node is empty')
-    .action((id: string, flags: WaitFlags) => drain(flags, { kind: 'drain', node: idOf(id) }));
+    .action((id: string, flags: WaitFlags) =>
+      drain(flags, { kind: 'drain', node: parseNodeId(id) }),
+    );
   withClientFlags(
     node.command('replace <old> <new>').description('move all replicas of OLD to NEW'),
   )
@@ -83,19 +85,21 @@ NEW must be up, and its host must have no other replica of a shard of OLD. If NE
 waits; if NEW is down, other nodes get the remaining replicas. Then run: quorate node remove OLD`,
     )
     .action((old: string, successor: string, flags: WaitFlags) =>
-      drain(flags, { kind: 'drain', node: idOf(old), to: idOf(successor) }),
+      drain(flags, { kind: 'drain', node: parseNodeId(old), to: parseNodeId(successor) }),
     );
   withClientFlags(
     node.command('undrain <node>').description('allow replicas on a node again'),
   ).action((id: string, flags: ClientFlags) =>
-    withClient(flags, (client) => change(client, flags, { kind: 'undrain', node: idOf(id) })),
+    withClient(flags, (client) =>
+      applyChange(client, flags, { kind: 'undrain', node: parseNodeId(id) }),
+    ),
   );
 }
 
 function drain(flags: WaitFlags, command: object): Promise<void> {
   return withClient(flags, async (client) => {
-    const issued = await carryOut(client, flags, command);
-    if (flags.wait === true) await follow(client, flags, issued);
+    const issued = await submitChange(client, flags, command);
+    if (flags.wait === true) await followOperation(client, flags, issued);
   });
 }
 
@@ -111,8 +115,8 @@ shard lag or are lost, acknowledged writes are lost. The node's id is never used
     .action((id: string, flags: RemoveFlags) =>
       withClient(flags, async (client) => {
         const force = flags.force ?? false;
-        if (force) warnOfLoss(await topologyOf(client), idOf(id));
-        await change(client, flags, { kind: 'removeNode', node: idOf(id), force });
+        if (force) warnAboutLostReplicas(await fetchTopology(client), parseNodeId(id));
+        await applyChange(client, flags, { kind: 'removeNode', node: parseNodeId(id), force });
       }),
     );
 }
@@ -120,7 +124,7 @@ shard lag or are lost, acknowledged writes are lost. The node's id is never used
 /**
  * Warns on standard error about the replicas that a forced removal of the node is about to discard.
  */
-function warnOfLoss({ shards, metadataNodes }: TopologyReply, id: number): void {
+function warnAboutLostReplicas({ shards, metadataNodes }: TopologyReply, id: number): void {
   const left = shards.filter(({ nodes }) => nodes.includes(id));
   const lost = [
     ...(metadataNodes.includes(id) ? ['the metadata group'] : []),
@@ -134,16 +138,16 @@ function warnOfLoss({ shards, metadataNodes }: TopologyReply, id: number): void 
   );
 }
 
-function addProperties(node: Command): void {
+function addWeightAndLabel(node: Command): void {
   withClientFlags(
     node
       .command('weight <node> <weight>')
       .description('set the weight for its share of replicas, 1 to 1000 (default 100)'),
   ).action((id: string, weight: string, flags: ClientFlags) =>
     withClient(flags, (client) =>
-      change(client, flags, {
+      applyChange(client, flags, {
         kind: 'setWeight',
-        node: idOf(id),
+        node: parseNodeId(id),
         weight: parseNumber('weight', weight),
       }),
     ),
@@ -154,16 +158,16 @@ function addProperties(node: Command): void {
       .description('set labels with name=value, remove them with name='),
   ).action((id: string, texts: string[], flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const topology = await topologyOf(client);
-      const { nodeId, labels: now } = nodeIn({ topology }, idOf(id));
-      const labels = labelsAfter(now, texts);
+      const topology = await fetchTopology(client);
+      const { nodeId, labels: now } = requireNode({ topology }, parseNodeId(id));
+      const labels = mergeLabels(now, texts);
       const command = { kind: 'setLabels', node: nodeId, labels };
-      await change(client, flags, command, topology.version);
+      await applyChange(client, flags, command, topology.version);
     }),
   );
 }
 
-function labelsAfter(now: readonly string[], texts: readonly string[]): Record<string, string> {
+function mergeLabels(now: readonly string[], texts: readonly string[]): Record<string, string> {
   const labels = new Map<string, string>();
   for (const text of [...now, ...texts]) {
     const at = text.indexOf('=');
@@ -176,9 +180,9 @@ function labelsAfter(now: readonly string[], texts: readonly string[]): Record<s
   return Object.fromEntries(labels);
 }
 
-async function list(client: QuorateClient, form: string): Promise<void> {
-  const { nodes, shards, metadataNodes } = await topologyOf(client);
-  if (form === 'json') {
+async function listNodes(client: QuorateClient, outputFormat: string): Promise<void> {
+  const { nodes, shards, metadataNodes } = await fetchTopology(client);
+  if (outputFormat === 'json') {
     printJson(nodes);
     return;
   }
@@ -186,8 +190,8 @@ async function list(client: QuorateClient, form: string): Promise<void> {
     ['node', 'state', 'since', 'clients', 'peers', 'weight', 'shards', 'metadata', 'labels'],
     nodes.map((node) => [
       String(node.nodeId),
-      stateText(node.state),
-      formatAge(Date.now() - node.stateSinceMs),
+      formatNodeState(node.state),
+      formatDuration(Date.now() - node.stateSinceMs),
       node.clientAddress,
       node.peerAddress,
       String(node.weight),
@@ -198,20 +202,23 @@ async function list(client: QuorateClient, form: string): Promise<void> {
   );
 }
 
-function show(overview: Overview, id: number, form: string): void {
-  const node = nodeIn(overview, id);
+function showNode(overview: Overview, id: number, outputFormat: string): void {
+  const node = requireNode(overview, id);
   const found = overview.nodes.find((each) => each.node.nodeId === id);
-  if (form === 'json') {
+  if (outputFormat === 'json') {
     printJson({ node, status: found?.reply ?? null });
     return;
   }
   const rows: [string, string][] = [
-    ['node', `${id}, ${stateText(node.state)} for ${formatAge(Date.now() - node.stateSinceMs)}`],
+    [
+      'node',
+      `${id}, ${formatNodeState(node.state)} for ${formatDuration(Date.now() - node.stateSinceMs)}`,
+    ],
     ['clients', node.clientAddress],
     ['peers', node.peerAddress],
     ['labels', node.labels.length === 0 ? 'none' : node.labels.join(' ')],
     ['weight', String(node.weight)],
-    ...processRows(found),
+    ...formatProcessRows(found),
   ];
   for (const [name, value] of rows) console.log(`${name.padEnd(10)}${value}`);
   printReplicas(overview, id);
@@ -222,22 +229,22 @@ function show(overview: Overview, id: number, form: string): void {
     console.log(`\noperation ${operationId}: ${what}: ${progress}`);
 }
 
-function processRows(found: NodeStatus | undefined): [string, string][] {
+function formatProcessRows(found: NodeStatus | undefined): [string, string][] {
   if (found === undefined) return [];
   const { reply, error } = found;
   if (reply === undefined) return [['process', paint.red(error)]];
-  const away = reply.peers.filter(({ connected }) => !connected);
+  const disconnected = reply.peers.filter(({ connected }) => !connected);
   const full = reply.diskFull ? paint.red(' (nearly full: free space there)') : '';
   return [
-    ['process', `${reply.version}, up for ${formatAge(reply.uptimeMs)}`],
+    ['process', `${reply.version}, up for ${formatDuration(reply.uptimeMs)}`],
     ['memory', formatBytes(reply.rssBytes)],
     ['disk', `${formatBytes(reply.diskFreeBytes)} free${full}`],
     ['Raft log', formatBytes(reply.raftLogBytes)],
     [
       'connected',
-      away.length === 0
+      disconnected.length === 0
         ? 'to all other nodes'
-        : paint.yellow(`not to node ${away.map((peer) => peer.nodeId).join(', ')}`),
+        : paint.yellow(`not to node ${disconnected.map((peer) => peer.nodeId).join(', ')}`),
     ],
   ];
 }

@@ -8,7 +8,7 @@ import { z } from 'zod';
 import { Identity } from '../../config/identity.js';
 import type { PlannedRecovery, ReplicaListing } from '../../group/recovery-plan.js';
 import type { StoppedNode } from '../../group/stopped-node.js';
-import { Unhealthy, UsageError, printJson, printTable, type OutputForm } from '../output.js';
+import { Unhealthy, UsageError, printJson, printTable, type OutputFormat } from '../output.js';
 import { messageOf } from '../../errors.js';
 
 const formatVersion = 1;
@@ -52,14 +52,14 @@ const planSchema = z.strictObject({
   ),
 });
 
-const risk = [
+const dataLossWarning = [
   'WARNING: this gives up all data that only the lost nodes had. Acknowledged writes may be lost, and',
   'failed writes may take effect. Linearizability does not hold across the recovery: later reads may',
   'miss what earlier reads returned. Never start the lost nodes where they cannot reach the recovered',
   'ones: a majority of the lost nodes would serve the old state.',
 ].join('\n');
 
-async function withStopped<T>(
+async function withStoppedNode<T>(
   directory: string,
   run: (node: StoppedNode, identity: ReturnType<typeof Identity.read>) => Promise<T>,
 ): Promise<T> {
@@ -73,11 +73,11 @@ async function withStopped<T>(
   }
 }
 
-export async function list(flags: {
+export async function runList(flags: {
   readonly dataDirectory: string;
-  readonly output: OutputForm;
+  readonly output: OutputFormat;
 }): Promise<void> {
-  await withStopped(flags.dataDirectory, async (node, { clusterId, nodeId }) => {
+  await withStoppedNode(flags.dataDirectory, async (node, { clusterId, nodeId }) => {
     const replicas = await node.list();
     if (flags.output === 'json') {
       printJson({ version: formatVersion, clusterId, nodeId, replicas });
@@ -86,7 +86,7 @@ export async function list(flags: {
     printTable(
       ['group', 'replica', 'gen', 'term', 'last', 'commit', 'applied', 'members', ''],
       replicas.map((each) => [
-        nameOf(each.group),
+        formatGroupName(each.group),
         String(each.replica),
         String(each.generation),
         String(each.term),
@@ -104,7 +104,7 @@ export async function plan(
   files: readonly string[],
   flags: { readonly force?: boolean; readonly giveUpUnusable?: boolean },
 ): Promise<void> {
-  const listings = files.map((file) => read(file, listingSchema));
+  const listings = files.map((file) => readJsonFile(file, listingSchema));
   const [clusterId, ...others] = new Set(listings.map((each) => each.clusterId));
   if (clusterId === undefined || others.length > 0)
     throw new UsageError(
@@ -121,12 +121,14 @@ export async function plan(
     { force, giveUpUnusable, generation },
   );
   printJson({ version: formatVersion, clusterId, recoveries });
-  for (const each of recoveries) console.error(sentenceOf(each));
+  for (const each of recoveries) console.error(describeRecovery(each));
   if (alive.length > 0)
-    console.error(`${alive.map(nameOf).join(', ')}: a majority survives, nothing to recover`);
-  for (const each of passedOver) console.error(warningOf(each));
+    console.error(
+      `${alive.map(formatGroupName).join(', ')}: a majority survives, nothing to recover`,
+    );
+  for (const each of passedOver) console.error(describeUnusableReplica(each));
   if (hopeless.length > 0)
-    throw new Unhealthy(`${hopeless.map(nameOf).join(', ')}: no listed replica is usable`);
+    throw new Unhealthy(`${hopeless.map(formatGroupName).join(', ')}: no listed replica is usable`);
   if (passedOver.length > 0 && !giveUpUnusable)
     throw new Unhealthy(
       'not in the plan: groups whose newest log is in an unusable replica. Repair that replica if you can, ' +
@@ -134,36 +136,37 @@ export async function plan(
     );
 }
 
-export async function apply(flags: {
+export async function runApply(flags: {
   readonly dataDirectory: string;
   readonly plan: string;
   readonly dryRun?: boolean;
   readonly yes?: boolean;
 }): Promise<void> {
   const { dryRun = false, yes = false } = flags;
-  const { clusterId, recoveries } = read(flags.plan, planSchema);
-  console.error(risk);
+  const { clusterId, recoveries } = readJsonFile(flags.plan, planSchema);
+  console.error(dataLossWarning);
   if (!yes && !dryRun)
     throw new UsageError(
       'nothing was changed: repeat with --yes to accept the loss, or with --dry-run',
     );
-  await withStopped(flags.dataDirectory, async (node, identity) => {
+  await withStoppedNode(flags.dataDirectory, async (node, identity) => {
     if (identity.clusterId !== clusterId)
       throw new UsageError(
         `this is cluster '${identity.clusterId}', the plan is for '${clusterId}'`,
       );
-    const own = recoveries.filter((each) => each.node === identity.nodeId);
+    const localRecoveries = recoveries.filter((each) => each.node === identity.nodeId);
     // A dry run validates every recovery before the first replica is changed.
-    for (const each of own) await node.recover(each, true);
-    for (const each of own) {
+    for (const each of localRecoveries) await node.recover(each, true);
+    for (const each of localRecoveries) {
       const verdict = await node.recover(each, dryRun);
-      console.log(`${dryRun ? 'would be: ' : ''}${verdict}: ${sentenceOf(each)}`);
+      console.log(`${dryRun ? 'would be: ' : ''}${verdict}: ${describeRecovery(each)}`);
     }
-    if (own.length === 0) console.log('the plan changes nothing on this node: start it');
+    if (localRecoveries.length === 0)
+      console.log('the plan changes nothing on this node: start it');
   });
 }
 
-function sentenceOf({
+function describeRecovery({
   group,
   replica,
   node,
@@ -173,23 +176,30 @@ function sentenceOf({
 }: PlannedRecovery): string {
   const without = lost.length === 0 ? '' : `, without node ${lost.join(', ')}`;
   return (
-    `${nameOf(group)} continues from replica ${replica} of node ${node} up to entry ${lastIndex}, ` +
+    `${formatGroupName(group)} continues from replica ${replica} of node ${node} up to entry ${lastIndex}, ` +
     `in generation ${generation}${without}`
   );
 }
 
-function warningOf({ group, replica, node, lastIndex, lastTerm, reason }: ReplicaListing): string {
+function describeUnusableReplica({
+  group,
+  replica,
+  node,
+  lastIndex,
+  lastTerm,
+  reason,
+}: ReplicaListing): string {
   return (
-    `WARNING: ${nameOf(group)}: replica ${replica} of node ${node} has the newest log (up to entry ` +
+    `WARNING: ${formatGroupName(group)}: replica ${replica} of node ${node} has the newest log (up to entry ` +
     `${lastIndex} of term ${lastTerm}) but is unusable: ${reason}. Data that only it has would be lost`
   );
 }
 
-function nameOf(group: number): string {
+function formatGroupName(group: number): string {
   return group === 0 ? 'metadata' : `shard ${group}`;
 }
 
-function read<T>(file: string, schema: z.ZodType<T>): T {
+function readJsonFile<T>(file: string, schema: z.ZodType<T>): T {
   try {
     return schema.parse(JSON.parse(readFileSync(file, 'utf8')));
   } catch (error) {

@@ -7,7 +7,7 @@ import type { GroupStatusMessage, StatusReply } from '../../../proto/messages.js
 import type { QuorateClient } from '../../client/index.js';
 import { ExitCode, formatBytes, printJson, printTable } from '../output.js';
 import {
-  endpointsOf,
+  parseEndpoints,
   parseTimeoutMs,
   withClient,
   withClientFlags,
@@ -16,19 +16,19 @@ import {
 import { paint } from '../terminal.js';
 import { messageOf } from '../../errors.js';
 
-export interface NodeAnswer {
+export interface EndpointStatus {
   readonly endpoint: string;
   readonly reply: StatusReply | undefined;
   readonly error: string | undefined;
 }
 
 /** Fetches the status of every endpoint, and then of every other peer that they report. */
-export async function askAll(
+export async function fetchAllStatuses(
   client: QuorateClient,
   endpoints: readonly string[],
   timeoutMs: number,
-): Promise<NodeAnswer[]> {
-  const ask = async (endpoint: string): Promise<NodeAnswer> => {
+): Promise<EndpointStatus[]> {
+  const fetchStatus = async (endpoint: string): Promise<EndpointStatus> => {
     try {
       return { endpoint, reply: await client.status(endpoint, { timeoutMs }), error: undefined };
     } catch (error) {
@@ -39,21 +39,25 @@ export async function askAll(
       };
     }
   };
-  const first = await Promise.all(endpoints.map(ask));
-  const peers = first.flatMap((answer) =>
-    (answer.reply?.peers ?? []).map((peer) => peer.clientAddress),
+  const first = await Promise.all(endpoints.map(fetchStatus));
+  const peers = first.flatMap((status) =>
+    (status.reply?.peers ?? []).map((peer) => peer.clientAddress),
   );
   const others = [...new Set(peers)].filter(
     (address) => address !== '' && !endpoints.includes(address),
   );
-  return [...first, ...(await Promise.all(others.map(ask)))];
+  return [...first, ...(await Promise.all(others.map(fetchStatus)))];
 }
 
-function groupRow(answer: NodeAnswer, reply: StatusReply, group: GroupStatusMessage): string[] {
+function formatReplicaRow(
+  status: EndpointStatus,
+  reply: StatusReply,
+  group: GroupStatusMessage,
+): string[] {
   const role = group.role === 'leader' ? paint.green('leader') : group.role;
   return [
     String(reply.nodeId),
-    answer.endpoint,
+    status.endpoint,
     group.kind === 'shard' ? `shard ${group.groupId}` : group.kind,
     group.restoring ? paint.yellow('restoring') : role,
     String(group.term),
@@ -66,7 +70,7 @@ function groupRow(answer: NodeAnswer, reply: StatusReply, group: GroupStatusMess
 }
 
 /** Prints a table with one row for each replica on each node. */
-export function printStatus(answers: readonly NodeAnswer[]): void {
+export function printStatus(statuses: readonly EndpointStatus[]): void {
   const head = [
     'node',
     'address',
@@ -79,11 +83,11 @@ export function printStatus(answers: readonly NodeAnswer[]): void {
     'keys',
     'memory',
   ];
-  const rows = answers.flatMap((answer) => {
-    const { reply } = answer;
+  const rows = statuses.flatMap((status) => {
+    const { reply } = status;
     if (reply === undefined)
-      return [['?', answer.endpoint, paint.red('unreachable'), '', '', '', '', '', '', '']];
-    return reply.groups.map((group) => groupRow(answer, reply, group));
+      return [['?', status.endpoint, paint.red('unreachable'), '', '', '', '', '', '', '']];
+    return reply.groups.map((group) => formatReplicaRow(status, reply, group));
   });
   printTable(
     head,
@@ -94,7 +98,7 @@ export function printStatus(answers: readonly NodeAnswer[]): void {
         String(a[1]).localeCompare(String(b[1])),
     ),
   );
-  for (const { endpoint, reply, error } of answers) {
+  for (const { endpoint, reply, error } of statuses) {
     if (error !== undefined) console.log(`${endpoint}: ${error}`);
     if (reply?.diskFull === true) {
       console.log(
@@ -107,10 +111,10 @@ export function printStatus(answers: readonly NodeAnswer[]): void {
 }
 
 /** Returns true if every node replied, no disk is full, and every reported group has a leader. */
-export function isHealthy(answers: readonly NodeAnswer[]): boolean {
-  if (answers.some((answer) => answer.reply === undefined || answer.reply.diskFull)) return false;
+export function isHealthy(statuses: readonly EndpointStatus[]): boolean {
+  if (statuses.some((status) => status.reply === undefined || status.reply.diskFull)) return false;
   const groups = new Map<number, boolean>();
-  for (const { reply } of answers) {
+  for (const { reply } of statuses) {
     for (const group of reply?.groups ?? []) {
       groups.set(group.groupId, (groups.get(group.groupId) ?? false) || group.role === 'leader');
     }
@@ -121,14 +125,18 @@ export function isHealthy(answers: readonly NodeAnswer[]): boolean {
 export function statusCommand(): Command {
   return withClientFlags(new Command('status')).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      const answers = await askAll(client, endpointsOf(flags.endpoints), parseTimeoutMs(flags));
-      if (flags.output === 'json') printJson(answers);
-      else printStatus(answers);
-      const healthy = isHealthy(answers);
+      const statuses = await fetchAllStatuses(
+        client,
+        parseEndpoints(flags.endpoints),
+        parseTimeoutMs(flags),
+      );
+      if (flags.output === 'json') printJson(statuses);
+      else printStatus(statuses);
+      const healthy = isHealthy(statuses);
       if (flags.output === 'table') {
-        const up = answers.filter((answer) => answer.reply !== undefined).length;
+        const up = statuses.filter((status) => status.reply !== undefined).length;
         console.log(
-          `${up} of ${answers.length} nodes answer; ${healthy ? paint.green('healthy') : paint.red('not healthy')}`,
+          `${up} of ${statuses.length} nodes answer; ${healthy ? paint.green('healthy') : paint.red('not healthy')}`,
         );
       }
       if (!healthy) process.exitCode = ExitCode.unhealthy;

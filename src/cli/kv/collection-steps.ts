@@ -7,15 +7,18 @@
 import { slotOf } from '../../slots/slot.js';
 import type { CollectionType } from '../../backup/dump-item.js';
 
-export type CommandWords = readonly [name: string, ...words: (string | Buffer)[]];
+export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 
 export const addCommands: Readonly<Record<CollectionType, string>> = {
-  list: 'RPUSH', hash: 'HSET', set: 'SADD', zset: 'ZADD',
+  list: 'RPUSH',
+  hash: 'HSET',
+  set: 'SADD',
+  zset: 'ZADD',
 };
 
 /** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
-const temporaryMs = 10 * 60_000;
-export const expiredText = `the temporary copy expired after ${temporaryMs / 60_000} minutes without progress: start again`;
+const temporaryTtlMs = 10 * 60_000;
+export const temporaryExpiredMessage = `the temporary copy expired after ${temporaryTtlMs / 60_000} minutes without progress: start again`;
 
 /**
  * The first page is short, because the element size is still unknown: an element may have 1 MiB,
@@ -26,8 +29,8 @@ const pageLengthMax = 1000;
 const pageBytes = 2 ** 20;
 
 /** Estimates how many elements to read next, from the average element size of the previous page. */
-export function nextPageLength(page: readonly Buffer[]): number {
-  const average = bytesOf(page) / page.length || 1;
+export function estimateNextPageLength(page: readonly Buffer[]): number {
+  const average = sumByteLengths(page) / page.length || 1;
   return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
 }
 
@@ -37,14 +40,14 @@ export const stepBytesMax = 2 ** 20;
  * The maximum number of arguments in one step. It is even, because hashes and sorted sets take
  * pairs.
  */
-export const stepWordsMax = 4000;
+export const stepArgsMax = 4000;
 
 /** Splits a page of elements into steps that each fit in one command. Pairs stay together. */
-export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> {
+export function* splitIntoSteps(page: readonly Buffer[]): Generator<readonly Buffer[]> {
   let [from, bytes] = [0, 0];
   for (let at = 0; at < page.length; at += 2) {
-    const size = bytesOf(page.slice(at, at + 2));
-    if (at > from && (at - from === stepWordsMax || bytes + size > stepBytesMax)) {
+    const size = sumByteLengths(page.slice(at, at + 2));
+    if (at > from && (at - from === stepArgsMax || bytes + size > stepBytesMax)) {
       yield page.slice(from, at);
       [from, bytes] = [at, 0];
     }
@@ -53,8 +56,8 @@ export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> 
   if (from < page.length) yield page.slice(from);
 }
 
-export function bytesOf(words: readonly Buffer[]): number {
-  return words.reduce((sum, { byteLength }) => sum + byteLength, 0);
+export function sumByteLengths(strings: readonly Buffer[]): number {
+  return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }
 
 /**
@@ -62,7 +65,7 @@ export function bytesOf(words: readonly Buffer[]): number {
  * slot, so the name starts with the key, which keeps it in the same prefix pin, and ends with a
  * hash tag that maps to the key's hash slot.
  */
-export function temporaryKey(key: Uint8Array): Buffer {
+export function deriveTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
   // If the key already has a hash tag, the first candidate matches. Otherwise about 16,384
   // candidates are tried on average.
@@ -77,21 +80,23 @@ export function temporaryKey(key: Uint8Array): Buffer {
  * key. `offset` counts the strings appended so far. If it is not 0, the first reply must be 1;
  * otherwise the temporary key has expired.
  */
-export function additionTo(
-  copy: Buffer,
+export function buildAppendCommands(
+  temporaryKey: Buffer,
   type: CollectionType,
-  words: readonly Buffer[],
-  place: number,
-): readonly CommandWords[] {
-  const isFirst = place === 0;
+  strings: readonly Buffer[],
+  offset: number,
+): readonly Argv[] {
+  const isFirst = offset === 0;
   // ZSCAN returns each member before its score, but ZADD takes the score first.
-  const added = type === 'zset' ? words.map((word, at) => words[at ^ 1] ?? word) : words;
+  const added = type === 'zset' ? strings.map((string, at) => strings[at ^ 1] ?? string) : strings;
   return [
-    [isFirst ? 'DEL' : 'EXISTS', copy],
+    [isFirst ? 'DEL' : 'EXISTS', temporaryKey],
     // LTRIM discards the list elements that an earlier attempt of this step has appended.
-    ...(type === 'list' && !isFirst ? [['LTRIM', copy, '0', String(place - 1)] as const] : []),
-    [addCommands[type], copy, ...added],
-    ['PEXPIRE', copy, String(temporaryMs)],
+    ...(type === 'list' && !isFirst
+      ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
+      : []),
+    [addCommands[type], temporaryKey, ...added],
+    ['PEXPIRE', temporaryKey, String(temporaryTtlMs)],
   ];
 }
 
@@ -99,13 +104,15 @@ export function additionTo(
  * Builds the commands that set the expiry (0 for none) and rename the temporary key to the real
  * one. The RENAME fails if the value has expired, or if an earlier attempt already succeeded.
  */
-export function replacementOf(
+export function buildRenameCommands(
   key: Buffer,
-  copy: Buffer,
+  temporaryKey: Buffer,
   expiresAtMs: number,
-): readonly CommandWords[] {
+): readonly Argv[] {
   return [
-    expiresAtMs === 0 ? ['PERSIST', copy] : ['PEXPIREAT', copy, String(expiresAtMs)],
-    ['RENAME', copy, key],
+    expiresAtMs === 0
+      ? ['PERSIST', temporaryKey]
+      : ['PEXPIREAT', temporaryKey, String(expiresAtMs)],
+    ['RENAME', temporaryKey, key],
   ];
 }

@@ -11,7 +11,7 @@ const strictUtf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true });
  * Decodes UTF-8 and strips a byte order mark. Throws a UsageError that starts with `where` for
  * other encodings.
  */
-export function textOf(bytes: Uint8Array, where: string): string {
+export function decodeUtf8(bytes: Uint8Array, where: string): string {
   const [first, second] = bytes;
   const isUtf16 = (first === 0xff && second === 0xfe) || (first === 0xfe && second === 0xff);
   if (isUtf16 || first === 0 || second === 0) {
@@ -41,8 +41,8 @@ export function parseJson(text: string, where: string): unknown {
   } catch {
     throw new UsageError(`${where} is not JSON: ${text.slice(0, 80)}`);
   }
-  const twice = repeatedName(text);
-  if (twice !== undefined) throw new UsageError(`${where} has ${twice} twice`);
+  const duplicate = findDuplicateField(text);
+  if (duplicate !== undefined) throw new UsageError(`${where} has ${duplicate} twice`);
   return parsed;
 }
 
@@ -50,7 +50,7 @@ export function parseJson(text: string, where: string): unknown {
  * Returns the first duplicate field name of any object, with its quotes. JSON.parse would silently
  * keep the last value.
  */
-function repeatedName(json: string): string | undefined {
+function findDuplicateField(json: string): string | undefined {
   const open: Set<string>[] = [];
   for (const [token, name] of json.matchAll(
     /("[^"\\]*(?:\\.[^"\\]*)*")(?=\s*:)|"[^"\\]*(?:\\.[^"\\]*)*"|[{}]/g,
@@ -70,8 +70,8 @@ function repeatedName(json: string): string | undefined {
  * Decodes standard or URL-safe base64, with or without padding and line breaks. Returns undefined
  * for invalid input.
  */
-function decodeBase64(coded: string): Buffer | undefined {
-  const standard = coded.replace(/\s/g, '').replaceAll('-', '+').replaceAll('_', '/');
+function decodeBase64(encoded: string): Buffer | undefined {
+  const standard = encoded.replace(/\s/g, '').replaceAll('-', '+').replaceAll('_', '/');
   const bytes = Buffer.from(standard, 'base64');
   // Node silently skips invalid characters, so the input is validated by encoding the bytes again.
   const padded = bytes.toString('base64');
@@ -90,10 +90,10 @@ export class JsonFields {
   constructor(value: unknown, where: string, known: readonly string[]) {
     if (typeof value !== 'object' || value === null || Array.isArray(value))
       throw new UsageError(`${where} must be an object, got ${JSON.stringify(value)}`);
-    const stranger = Object.keys(value).find((name) => !known.includes(name));
-    if (stranger !== undefined)
+    const unknownField = Object.keys(value).find((name) => !known.includes(name));
+    if (unknownField !== undefined)
       throw new UsageError(
-        `${where} has a field "${stranger}", which is unknown here: use ${known.join(', ')}`,
+        `${where} has a field "${unknownField}", which is unknown here: use ${known.join(', ')}`,
       );
     this.fields = { ...value };
     this.where = where;
@@ -104,7 +104,7 @@ export class JsonFields {
   }
 
   /** Returns the nested object in the field `name`, which may only have the `known` fields. */
-  inner(name: string, known: readonly string[]): JsonFields {
+  nestedObject(name: string, known: readonly string[]): JsonFields {
     return new JsonFields(this.fields[name], `"${name}"`, known);
   }
 
@@ -113,9 +113,9 @@ export class JsonFields {
    * absent.
    */
   optionalBytes(name: string): Uint8Array | undefined {
-    const [text, coded] = [this.fields[name], this.fields[`${name}_base64`]];
-    if (text === undefined && coded === undefined) return undefined;
-    if (text !== undefined && coded !== undefined)
+    const [text, encoded] = [this.fields[name], this.fields[`${name}_base64`]];
+    if (text === undefined && encoded === undefined) return undefined;
+    if (text !== undefined && encoded !== undefined)
       throw new UsageError(`${this.where} has both "${name}" and "${name}_base64": use one`);
     if (typeof text === 'string') {
       // A lone surrogate cannot be encoded as UTF-8.
@@ -125,14 +125,14 @@ export class JsonFields {
         );
       return Buffer.from(text, 'utf8');
     }
-    if (typeof coded === 'string') {
-      const bytes = decodeBase64(coded);
+    if (typeof encoded === 'string') {
+      const bytes = decodeBase64(encoded);
       if (bytes !== undefined) return bytes;
       throw new UsageError(
-        `${this.where}: "${name}_base64" is not base64 (RFC 4648): ${coded.slice(0, 80)}`,
+        `${this.where}: "${name}_base64" is not base64 (RFC 4648): ${encoded.slice(0, 80)}`,
       );
     }
-    const [field, given] = text === undefined ? [`${name}_base64`, coded] : [name, text];
+    const [field, given] = text === undefined ? [`${name}_base64`, encoded] : [name, text];
     throw new UsageError(`${this.where}: "${field}" must be text, got ${JSON.stringify(given)}`);
   }
 

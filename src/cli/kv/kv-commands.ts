@@ -3,19 +3,26 @@ import { readFileSync } from 'node:fs';
 import { Command } from 'commander';
 import type { KeyValueMessage } from '../../../proto/messages.js';
 import type { SessionToken } from '../../client/index.js';
-import { ExitCode, kvJson, printJson, printTable, showBytes, UsageError } from '../output.js';
+import {
+  ExitCode,
+  formatKeyValueJson,
+  printJson,
+  printTable,
+  formatTextOrBase64,
+  UsageError,
+} from '../output.js';
 import { deletePrefix } from './delete-prefix.js';
 import { parseDurationMs } from '../duration.js';
 import {
   parseInteger,
-  parseLevel,
+  parseReadLevel,
   parseMaxStalenessMs,
-  parseToken,
+  parseSessionToken,
   withClient,
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
-import { visible } from '../terminal.js';
+import { escapeControls } from '../terminal.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 const intMax = Number.MAX_SAFE_INTEGER;
@@ -26,7 +33,7 @@ interface TokenFlags extends ClientFlags {
 }
 
 /** The per-request client options that carry the session token, if the user gave one. */
-interface UnderToken {
+interface SessionOptions {
   readonly token?: SessionToken;
 }
 
@@ -81,19 +88,24 @@ function withTokenFlag(command: Command): Command {
     .option('--token <text>', 'alias of --session-token');
 }
 
-function readOf({ level, maxStaleness }: ReadFlags): { level?: number; maxStalenessMs: number } {
+function parseReadFlags({ level, maxStaleness }: ReadFlags): {
+  level?: number;
+  maxStalenessMs: number;
+} {
   const maxStalenessMs = parseMaxStalenessMs(maxStaleness);
-  return level === undefined ? { maxStalenessMs } : { level: parseLevel(level), maxStalenessMs };
+  return level === undefined
+    ? { maxStalenessMs }
+    : { level: parseReadLevel(level), maxStalenessMs };
 }
 
-function tokenOf(flags: TokenFlags): UnderToken {
+function parseSessionFlags(flags: TokenFlags): SessionOptions {
   if (flags.sessionToken !== undefined && flags.token !== undefined)
     throw new UsageError('--token is an alias of --session-token: use only one');
-  const token = parseToken(flags.sessionToken ?? flags.token);
+  const token = parseSessionToken(flags.sessionToken ?? flags.token);
   return token === undefined ? {} : { token };
 }
 
-function tokenJson({ token }: UnderToken): Record<string, string> {
+function formatTokenJson({ token }: SessionOptions): Record<string, string> {
   return token === undefined ? {} : { token: token.toString() };
 }
 
@@ -101,7 +113,7 @@ function tokenJson({ token }: UnderToken): Record<string, string> {
  * Prints the session token to standard error, so that scripts find only the value on standard
  * output.
  */
-function printToken({ token }: UnderToken): void {
+function printToken({ token }: SessionOptions): void {
   if (token !== undefined) console.error(`token: ${token.toString()}`);
 }
 
@@ -112,13 +124,19 @@ export function getCommand(): Command {
       withClient(flags, async (client) => {
         if (flags.raw === true && flags.output === 'json')
           throw new UsageError('--raw and -o json exclude each other: use one');
-        const session = tokenOf(flags);
-        const { kv: found } = await client.get({ key: bytes(key), ...readOf(flags) }, session);
+        const session = parseSessionFlags(flags);
+        const { kv: found } = await client.get(
+          { key: bytes(key), ...parseReadFlags(flags) },
+          session,
+        );
         if (flags.output === 'json') {
-          printJson({ ...(found ? kvJson(found) : { key, found: false }), ...tokenJson(session) });
+          printJson({
+            ...(found ? formatKeyValueJson(found) : { key, found: false }),
+            ...formatTokenJson(session),
+          });
         } else {
           if (found && flags.raw === true) process.stdout.write(found.value);
-          else if (found) console.log(showBytes(found.value));
+          else if (found) console.log(formatTextOrBase64(found.value));
           else console.error(`no such key: ${key}`);
           printToken(session);
         }
@@ -139,7 +157,7 @@ export function putCommand(): Command {
         if ((value === undefined) === (flags.file === undefined)) {
           throw new UsageError('give a value or --file, and not both');
         }
-        const session = tokenOf(flags);
+        const session = parseSessionFlags(flags);
         const put = {
           key: bytes(key),
           value:
@@ -148,10 +166,10 @@ export function putCommand(): Command {
               : readFileSync(flags.file === '-' ? 0 : flags.file),
           ttlMs: parseTtlMs(flags),
           ifAbsent: flags.ifAbsent ?? false,
-          ifRevision: optionalRevision(flags.ifRevision),
+          ifRevision: parseOptionalRevision(flags.ifRevision),
           returnPrevious: flags.previous ?? false,
         };
-        printWritten(await client.put(put, session), flags.output, session);
+        printWriteResult(await client.put(put, session), flags.output, session);
       }),
     );
 }
@@ -160,34 +178,36 @@ function parseTtlMs({ ttl = '0' }: PutFlags): number {
   return parseDurationMs('--ttl', ttl, { unit: 'ms', min: 0, max: intMax });
 }
 
-function optionalRevision(text: string | undefined): number | null {
+function parseOptionalRevision(text: string | undefined): number | null {
   return text === undefined ? null : parseInteger('--if-revision', text, 0, intMax);
 }
 
-interface Written {
+interface WriteResult {
   readonly applied: boolean;
   readonly revision: number;
   readonly previous?: KeyValueMessage | null | undefined;
 }
 
-function printWritten(
-  { applied, revision, previous }: Written,
-  form: string,
-  session: UnderToken,
+function printWriteResult(
+  { applied, revision, previous }: WriteResult,
+  outputFormat: string,
+  session: SessionOptions,
 ): void {
-  if (form === 'json') {
-    const before = previous ? { previous: kvJson(previous) } : {};
-    printJson({ applied, revision, ...before, ...tokenJson(session) });
+  if (outputFormat === 'json') {
+    const before = previous ? { previous: formatKeyValueJson(previous) } : {};
+    printJson({ applied, revision, ...before, ...formatTokenJson(session) });
   } else if (applied) {
     console.log(`ok, revision ${revision}`);
     if (previous)
-      console.log(`previous: ${showBytes(previous.value)} (revision ${previous.revision})`);
+      console.log(
+        `previous: ${formatTextOrBase64(previous.value)} (revision ${previous.revision})`,
+      );
   } else {
     console.error(
       `not applied: the key has revision ${revision}${revision === 0 ? ' (no such key)' : ''}`,
     );
   }
-  if (form === 'table') printToken(session);
+  if (outputFormat === 'table') printToken(session);
   if (!applied) process.exitCode = ExitCode.error;
 }
 
@@ -207,17 +227,17 @@ export function deleteCommand(): Command {
 
 function runDeleteKey(key: string, flags: DeleteFlags): Promise<void> {
   return withClient(flags, async (client) => {
-    const session = tokenOf(flags);
+    const session = parseSessionFlags(flags);
     const request = {
       key: bytes(key),
-      ifRevision: optionalRevision(flags.ifRevision),
+      ifRevision: parseOptionalRevision(flags.ifRevision),
       returnPrevious: flags.previous ?? false,
     };
     const reply = await client.delete(request, session);
     if (flags.output === 'table' && reply.applied && !reply.existed) {
       console.log('ok, the key did not exist');
       printToken(session);
-    } else printWritten(reply, flags.output, session);
+    } else printWriteResult(reply, flags.output, session);
   });
 }
 
@@ -226,7 +246,7 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
   if (prefix === '') throw new UsageError('--prefix must not be empty: it would delete every key');
   if (flags.ifRevision !== undefined || flags.previous === true)
     throw new UsageError('--if-revision and --previous apply to a single key, not to --prefix');
-  const session = tokenOf(flags);
+  const session = parseSessionFlags(flags);
   let deleted = 0;
   const onProgress = (count: number): void => {
     deleted = count;
@@ -242,7 +262,7 @@ async function runDeletePrefix(prefix: string, flags: DeleteFlags): Promise<void
       );
     throw error;
   }
-  if (flags.output === 'json') printJson({ deleted, ...tokenJson(session) });
+  if (flags.output === 'json') printJson({ deleted, ...formatTokenJson(session) });
   else {
     console.log(`ok, ${deleted} ${deleted === 1 ? 'key' : 'keys'} deleted`);
     printToken(session);
@@ -261,7 +281,7 @@ export function incrementCommand(): Command {
     )
     .action((key: string, delta: string | undefined, flags: PutFlags) =>
       withClient(flags, async (client) => {
-        const session = tokenOf(flags);
+        const session = parseSessionFlags(flags);
         const increment = {
           key: bytes(key),
           delta: parseInteger('delta', delta ?? '1', -intMax, intMax),
@@ -269,7 +289,7 @@ export function incrementCommand(): Command {
         };
         const { value, revision } = await client.increment(increment, session);
         if (flags.output === 'json') {
-          printJson({ value, revision, ...tokenJson(session) });
+          printJson({ value, revision, ...formatTokenJson(session) });
           return;
         }
         console.log(String(value));
@@ -295,12 +315,12 @@ export function casCommand(): Command {
         printJson({
           applied: reply.succeeded,
           revision: reply.revision,
-          ...(found ? { found: kvJson(found) } : {}),
+          ...(found ? { found: formatKeyValueJson(found) } : {}),
         });
       } else if (reply.succeeded) console.log(`ok, revision ${reply.revision}`);
       else
         console.error(
-          `not applied: the key ${found ? `holds ${showBytes(found.value)}` : 'does not exist'}`,
+          `not applied: the key ${found ? `holds ${formatTextOrBase64(found.value)}` : 'does not exist'}`,
         );
       if (!reply.succeeded) process.exitCode = ExitCode.error;
     }),
@@ -320,19 +340,19 @@ export function scanCommand(): Command {
         const rows: KeyValueMessage[] = [];
         let found = 0;
         const limit = parseInteger('--limit', flags.limit, 1, intMax - 1);
-        const session = tokenOf(flags);
+        const session = parseSessionFlags(flags);
         const scan = {
           prefix: bytes(flags.prefix),
           slot: flags.slot === undefined ? null : parseInteger('--slot', flags.slot, 0, 16_383),
           // One extra key is requested to find out whether more keys exist.
           limit: limit + 1,
-          ...readOf(flags),
+          ...parseReadFlags(flags),
           keysOnly: flags.keysOnly ?? false,
         };
         for await (const page of client.scan(scan, session)) {
           const shown = (page.kvs ?? []).slice(0, limit - found);
           found += page.kvs?.length ?? 0;
-          if (flags.output === 'json') for (const kv of shown) printJson(kvJson(kv));
+          if (flags.output === 'json') for (const kv of shown) printJson(formatKeyValueJson(kv));
           else rows.push(...shown);
         }
         if (flags.output === 'table') printRows(rows, flags.keysOnly ?? false);
@@ -343,7 +363,8 @@ export function scanCommand(): Command {
 }
 
 function printRows(rows: readonly KeyValueMessage[], keysOnly: boolean): void {
-  const oneLine = (bytes: Uint8Array): string => visible(showBytes(bytes)).replaceAll('\n', '\\n');
+  const oneLine = (bytes: Uint8Array): string =>
+    escapeControls(formatTextOrBase64(bytes)).replaceAll('\n', '\\n');
   const short = (line: string): string => (line.length > 60 ? `${line.slice(0, 57)}...` : line);
   printTable(
     keysOnly ? ['key', 'revision'] : ['key', 'revision', 'value'],

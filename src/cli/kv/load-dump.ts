@@ -21,14 +21,20 @@ import type { Readable } from 'node:stream';
 import type { Command } from 'commander';
 import type { KeyValueMessage, OperationMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { checked, isCollectionType, isLarge, partsOf, PartWriter } from './collection-parts.js';
+import {
+  requireSuccessReply,
+  isCollectionType,
+  isLargeCollection,
+  readCollectionParts,
+  PartWriter,
+} from './collection-parts.js';
 import { DumpFile } from './dump-file.js';
-import { JsonFields, parseJson, textOf } from './json-input.js';
-import { formatCount, textOrBase64, UsageError } from '../output.js';
+import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
+import { formatCount, encodeBytesField, UsageError } from '../output.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { onInterrupt, startBar, visible } from '../terminal.js';
+import { onInterrupt, startProgressBar, escapeControls } from '../terminal.js';
 import { errorOfDetail } from '../../wire/status.js';
-import type { Item, Part } from '../../backup/dump-item.js';
+import type { DumpItem, CollectionPart } from '../../backup/dump-item.js';
 
 const batchLength = 100;
 const batchBytes = 512 * 1024;
@@ -45,21 +51,30 @@ const stdoutNames = new Set(['-', '/dev/stdout', '/dev/fd/1', '/proc/self/fd/1']
  * The fields that a line may have. "revision" is accepted because `kv scan -o json` prints it, but
  * a load assigns new revisions.
  */
-const lineNames = [
-  'key', 'key_base64', 'value', 'value_base64',
-  'expires_at_ms', 'ttl_ms', 'revision', 'type', 'dump_base64',
-  'part', 'elements_base64', 'more',
+const lineFields = [
+  'key',
+  'key_base64',
+  'value',
+  'value_base64',
+  'expires_at_ms',
+  'ttl_ms',
+  'revision',
+  'type',
+  'dump_base64',
+  'part',
+  'elements_base64',
+  'more',
 ];
 
 /** Parses one line of a dump. Throws a UsageError with the line number if it is invalid. */
-export function parseLine(line: string, number: number): Item {
+export function parseLine(line: string, number: number): DumpItem {
   const where = `line ${number}`;
   if (line.trimStart().startsWith('['))
     throw new UsageError(
       `${where} starts a JSON array, but each line must be one object: convert the file with jq -c '.[]'`,
     );
-  const fields = new JsonFields(parseJson(line, where), where, lineNames);
-  const item = { key: fields.bytes('key'), ...contentIn(fields, where) };
+  const fields = new JsonFields(parseJson(line, where), where, lineFields);
+  const item = { key: fields.bytes('key'), ...parseContent(fields, where) };
   const expiresAtMs = fields.integer('expires_at_ms', 1);
   const ttlMs = fields.integer('ttl_ms', 1);
   if (expiresAtMs !== undefined && ttlMs !== undefined)
@@ -68,7 +83,7 @@ export function parseLine(line: string, number: number): Item {
   return expiresAtMs === undefined ? item : { ...item, expiresAtMs };
 }
 
-function contentIn(fields: JsonFields, where: string): Omit<Item, 'key'> {
+function parseContent(fields: JsonFields, where: string): Omit<DumpItem, 'key'> {
   if (!fields.has('type')) return { value: fields.bytes('value') };
   const type = Buffer.from(fields.bytes('type')).toString();
   const number = fields.integer('part', 1);
@@ -80,22 +95,24 @@ function contentIn(fields: JsonFields, where: string): Omit<Item, 'key'> {
 }
 
 /** Formats an item as a dump line, without the newline. */
-export function formatLine({ key, value, type, part, expiresAtMs = 0 }: Item): string {
+export function formatLine({ key, value, type, part, expiresAtMs = 0 }: DumpItem): string {
   return JSON.stringify({
-    ...textOrBase64('key', key),
-    ...(type === undefined ? textOrBase64('value', value) : { type, ...contentOf(value, part) }),
+    ...encodeBytesField('key', key),
+    ...(type === undefined
+      ? encodeBytesField('value', value)
+      : { type, ...formatCollectionContent(value, part) }),
     ...(expiresAtMs > 0 ? { expires_at_ms: expiresAtMs } : {}),
   });
 }
 
-function contentOf(value: Uint8Array, part: Part | undefined): object {
-  const coded = Buffer.from(value).toString('base64');
-  if (part === undefined) return { dump_base64: coded };
-  return { part: part.number, ...(part.isLast ? {} : { more: true }), elements_base64: coded };
+function formatCollectionContent(value: Uint8Array, part: CollectionPart | undefined): object {
+  const encoded = Buffer.from(value).toString('base64');
+  if (part === undefined) return { dump_base64: encoded };
+  return { part: part.number, ...(part.isLast ? {} : { more: true }), elements_base64: encoded };
 }
 
 /** Returns true if the item is the last or only line of its key. */
-function isEnd({ part }: Item): boolean {
+function isLastItemOfKey({ part }: DumpItem): boolean {
   return part?.isLast !== false;
 }
 
@@ -103,18 +120,18 @@ function isEnd({ part }: Item): boolean {
  * Splits a stream at newline bytes only. `node:readline` is unsuitable, because from Node 24 on it
  * also splits at U+2028.
  */
-export async function* linesOf(input: Readable): AsyncGenerator<Buffer> {
-  let begun: Buffer[] = [];
-  for await (const piece of input as AsyncIterable<Buffer>) {
+export async function* readLines(input: Readable): AsyncGenerator<Buffer> {
+  let pending: Buffer[] = [];
+  for await (const chunk of input as AsyncIterable<Buffer>) {
     let from = 0;
-    for (let end = piece.indexOf(newline); end >= 0; end = piece.indexOf(newline, from)) {
-      yield Buffer.concat([...begun, piece.subarray(from, end)]);
-      begun = [];
+    for (let end = chunk.indexOf(newline); end >= 0; end = chunk.indexOf(newline, from)) {
+      yield Buffer.concat([...pending, chunk.subarray(from, end)]);
+      pending = [];
       from = end + 1;
     }
-    begun.push(piece.subarray(from));
+    pending.push(chunk.subarray(from));
   }
-  const last = Buffer.concat(begun);
+  const last = Buffer.concat(pending);
   if (last.length > 0) yield last;
 }
 
@@ -144,54 +161,54 @@ export async function load(
   options: LoadOptions = {},
 ): Promise<LoadProgress> {
   let progress: LoadProgress = { records: 0, expired: 0, bytesRead: 0, lastKey: undefined };
-  const flying: Promise<void>[] = [];
-  const writer = new Writer(client);
-  const fly = (items: readonly Item[], bytesRead: number): void => {
-    const before = flying.at(-1) ?? Promise.resolve();
+  const inFlight: Promise<void>[] = [];
+  const writer = new BatchLoader(client);
+  const startBatch = (items: readonly DumpItem[], bytesRead: number): void => {
+    const before = inFlight.at(-1) ?? Promise.resolve();
     const written = writer.write(items);
-    flying.push(
+    inFlight.push(
       Promise.all([before, written]).then(([, count]) => {
         progress = {
           records: progress.records + count,
-          expired: progress.expired + items.filter(isEnd).length - count,
+          expired: progress.expired + items.filter(isLastItemOfKey).length - count,
           bytesRead,
-          lastKey: items.findLast(isEnd)?.key ?? progress.lastKey,
+          lastKey: items.findLast(isLastItemOfKey)?.key ?? progress.lastKey,
         };
         options.onProgress?.(progress);
       }),
     );
   };
   try {
-    for await (const { items, bytesRead } of batches(input, options.after)) {
-      fly(items, bytesRead);
-      if (flying.length >= batchesInFlight) await flying.shift();
+    for await (const { items, bytesRead } of readBatches(input, options.after)) {
+      startBatch(items, bytesRead);
+      if (inFlight.length >= batchesInFlight) await inFlight.shift();
     }
-    await Promise.all(flying);
+    await Promise.all(inFlight);
   } finally {
     // After an invalid line, wait for the batches in flight, so that they complete and the reported
     // progress is accurate.
-    await Promise.allSettled(flying);
+    await Promise.allSettled(inFlight);
   }
   return progress;
 }
 
-async function* batches(
+async function* readBatches(
   input: Readable,
   after: Uint8Array | undefined,
-): AsyncGenerator<{ items: readonly Item[]; bytesRead: number }> {
-  let items: Item[] = [];
+): AsyncGenerator<{ items: readonly DumpItem[]; bytesRead: number }> {
+  let items: DumpItem[] = [];
   let bytes = 0;
   let bytesRead = 0;
   let number = 0;
   let skipping = after !== undefined;
-  for await (const line of linesOf(input)) {
+  for await (const line of readLines(input)) {
     number += 1;
     bytesRead += line.length + 1;
-    const text = textOf(line, `line ${number}`);
+    const text = decodeUtf8(line, `line ${number}`);
     if (text.trim() === '') continue;
     const item = parseLine(text, number);
     if (skipping) {
-      skipping = Buffer.compare(item.key, after ?? item.key) !== 0 || !isEnd(item);
+      skipping = Buffer.compare(item.key, after ?? item.key) !== 0 || !isLastItemOfKey(item);
       continue;
     }
     const size = item.key.byteLength + item.value.byteLength;
@@ -208,11 +225,11 @@ async function* batches(
 }
 
 /** Writes batches of dump items, converting each absolute expiry to the remaining time to live. */
-class Writer {
+class BatchLoader {
   private readonly client: QuorateClient;
   private readonly parts: PartWriter;
   /** The cluster's time minus this process's monotonic clock. It is fetched once. */
-  private offset: Promise<number> | undefined;
+  private clockOffsetMs: Promise<number> | undefined;
 
   constructor(client: QuorateClient) {
     this.client = client;
@@ -223,26 +240,26 @@ class Writer {
    * Writes a batch and returns the number of keys written, which excludes expired keys. A put that
    * fails with a transient error is retried once.
    */
-  async write(items: readonly Item[]): Promise<number> {
+  async write(items: readonly DumpItem[]): Promise<number> {
     const parts = items.flatMap(({ part, ...item }) =>
       part === undefined ? [] : [this.parts.write({ ...item, part })],
     );
     const whole = items.filter(({ part }) => part === undefined);
-    const [count, ends] = await Promise.all([this.writeWhole(whole), Promise.all(parts)]);
+    const [count, ends] = await Promise.all([this.writeSingleLineItems(whole), Promise.all(parts)]);
     return count + ends.filter((isWritten) => isWritten).length;
   }
 
-  private async writeWhole(items: readonly Item[]): Promise<number> {
+  private async writeSingleLineItems(items: readonly DumpItem[]): Promise<number> {
     const expiring = items.find(({ expiresAtMs = 0 }) => expiresAtMs > 0);
     const now = expiring === undefined ? 0 : await this.nowMs(expiring.key);
-    const alive = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }) => {
+    const unexpired = items.flatMap(({ expiresAtMs = 0, ttlMs = 0, ...item }) => {
       if (expiresAtMs === 0) return [{ ...item, ttlMs }];
-      const restMs = Math.floor(expiresAtMs - now);
-      return restMs <= 0 ? [] : [{ ...item, ttlMs: restMs }];
+      const remainingMs = Math.floor(expiresAtMs - now);
+      return remainingMs <= 0 ? [] : [{ ...item, ttlMs: remainingMs }];
     });
-    const collections = alive.filter(({ type }) => type !== undefined);
+    const collections = unexpired.filter(({ type }) => type !== undefined);
     await Promise.all(collections.map((each) => this.restore(each)));
-    const puts = alive.filter(({ type }) => type === undefined);
+    const puts = unexpired.filter(({ type }) => type === undefined);
     const results = await this.client.batch(puts.map((put): OperationMessage => ({ put })));
     for (const [at, result] of results.entries()) {
       if (!result.error) continue;
@@ -253,19 +270,23 @@ class Writer {
       // Repeating a put of the same value is safe, whatever the outcome of the first attempt.
       await this.client.put(put);
     }
-    return alive.length;
+    return unexpired.length;
   }
 
-  private async restore({ key, value, ttlMs = 0 }: Item): Promise<void> {
-    const words = ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
-    const reply = Buffer.from(await this.client.command(key, words)).toString();
+  private async restore({ key, value, ttlMs = 0 }: DumpItem): Promise<void> {
+    const argv = ['RESTORE', key, String(ttlMs), value, 'REPLACE'];
+    const reply = Buffer.from(await this.client.command(key, argv)).toString();
     if (!reply.startsWith('+'))
-      throw new UsageError(`${visible(Buffer.from(key).toString())}: ${reply.slice(1).trim()}`);
+      throw new UsageError(
+        `${escapeControls(Buffer.from(key).toString())}: ${reply.slice(1).trim()}`,
+      );
   }
 
   private async nowMs(key: Uint8Array): Promise<number> {
-    this.offset ??= this.client.readLogTime(key).then((timeMs) => timeMs - performance.now());
-    return (await this.offset) + performance.now();
+    this.clockOffsetMs ??= this.client
+      .readLogTime(key)
+      .then((timeMs) => timeMs - performance.now());
+    return (await this.clockOffsetMs) + performance.now();
   }
 }
 
@@ -294,11 +315,11 @@ export async function dump(
   const request = { prefix: options.prefix, collections: true, ...afterKey };
   for await (const page of client.scan(request)) {
     let lines = '';
-    for (const items of await Promise.all((page.kvs ?? []).map((kv) => itemsOf(client, kv))))
+    for (const items of await Promise.all((page.kvs ?? []).map((kv) => readItems(client, kv))))
       for await (const item of items) {
         lines += `${formatLine(item)}
 `;
-        if (isEnd(item)) records += 1;
+        if (isLastItemOfKey(item)) records += 1;
         if (lines.length < batchBytes) continue;
         await write(lines);
         lines = '';
@@ -313,14 +334,15 @@ export async function dump(
  * Returns the dump items of a scanned key. A scan returns only the names of collections, so their
  * contents are read here. A collection that was deleted meanwhile has no items.
  */
-async function itemsOf(
+async function readItems(
   client: QuorateClient,
   kv: KeyValueMessage,
-): Promise<readonly Item[] | AsyncGenerator<Item>> {
+): Promise<readonly DumpItem[] | AsyncGenerator<DumpItem>> {
   const { key, value, type, expiresAtMs } = kv;
   if (!type) return [{ key, value, expiresAtMs }];
-  if (isCollectionType(type) && (await isLarge(client, key))) return partsOf(client, kv, type);
-  const reply = checked(key, await client.command(key, ['DUMP', key]));
+  if (isCollectionType(type) && (await isLargeCollection(client, key)))
+    return readCollectionParts(client, kv, type);
+  const reply = requireSuccessReply(key, await client.command(key, ['DUMP', key]));
   if (reply.toString('latin1', 0, 3) === '$-1') return [];
   const begin = reply.indexOf(newline) + 1;
   return [{ key, type, expiresAtMs, value: reply.subarray(begin, -2) }];
@@ -360,15 +382,15 @@ export function addLoadAndDump(kv: Command): void {
 }
 
 /** Parses the value of `--after`, which is text, or `base64:...` for a binary key. */
-function keyOf(text: string): Uint8Array {
-  const [, coded] = /^base64:([A-Za-z0-9+/]+=*)$/.exec(text) ?? [];
-  return coded === undefined ? Buffer.from(text, 'utf8') : Buffer.from(coded, 'base64');
+function parseAfterKey(text: string): Uint8Array {
+  const [, encoded] = /^base64:([A-Za-z0-9+/]+=*)$/.exec(text) ?? [];
+  return encoded === undefined ? Buffer.from(text, 'utf8') : Buffer.from(encoded, 'base64');
 }
 
 /** Formats a key as a shell-quoted value for `--after`. */
-function afterWord(key: Uint8Array): string {
+function formatAfterKey(key: Uint8Array): string {
   const text = Buffer.from(key).toString('utf8');
-  const isText = Buffer.from(text, 'utf8').equals(key) && visible(text) === text;
+  const isText = Buffer.from(text, 'utf8').equals(key) && escapeControls(text) === text;
   return isText
     ? `'${text.replaceAll("'", "'\\''")}'`
     : `base64:${Buffer.from(key).toString('base64')}`;
@@ -392,20 +414,20 @@ async function runLoad(
   const bar =
     file === undefined || !process.stderr.isTTY
       ? undefined
-      : startBar(statSync(file).size, barOptions, { records: 0 });
+      : startProgressBar(statSync(file).size, barOptions, { records: 0 });
   let last: LoadProgress | undefined;
-  const tellHowFar = (): void => {
+  const printResumeHint = (): void => {
     bar?.stop();
     if (last?.lastKey === undefined) return;
     const records = last.records + last.expired;
     console.error(
-      `${records} records were loaded; continue with --after ${afterWord(last.lastKey)}`,
+      `${records} records were loaded; continue with --after ${formatAfterKey(last.lastKey)}`,
     );
   };
-  const release = onInterrupt(tellHowFar);
+  const release = onInterrupt(printResumeHint);
   try {
     const { records, expired } = await load(client, input, {
-      after: flags.after === undefined ? undefined : keyOf(flags.after),
+      after: flags.after === undefined ? undefined : parseAfterKey(flags.after),
       onProgress: (progress) => {
         last = progress;
         bar?.update(progress.bytesRead, { records: progress.records });
@@ -416,7 +438,7 @@ async function runLoad(
     console.log(`${records} records loaded`);
     if (expired > 0) console.error(`${formatCount(expired)} expired records were skipped`);
   } catch (error) {
-    tellHowFar();
+    printResumeHint();
     throw error;
   } finally {
     release();
@@ -427,14 +449,14 @@ async function runLoad(
  * Truncates an interrupted dump after its last complete key, and returns that key, or undefined if
  * there is none. This removes a partial last line and the parts of an incomplete collection.
  */
-export function cutToWholeLines(file: string): Uint8Array | undefined {
+export function truncateToLastCompleteKey(file: string): Uint8Array | undefined {
   const descriptor = openSync(file, 'r+');
   try {
     for (let { size } = statSync(file); ;) {
-      const { begin, end, item } = lastLine(descriptor, size);
-      const isWhole = item === undefined || isEnd(item);
-      size = isWhole ? end : begin;
-      if (!isWhole) continue;
+      const { begin, end, item } = findLastLine(descriptor, size);
+      const isComplete = item === undefined || isLastItemOfKey(item);
+      size = isComplete ? end : begin;
+      if (!isComplete) continue;
       ftruncateSync(descriptor, size);
       return item?.key;
     }
@@ -447,10 +469,10 @@ export function cutToWholeLines(file: string): Uint8Array | undefined {
  * Finds the last complete line in the first `size` bytes of a file, with its byte offsets. Both
  * offsets are 0 if there is none.
  */
-function lastLine(
+function findLastLine(
   descriptor: number,
   size: number,
-): { readonly begin: number; readonly end: number; readonly item?: Item } {
+): { readonly begin: number; readonly end: number; readonly item?: DumpItem } {
   // Read a growing tail of the file until it contains a complete line. A line has at most a few
   // MiB.
   for (let length = Math.min(size, tailBytes); ; length = Math.min(size, length * 2)) {
@@ -471,7 +493,7 @@ async function runDump(
   flags: DumpFlags,
 ): Promise<void> {
   const prefix = Buffer.from(flags.prefix, 'utf8');
-  const after = flags.after === undefined ? undefined : keyOf(flags.after);
+  const after = flags.after === undefined ? undefined : parseAfterKey(flags.after);
   if (file === undefined) {
     if (flags.resume === true)
       throw new UsageError('--resume needs the file of the interrupted dump');
@@ -483,27 +505,28 @@ async function runDump(
   }
   const target = new DumpFile(file);
   const interrupted = flags.resume === true ? target.findInterrupted() : undefined;
-  const afterKey = (interrupted === undefined ? undefined : cutToWholeLines(interrupted)) ?? after;
+  const afterKey =
+    (interrupted === undefined ? undefined : truncateToLastCompleteKey(interrupted)) ?? after;
   const output = await target.open(interrupted);
-  const shown = process.stderr.isTTY;
-  const tellIncomplete = (): void => {
+  const showsProgress = process.stderr.isTTY;
+  const printIncomplete = (): void => {
     const remedy = target.isResumable ? `: --resume continues ${target.partialPath}` : '';
-    console.error(`${shown ? '\n' : ''}the dump is incomplete${remedy}`);
+    console.error(`${showsProgress ? '\n' : ''}the dump is incomplete${remedy}`);
   };
-  const release = onInterrupt(tellIncomplete);
+  const release = onInterrupt(printIncomplete);
   try {
     const records = await dump(client, (text) => output.appendFile(text), {
       prefix,
       afterKey,
       onProgress: (count) => {
-        if (shown) process.stderr.write(`\r${count} records`);
+        if (showsProgress) process.stderr.write(`\r${count} records`);
       },
     });
     await target.commit(output);
-    if (shown) process.stderr.write('\r');
+    if (showsProgress) process.stderr.write('\r');
     console.error(`${records} records dumped to ${file}`);
   } catch (error) {
-    tellIncomplete();
+    printIncomplete();
     throw error;
   } finally {
     release();

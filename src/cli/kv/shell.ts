@@ -4,8 +4,8 @@
  */
 import { createInterface } from 'node:readline/promises';
 import { CommanderError, type Command } from 'commander';
-import { textOf } from './json-input.js';
-import { linesOf } from './load-dump.js';
+import { decodeUtf8 } from './json-input.js';
+import { readLines } from './load-dump.js';
 import { reportError } from '../output.js';
 import type { ClientFlags } from '../options.js';
 import { paint } from '../terminal.js';
@@ -14,8 +14,8 @@ import { paint } from '../terminal.js';
  * Splits a line into arguments. Single and double quotes preserve spaces, and a backslash escapes
  * the next character.
  */
-export function splitWords(line: string): string[] {
-  const words: string[] = [];
+export function splitArgs(line: string): string[] {
+  const args: string[] = [];
   const pattern = /"((?:[^"\\]|\\.)*)"|'([^']*)'|((?:[^\s"'\\]|\\.)+)/g;
   let joined = '';
   let end = -1;
@@ -23,28 +23,28 @@ export function splitWords(line: string): string[] {
     const text = match[2] ?? (match[1] ?? match[3] ?? '').replace(/\\(.)/g, '$1');
     if (match.index === end) joined += text;
     else {
-      if (end >= 0) words.push(joined);
+      if (end >= 0) args.push(joined);
       joined = text;
     }
     end = match.index + match[0].length;
   }
-  if (end >= 0) words.push(joined);
-  return words;
+  if (end >= 0) args.push(joined);
+  return args;
 }
 
 /**
  * Executes lines until `exit` or the end of input. `createCommand` builds a fresh command tree for
  * each line.
  */
-export async function runShell(flags: ClientFlags, commands: () => Command): Promise<void> {
-  for await (const line of process.stdin.isTTY ? promptedLines(flags) : scriptLines()) {
-    const words = splitWords(line);
-    if (words[0] === 'exit' || words[0] === 'quit') break;
-    if (words.length > 0) await runLine(words, flags, commands());
+export async function runShell(flags: ClientFlags, createCommand: () => Command): Promise<void> {
+  for await (const line of process.stdin.isTTY ? readPromptLines(flags) : readScriptLines()) {
+    const args = splitArgs(line);
+    if (args[0] === 'exit' || args[0] === 'quit') break;
+    if (args.length > 0) await runLine(args, flags, createCommand());
   }
 }
 
-async function* promptedLines({ endpoints }: ClientFlags): AsyncGenerator<string> {
+async function* readPromptLines({ endpoints }: ClientFlags): AsyncGenerator<string> {
   const prompt = createInterface({ input: process.stdin, output: process.stdout });
   console.log(`connected to ${endpoints}; 'help' lists the commands, 'exit' leaves`);
   prompt.setPrompt(paint.cyan('quorate> '));
@@ -59,19 +59,19 @@ async function* promptedLines({ endpoints }: ClientFlags): AsyncGenerator<string
   }
 }
 
-async function* scriptLines(): AsyncGenerator<string> {
+async function* readScriptLines(): AsyncGenerator<string> {
   let number = 0;
-  for await (const line of linesOf(process.stdin)) yield textOf(line, `line ${++number}`);
+  for await (const line of readLines(process.stdin)) yield decodeUtf8(line, `line ${++number}`);
 }
 
 async function runLine(
-  words: readonly string[],
+  args: readonly string[],
   flags: ClientFlags,
   command: Command,
 ): Promise<void> {
-  quiet(command);
-  const inherited = words[0] === 'help' ? [] : formatClientFlags(flags);
-  const [name, ...rest] = words;
+  disableExit(command);
+  const inherited = args[0] === 'help' ? [] : formatClientFlags(flags);
+  const [name, ...rest] = args;
   try {
     await command.parseAsync([String(name), ...inherited, ...rest], { from: 'user' });
   } catch (error) {
@@ -99,7 +99,7 @@ function formatClientFlags(flags: ClientFlags): string[] {
  * Makes commander throw instead of exiting, so that an invalid command does not terminate the
  * shell.
  */
-function quiet(command: Command): void {
+function disableExit(command: Command): void {
   command.exitOverride();
-  for (const sub of command.commands) quiet(sub);
+  for (const sub of command.commands) disableExit(sub);
 }

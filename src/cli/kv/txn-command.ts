@@ -3,9 +3,9 @@ import { readFileSync } from 'node:fs';
 import type { Command } from 'commander';
 import type { OperationMessage, OperationResultMessage } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
-import { JsonFields, parseJson, textOf } from './json-input.js';
+import { JsonFields, parseJson, decodeUtf8 } from './json-input.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { ExitCode, kvJson, printJson, UsageError } from '../output.js';
+import { ExitCode, formatKeyValueJson, printJson, UsageError } from '../output.js';
 
 type Txn = Parameters<QuorateClient['txn']>[0];
 
@@ -26,17 +26,17 @@ export function addTxn(kv: Command): void {
     .addHelpText('after', txnHelp)
     .action((json: string, flags: ClientFlags) =>
       withClient(flags, async (client) => {
-        const text = json === '-' ? textOf(readFileSync(0), 'the transaction') : json;
+        const text = json === '-' ? decodeUtf8(readFileSync(0), 'the transaction') : json;
         const reply = await client.txn(parseTxn(text));
-        const results = (reply.results ?? []).map(resultJson);
+        const results = (reply.results ?? []).map(formatResultJson);
         printJson({ succeeded: reply.succeeded, revision: reply.revision, results });
         if (!reply.succeeded) process.exitCode = ExitCode.error;
       }),
     );
 }
 
-function resultJson(result: OperationResultMessage): Record<string, unknown> {
-  if (result.get) return { get: result.get.kv ? kvJson(result.get.kv) : null };
+function formatResultJson(result: OperationResultMessage): Record<string, unknown> {
+  if (result.get) return { get: result.get.kv ? formatKeyValueJson(result.get.kv) : null };
   if (result.put) return { put: { applied: result.put.applied, revision: result.put.revision } };
   if (result.delete)
     return { delete: { applied: result.delete.applied, existed: result.delete.existed } };
@@ -83,13 +83,13 @@ function parseOperation(operation: unknown, list: string): OperationMessage {
   const [kind, second] = kinds.filter((name) => outer.has(name));
   if (kind === undefined || second !== undefined)
     throw new UsageError(`an operation of "${list}" must be one of ${kinds.join(', ')}`);
-  const fieldsOf = (...known: readonly string[]): JsonFields =>
-    outer.inner(kind, [...keyNames, ...known]);
+  const readFields = (...known: readonly string[]): JsonFields =>
+    outer.nestedObject(kind, [...keyNames, ...known]);
   switch (kind) {
     case 'get':
-      return { get: { key: fieldsOf().bytes('key') } };
+      return { get: { key: readFields().bytes('key') } };
     case 'put': {
-      const fields = fieldsOf(...valueNames, 'ttl_ms', 'if_absent', 'if_revision');
+      const fields = readFields(...valueNames, 'ttl_ms', 'if_absent', 'if_revision');
       return {
         put: {
           key: fields.bytes('key'),
@@ -101,12 +101,12 @@ function parseOperation(operation: unknown, list: string): OperationMessage {
       };
     }
     case 'delete': {
-      const fields = fieldsOf('if_revision');
+      const fields = readFields('if_revision');
       const ifRevision = fields.integer('if_revision', 0) ?? null;
       return { delete: { key: fields.bytes('key'), ifRevision } };
     }
     case 'increment': {
-      const fields = fieldsOf('delta', 'ttl_ms');
+      const fields = readFields('delta', 'ttl_ms');
       const delta = fields.integer('delta', -Number.MAX_SAFE_INTEGER) ?? 1;
       const ttlMs = fields.integer('ttl_ms', 0) ?? 0;
       return { increment: { key: fields.bytes('key'), delta, ttlMs } };

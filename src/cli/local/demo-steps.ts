@@ -7,7 +7,7 @@ import { load, parseLine } from '../kv/load-dump.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
 import { claimAll } from '../../testing/ports.js';
 import { Unhealthy } from '../output.js';
-import { paint, startBar } from '../terminal.js';
+import { paint, startProgressBar } from '../terminal.js';
 
 const defaultBasePort = 7400;
 
@@ -26,7 +26,7 @@ export function readRecords(file: string): Map<string, Uint8Array> {
 }
 
 export function bar(total: number, what: string): SingleBar {
-  return startBar(total, {
+  return startProgressBar(total, {
     format: `   {bar} {percentage}% {value}/{total} ${what}, {duration} s`,
     noTTYOutput: true,
     notTTYSchedule: 60_000,

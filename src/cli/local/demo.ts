@@ -20,7 +20,7 @@ import {
   step,
 } from './demo-steps.js';
 import { LocalCluster, redisCommand } from '../../testing/local-cluster.js';
-import { askAll, printStatus } from '../cluster/status-command.js';
+import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
 import { reshard } from './reshard-demo.js';
 import { paint } from '../terminal.js';
 
@@ -94,7 +94,7 @@ async function runSteps(cluster: LocalCluster, client: QuorateClient): Promise<v
   await restartAndCatchUp(cluster, leader, shard);
   await readAndCompare(client, records);
   console.log('');
-  printStatus(await askAll(client, cluster.endpoints, 2000));
+  printStatus(await fetchAllStatuses(client, cluster.endpoints, 2000));
   console.log(`\n${paint.green('nothing lost')}: ${records.size} records written and read back`);
 }
 

@@ -16,7 +16,7 @@ import {
 } from './demo-steps.js';
 import type { LocalCluster } from '../../testing/local-cluster.js';
 import { formatCount, printTable, Unhealthy } from '../output.js';
-import { askAll, printStatus } from '../cluster/status-command.js';
+import { fetchAllStatuses, printStatus } from '../cluster/status-command.js';
 import { paint } from '../terminal.js';
 
 const newNodes = 2;
@@ -51,7 +51,7 @@ export async function reshard(cluster: LocalCluster, client: QuorateClient): Pro
   await readAndCompare(client, records);
   await load.verify();
   console.log('');
-  printStatus(await askAll(client, cluster.endpoints, 2000));
+  printStatus(await fetchAllStatuses(client, cluster.endpoints, 2000));
   console.log(
     `\n${paint.green('nothing lost, no request failed')}: ${records.size} records read back, ` +
       `${formatCount(load.increments)} increments counted exactly once`,

@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { QuorateClient } from '../../client/index.js';
-import { startRights } from '../security/auth-steps.js';
+import { bootstrapPermissions } from '../security/auth-steps.js';
 import { host } from '../../testing/ports.js';
 import { redisCommand, type LocalCluster } from '../../testing/local-cluster.js';
 import { shellQuote } from '../../config/shell-quote.js';
@@ -42,7 +42,7 @@ export async function enableRights(
 ): Promise<string | undefined> {
   const client = new QuorateClient({ endpoints, tls: node });
   try {
-    return (await startRights(client, user))?.token;
+    return (await bootstrapPermissions(client, user))?.token;
   } finally {
     client.close();
   }

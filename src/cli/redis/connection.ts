@@ -9,7 +9,7 @@ import { formatAddress, type Address } from '../../config/address.js';
 import { messageOf } from '../../errors.js';
 import { UsageError } from '../output.js';
 
-export interface Server extends Address {
+export interface ServerOptions extends Address {
   readonly username?: string;
   readonly password?: string;
   readonly database: number;
@@ -21,13 +21,13 @@ export interface Server extends Address {
 }
 
 export type Reply = Buffer | number | null | readonly Reply[];
-export type Words = readonly [command: string, ...words: (string | Buffer | number)[]];
+export type RedisArgv = readonly [command: string, ...words: (string | Buffer | number)[]];
 
 /**
  * Reports that one key cannot be copied, because a server rejects it or cannot store it. The import
  * continues with other keys.
  */
-export class Refused extends Error {
+export class KeyRejected extends Error {
   override readonly name = 'Refused';
   /** The category of the problem, by which the report groups keys. */
   readonly kind: string;
@@ -43,15 +43,15 @@ const reconnectionsMax = 10;
  * Matches errors that concern only one key. WRONGTYPE means that the key changed its type while it
  * was being read.
  */
-const refusing = /^(ERR|EXECABORT|WRONGTYPE) /;
+const keyErrorPattern = /^(ERR|EXECABORT|WRONGTYPE) /;
 /**
  * Matches transient errors: Quorate had no leader for the key in time, or does not know whether it
  * applied the write.
  */
-const passing = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN) /;
-const triesMax = 10;
+const transientErrorPattern = /^(UNKNOWN|TRYAGAIN|CLUSTERDOWN) /;
+const attemptsMax = 10;
 
-export class Connection {
+export class RedisConnection {
   /** The server's reply to INFO at the time of connecting. */
   readonly info: string;
   private readonly client: Redis | Cluster;
@@ -63,12 +63,17 @@ export class Connection {
     this.info = info;
   }
 
-  static async open(server: Server): Promise<Connection> {
+  static async open(server: ServerOptions): Promise<RedisConnection> {
     const name = formatAddress(server);
     const { host, port, username, password, database, isEncrypted, tls = {}, timeoutMs } = server;
     const options = {
-      username, password, lazyConnect: true, disableClientInfo: true,
-      protocol: 2 as const, connectTimeout: timeoutMs, commandTimeout: timeoutMs,
+      username,
+      password,
+      lazyConnect: true,
+      disableClientInfo: true,
+      protocol: 2 as const,
+      connectTimeout: timeoutMs,
+      commandTimeout: timeoutMs,
       ...(isEncrypted ? { tls } : {}),
     };
     let isOpen = false;
@@ -82,30 +87,32 @@ export class Connection {
     const info = await single.info();
     if (!info.includes('redis_mode:cluster')) {
       await checkDatabase(single, name, database);
-      return new Connection(single, name, info);
+      return new RedisConnection(single, name, info);
     }
     single.disconnect();
     if (database !== 0) throw new UsageError(`${name} is a cluster, which has only database 0`);
     const cluster = new Cluster([{ host, port }], {
-      redisOptions: options, lazyConnect: true, slotsRefreshTimeout: timeoutMs,
+      redisOptions: options,
+      lazyConnect: true,
+      slotsRefreshTimeout: timeoutMs,
       clusterRetryStrategy: retry,
     });
     await connect(cluster, name);
-    return new Connection(cluster, name, info);
+    return new RedisConnection(cluster, name, info);
   }
 
   /**
    * Executes one command. Rejects with KeyRejected if the error concerns only this key or command.
    */
-  ask(...[command, ...words]: Words): Promise<Reply> {
-    return this.attempt(() => this.client.callBuffer(command, words) as Promise<Reply>);
+  execute(...[command, ...args]: RedisArgv): Promise<Reply> {
+    return this.withRetries(() => this.client.callBuffer(command, args) as Promise<Reply>);
   }
 
   /** Executes the commands in one MULTI transaction, so that no reader sees a partial value. */
-  askTogether(commands: readonly Words[]): Promise<readonly unknown[]> {
-    return this.attempt(async () => {
+  executeTransaction(commands: readonly RedisArgv[]): Promise<readonly unknown[]> {
+    return this.withRetries(async () => {
       const transaction = this.client.multi();
-      for (const [command, ...words] of commands) transaction.call(command, words);
+      for (const [command, ...args] of commands) transaction.call(command, args);
       const replies = (await transaction.exec()) ?? [];
       for (const [error] of replies) if (error !== null) throw error;
       return replies.map(([, reply]) => reply);
@@ -114,13 +121,17 @@ export class Connection {
 
   /** Fetches the current INFO of each primary. */
   readInfos(): Promise<readonly string[]> {
-    return Promise.all(this.masters().map((each) => each.attempt(() => each.client.info())));
+    return Promise.all(
+      this.listPrimaries().map((each) => each.withRetries(() => each.client.info())),
+    );
   }
 
   /** Returns a connection to each primary of a cluster, or this connection for a single server. */
-  masters(): readonly Connection[] {
+  listPrimaries(): readonly RedisConnection[] {
     if (!(this.client instanceof Cluster)) return [this];
-    return this.client.nodes('master').map((node) => new Connection(node, this.name, this.info));
+    return this.client
+      .nodes('master')
+      .map((node) => new RedisConnection(node, this.name, this.info));
   }
 
   close(): void {
@@ -131,14 +142,15 @@ export class Connection {
    * Retries `run` after transient errors. A command may execute twice, so all commands of an import
    * are idempotent.
    */
-  private async attempt<T>(run: () => Promise<T>): Promise<T> {
+  private async withRetries<T>(run: () => Promise<T>): Promise<T> {
     for (let tries = 1; ; tries++) {
       try {
         return await run();
       } catch (error) {
         const { message } = error as Error;
-        if (refusing.test(message)) throw new Refused('refused', message.replace(refusing, ''));
-        if (!passing.test(message) || tries === triesMax)
+        if (keyErrorPattern.test(message))
+          throw new KeyRejected('refused', message.replace(keyErrorPattern, ''));
+        if (!transientErrorPattern.test(message) || tries === attemptsMax)
           throw new Error(`${this.name}: ${message}`, { cause: error });
         await setTimeout(tries * 20);
       }

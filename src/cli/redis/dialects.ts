@@ -2,23 +2,30 @@
  * The differences between Redis versions and LedisDB that matter for an import. All of them speak
  * RESP, but their commands differ.
  */
-import type { Connection, Reply } from './connection.js';
+import type { RedisConnection, Reply } from './connection.js';
 
 export type ValueType = 'string' | 'list' | 'hash' | 'set' | 'zset';
 
 export interface Dialect {
   /** Yields the server's keys page by page. A key may appear twice. */
-  readonly keys: (connection: Connection, pattern?: string) => AsyncGenerator<readonly Buffer[]>;
+  readonly keys: (
+    connection: RedisConnection,
+    pattern?: string,
+  ) => AsyncGenerator<readonly Buffer[]>;
   /**
    * Returns a key's type, or `none` if it does not exist. In LedisDB a key can have several types,
    * such as `string and list`.
    */
-  readonly typeOf: (connection: Connection, key: Buffer) => Promise<string>;
+  readonly readType: (connection: RedisConnection, key: Buffer) => Promise<string>;
   /**
    * Returns a key's expiry in Unix milliseconds. A result of 0 or less means that the key does not
    * expire.
    */
-  readonly expiryOf: (connection: Connection, key: Buffer, type: ValueType) => Promise<number>;
+  readonly readExpiry: (
+    connection: RedisConnection,
+    key: Buffer,
+    type: ValueType,
+  ) => Promise<number>;
   /**
    * The possible error of an expiry time, because some servers report only the remaining time to
    * live.
@@ -32,33 +39,36 @@ export interface Dialect {
 }
 
 const pageLength = 1000;
-const roughMs = 5000;
+const ttlToleranceMs = 5000;
 
 /** Yields all pages of a cursor-based scan. */
-export async function* pagesOf(
-  ask: (cursor: Buffer) => Promise<Reply>,
+export async function* scanPages(
+  fetchPage: (cursor: Buffer) => Promise<Reply>,
   end: string,
 ): AsyncGenerator<readonly Buffer[]> {
   let cursor: Buffer = Buffer.from(end);
   do {
-    const [next, page] = (await ask(cursor)) as readonly [Buffer, readonly Buffer[] | null];
+    const [next, page] = (await fetchPage(cursor)) as readonly [Buffer, readonly Buffer[] | null];
     yield page ?? [];
     cursor = next;
   } while (!cursor.equals(Buffer.from(end)));
 }
 
-function momentOf(left: number, unitMs: number): number {
-  return left < 0 ? 0 : Date.now() + left * unitMs;
+function ttlToExpiry(ttl: number, unitMs: number): number {
+  return ttl < 0 ? 0 : Date.now() + ttl * unitMs;
 }
 
 const redis: Dialect = {
   async *keys(connection, pattern) {
     const match = pattern === undefined ? [] : ['MATCH', pattern];
-    for (const master of connection.masters())
-      yield* pagesOf((cursor) => master.ask('SCAN', cursor, ...match, 'COUNT', pageLength), '0');
+    for (const master of connection.listPrimaries())
+      yield* scanPages(
+        (cursor) => master.execute('SCAN', cursor, ...match, 'COUNT', pageLength),
+        '0',
+      );
   },
-  typeOf: async (connection, key) => String(await connection.ask('TYPE', key)),
-  expiryOf: async (connection, key) => Number(await connection.ask('PEXPIRETIME', key)),
+  readType: async (connection, key) => String(await connection.execute('TYPE', key)),
+  readExpiry: async (connection, key) => Number(await connection.execute('PEXPIRETIME', key)),
   toleranceMs: 0,
   scan: { prefix: '', end: '0' },
 };
@@ -66,8 +76,9 @@ const redis: Dialect = {
 /** Redis before 7.0 lacks PEXPIRETIME, so the expiry is derived from PTTL. */
 const olderRedis: Dialect = {
   ...redis,
-  expiryOf: async (connection, key) => momentOf(Number(await connection.ask('PTTL', key)), 1),
-  toleranceMs: roughMs,
+  readExpiry: async (connection, key) =>
+    ttlToExpiry(Number(await connection.execute('PTTL', key)), 1),
+  toleranceMs: ttlToleranceMs,
 };
 
 interface LedisType {
@@ -92,21 +103,26 @@ const ledis: Dialect = {
     if (pattern !== undefined)
       throw new Error('LedisDB does not support Redis glob patterns: omit --match');
     for (const { name } of Object.values(ledisTypes))
-      yield* pagesOf((cursor) => connection.ask('XSCAN', name, cursor, 'COUNT', pageLength), '');
+      yield* scanPages(
+        (cursor) => connection.execute('XSCAN', name, cursor, 'COUNT', pageLength),
+        '',
+      );
   },
-  typeOf: async (connection, key) => {
+  readType: async (connection, key) => {
     const types = Object.entries(ledisTypes);
-    const counts = await Promise.all(types.map(([, { exists }]) => connection.ask(exists, key)));
+    const counts = await Promise.all(
+      types.map(([, { exists }]) => connection.execute(exists, key)),
+    );
     const found = types.filter((_, at) => Number(counts[at]) > 0).map(([type]) => type);
     return found.join(' and ') || 'none';
   },
-  expiryOf: async (connection, key, type) =>
-    momentOf(Number(await connection.ask(ledisTypes[type].ttl, key)), 1000),
-  toleranceMs: roughMs,
+  readExpiry: async (connection, key, type) =>
+    ttlToExpiry(Number(await connection.execute(ledisTypes[type].ttl, key)), 1000),
+  toleranceMs: ttlToleranceMs,
   scan: { prefix: 'X', end: '' },
 };
 
-export function dialectOf({ info }: Connection): Dialect {
+export function detectDialect({ info }: RedisConnection): Dialect {
   const [, version] = /^redis_version:(\d+)/m.exec(info) ?? [];
   if (version === undefined) return ledis;
   return Number(version) < 7 ? olderRedis : redis;

@@ -6,20 +6,25 @@ import { formatAddress } from '../../config/address.js';
 import {
   formatCount,
   printJson,
-  showBytes,
-  textOrBase64,
+  formatTextOrBase64,
+  encodeBytesField,
   Unhealthy,
   UsageError,
 } from '../output.js';
 import { onInterrupt } from '../terminal.js';
-import { Connection, type Server } from './connection.js';
-import { Import, type Group, type Tally, type Terms } from './import.js';
-import { countNoun, describeLeftBehind, findLeftBehind, type LeftBehind } from './skipped-keys.js';
-import { Store } from './store.js';
+import { RedisConnection, type ServerOptions } from './connection.js';
+import { RedisImport, type KeySample, type PassStats, type ImportOptions } from './import.js';
+import {
+  countNoun,
+  describeSkippedData,
+  findSkippedData,
+  type SkippedData,
+} from './skipped-keys.js';
+import { RedisStore } from './store.js';
 
-export interface ImportRequest extends Terms {
-  readonly source: Server;
-  readonly target: Server;
+export interface ImportRequest extends ImportOptions {
+  readonly source: ServerOptions;
+  readonly target: ServerOptions;
   readonly isJson: boolean;
   /**
    * True with `--partial`: the user accepts that other databases and Redis functions are not
@@ -28,21 +33,21 @@ export interface ImportRequest extends Terms {
   readonly isPartial?: boolean;
 }
 
-interface Result {
+interface ImportResult {
   /** The result of the first copy pass. It is undefined with `--verify-only`. */
-  readonly first: Tally | undefined;
-  readonly last: Tally;
+  readonly firstPass: PassStats | undefined;
+  readonly lastPass: PassStats;
 }
 
 export async function runImport(request: ImportRequest): Promise<void> {
   const { source, target, isJson } = request;
-  const connections: Connection[] = [];
+  const connections: RedisConnection[] = [];
   const release = onInterrupt(() => {
     console.error('\nthe import is incomplete: the same command continues it');
   });
   try {
-    const open = async (server: Server): Promise<Connection> => {
-      const connection = await Connection.open(server);
+    const open = async (server: ServerOptions): Promise<RedisConnection> => {
+      const connection = await RedisConnection.open(server);
       connections.push(connection);
       return connection;
     };
@@ -51,15 +56,15 @@ export async function runImport(request: ImportRequest): Promise<void> {
     if (!to.info.includes('quorate_version'))
       throw new UsageError(`--to: ${formatAddress(target)} is not a Quorate node`);
     const before = await from.readInfos();
-    checkDeletion(findLeftBehind(before, source.database), request);
-    const result = await copyAndCompare(new Store(from), new Store(to), request);
-    const left = findLeftBehind([...before, ...(await from.readInfos())], source.database);
-    if (isJson) printJson({ ...jsonOf(result), left_behind: leftBehindJson(left) });
+    checkDeletion(findSkippedData(before, source.database), request);
+    const result = await copyAndCompare(new RedisStore(from), new RedisStore(to), request);
+    const skipped = findSkippedData([...before, ...(await from.readInfos())], source.database);
+    if (isJson) printJson({ ...formatReportJson(result), left_behind: formatSkippedJson(skipped) });
     else {
-      for (const line of linesOf(result, request)) console.log(line);
-      for (const what of describeLeftBehind(left)) console.log(`${what} not copied`);
+      for (const line of formatReport(result, request)) console.log(line);
+      for (const what of describeSkippedData(skipped)) console.log(`${what} not copied`);
     }
-    checkComplete(result.last, left, request);
+    checkComplete(result.lastPass, skipped, request);
   } finally {
     release();
     for (const connection of connections) connection.close();
@@ -70,7 +75,7 @@ export async function runImport(request: ImportRequest): Promise<void> {
  * Rejects `--delete` if the source has other databases. Quorate has only one, so its extra keys may
  * come from importing another.
  */
-function checkDeletion({ databases }: LeftBehind, { deletes, isPartial }: ImportRequest): void {
+function checkDeletion({ databases }: SkippedData, { deletes, isPartial }: ImportRequest): void {
   if (!deletes || isPartial === true || databases.length === 0) return;
   const numbers = databases.map(({ database }) => database).join(', ');
   throw new UsageError(
@@ -82,67 +87,78 @@ function checkDeletion({ databases }: LeftBehind, { deletes, isPartial }: Import
 /**
  * Throws Unhealthy unless the import is complete, so that applications can switch over to Quorate.
  */
-function checkComplete({ problems }: Tally, left: LeftBehind, request: ImportRequest): void {
+function checkComplete(
+  { problems }: PassStats,
+  skipped: SkippedData,
+  request: ImportRequest,
+): void {
   const source = formatAddress(request.source);
-  const missing = request.isPartial === true ? '' : describeLeftBehind(left).join(', ');
+  const missing = request.isPartial === true ? '' : describeSkippedData(skipped).join(', ');
   const reasons = [
-    problems > 0 && `Quorate and ${source} differ in ${keys(problems)}`,
-    left.isStaleReplica &&
+    problems > 0 && `Quorate and ${source} differ in ${formatKeyCount(problems)}`,
+    skipped.isStaleReplica &&
       `${source} is a replica whose link to its primary is or was down, so it may lack writes: import from the primary`,
     missing !== '' && `left behind on ${source}: ${missing} (--partial accepts that)`,
   ].filter((reason) => reason !== false);
   if (reasons.length > 0) throw new Unhealthy(reasons.join('; '));
 }
 
-function leftBehindJson({ databases, functions, isStaleReplica }: LeftBehind): object {
+function formatSkippedJson({ databases, functions, isStaleReplica }: SkippedData): object {
   return { databases, functions, stale_replica: isStaleReplica };
 }
 
-async function copyAndCompare(from: Store, to: Store, terms: Terms): Promise<Result> {
+async function copyAndCompare(
+  from: RedisStore,
+  to: RedisStore,
+  options: ImportOptions,
+): Promise<ImportResult> {
   // Progress is shown only on a terminal, because it would clutter a pipe or a log.
   const isShown = process.stderr.isTTY;
   let step = '';
-  const run = new Import(from, to, terms, (count) => {
-    if (isShown) process.stderr.write(`\r${step}: ${keys(count)}`);
+  const run = new RedisImport(from, to, options, (count) => {
+    if (isShown) process.stderr.write(`\r${step}: ${formatKeyCount(count)}`);
   });
-  const during = async <T>(name: string, act: () => Promise<T>): Promise<T> => {
+  const runPhase = async <T>(name: string, action: () => Promise<T>): Promise<T> => {
     step = name;
-    const result = await act();
+    const result = await action();
     if (isShown) process.stderr.write('\n');
     return result;
   };
-  const first = terms.copies ? await during('copying', () => run.copy(false)) : undefined;
-  const last = await during('comparing', () => run.copy(true));
-  await during('looking for deleted keys', () => run.findExtra(last));
-  return { first, last };
+  const first = options.copies ? await runPhase('copying', () => run.copy(false)) : undefined;
+  const last = await runPhase('comparing', () => run.copy(true));
+  await runPhase('looking for deleted keys', () => run.findExtraKeys(last));
+  return { firstPass: first, lastPass: last };
 }
 
-function linesOf({ first, last }: Result, { copies, replaces, deletes }: Terms): readonly string[] {
+function formatReport(
+  { firstPass: first, lastPass: last }: ImportResult,
+  { copies, replaces, deletes }: ImportOptions,
+): readonly string[] {
   const lines: string[] = [];
   const add = (count: number, text: string): void => {
-    if (count > 0) lines.push(`${keys(count)} ${text}`);
+    if (count > 0) lines.push(`${formatKeyCount(count)} ${text}`);
   };
-  if (first !== undefined) lines.push(`${keys(first.copied)} copied`);
+  if (first !== undefined) lines.push(`${formatKeyCount(first.copied)} copied`);
   add(last.copied, 'copied again: the source has changed them meanwhile');
-  lines.push(`${keys(last.equal + last.copied)} equal`);
+  lines.push(`${formatKeyCount(last.equal + last.copied)} equal`);
   const { different, extra } = last;
   const changed = different.count - (first ?? last).different.count;
   const since = changed > 0 ? ` (${formatCount(changed)} of them since the copy)` : '';
   const what = copies ? 'different' : 'missing in Quorate or different';
   const replacing = copies && !replaces ? ', --replace copies them' : '';
-  add(different.count, `${what}${since}${replacing}: ${namesOf(different)}`);
-  for (const [kind, group] of last.refused)
-    add(group.count, `not copied, ${kind}: ${namesOf(group)}`);
+  add(different.count, `${what}${since}${replacing}: ${formatExamples(different)}`);
+  for (const [kind, group] of last.rejected)
+    add(group.count, `not copied, ${kind}: ${formatExamples(group)}`);
   const deleting = deletes ? 'deleted' : '--delete deletes them';
-  add(extra.count, `only in Quorate, ${deleting}: ${namesOf(extra)}`);
+  add(extra.count, `only in Quorate, ${deleting}: ${formatExamples(extra)}`);
   return lines;
 }
 
-function jsonOf({ first, last }: Result): object {
-  const group = ({ count, examples }: Group): object => ({
+function formatReportJson({ firstPass: first, lastPass: last }: ImportResult): object {
+  const group = ({ count, examples }: KeySample): object => ({
     count,
     examples: examples.map(({ key, detail }) => ({
-      ...textOrBase64('key', key),
+      ...encodeBytesField('key', key),
       ...(detail === '' ? {} : { detail }),
     })),
   });
@@ -151,7 +167,7 @@ function jsonOf({ first, last }: Result): object {
     copied_again: last.copied,
     equal: last.equal + last.copied,
     different: group(last.different),
-    refused: Object.fromEntries([...last.refused].map(([kind, each]) => [kind, group(each)])),
+    refused: Object.fromEntries([...last.rejected].map(([kind, each]) => [kind, group(each)])),
     only_in_quorate: group(last.extra),
   };
 }
@@ -160,14 +176,14 @@ function jsonOf({ first, last }: Result): object {
  * Formats the example keys of a sample with their details, followed by the number of remaining
  * keys.
  */
-function namesOf({ count, examples }: Group): string {
+function formatExamples({ count, examples }: KeySample): string {
   const names = examples.map(
-    ({ key, detail }) => `${showBytes(key)}${detail === '' ? '' : ` (${detail})`}`,
+    ({ key, detail }) => `${formatTextOrBase64(key)}${detail === '' ? '' : ` (${detail})`}`,
   );
-  const left = count - examples.length;
-  return [...names, ...(left > 0 ? [`${formatCount(left)} more`] : [])].join(', ');
+  const remaining = count - examples.length;
+  return [...names, ...(remaining > 0 ? [`${formatCount(remaining)} more`] : [])].join(', ');
 }
 
-function keys(count: number): string {
+function formatKeyCount(count: number): string {
   return countNoun(count, 'key');
 }

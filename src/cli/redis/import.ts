@@ -2,10 +2,10 @@
  * Copies keys from a Redis server to Quorate. Each pass compares all keys and copies those that
  * differ, so repeated passes converge, and the last pass shows whether both sides are equal.
  */
-import { Refused } from './connection.js';
-import type { Store, Value } from './store.js';
+import { KeyRejected } from './connection.js';
+import type { RedisStore, RedisValue } from './store.js';
 
-export interface Terms {
+export interface ImportOptions {
   /** A glob pattern that selects keys, as in SCAN's MATCH. If undefined, all keys are selected. */
   readonly pattern: string | undefined;
   readonly concurrency: number;
@@ -18,7 +18,7 @@ export interface Terms {
 }
 
 /** Counts the keys of one category in the report, and keeps the first few as examples. */
-export class Group {
+export class KeySample {
   count = 0;
   readonly examples: { readonly key: Buffer; readonly detail: string }[] = [];
 
@@ -30,36 +30,41 @@ export class Group {
 
 const examplesMax = 10;
 
-export class Tally {
+export class PassStats {
   equal = 0;
   copied = 0;
-  readonly different = new Group();
+  readonly different = new KeySample();
   /** The keys that exist only in the target. */
-  readonly extra = new Group();
+  readonly extra = new KeySample();
   /** The keys that could not be copied, by category of problem. */
-  readonly refused = new Map<string, Group>();
+  readonly rejected = new Map<string, KeySample>();
 
-  refuse(key: Buffer, { kind, message }: Refused): void {
-    const group = this.refused.get(kind) ?? new Group();
-    this.refused.set(kind, group);
+  addRejected(key: Buffer, { kind, message }: KeyRejected): void {
+    const group = this.rejected.get(kind) ?? new KeySample();
+    this.rejected.set(kind, group);
     group.add(key, message === kind ? '' : message);
   }
 
   get problems(): number {
-    return [this.different, ...this.refused.values()].reduce((sum, { count }) => sum + count, 0);
+    return [this.different, ...this.rejected.values()].reduce((sum, { count }) => sum + count, 0);
   }
 }
 
-export class Import {
-  private readonly source: Store;
-  private readonly target: Store;
-  private readonly terms: Terms;
+export class RedisImport {
+  private readonly source: RedisStore;
+  private readonly target: RedisStore;
+  private readonly options: ImportOptions;
   private readonly onProgress: (keys: number) => void;
 
-  constructor(source: Store, target: Store, terms: Terms, onProgress: (keys: number) => void) {
+  constructor(
+    source: RedisStore,
+    target: RedisStore,
+    options: ImportOptions,
+    onProgress: (keys: number) => void,
+  ) {
     this.source = source;
     this.target = target;
-    this.terms = terms;
+    this.options = options;
     this.onProgress = onProgress;
   }
 
@@ -67,86 +72,95 @@ export class Import {
    * Compares every source key with the target, and copies it if the options allow. With `verifies`,
    * each copied key is read back.
    */
-  async copy(checks: boolean): Promise<Tally> {
-    const tally = new Tally();
+  async copy(verifies: boolean): Promise<PassStats> {
+    const stats = new PassStats();
     await this.forEachKey(this.source, async (key) => {
       try {
-        const outcome = await this.settle(key, checks);
-        if (outcome === 'different') tally.different.add(key);
-        else if (outcome !== 'gone') tally[outcome] += 1;
+        const outcome = await this.syncKey(key, verifies);
+        if (outcome === 'different') stats.different.add(key);
+        else if (outcome !== 'gone') stats[outcome] += 1;
       } catch (error) {
-        if (!(error instanceof Refused)) throw error;
-        tally.refuse(key, error);
+        if (!(error instanceof KeyRejected)) throw error;
+        stats.addRejected(key, error);
       }
     });
-    return tally;
+    return stats;
   }
 
   /** Finds the keys that exist only in the target, and deletes them if the options allow. */
-  async findExtra(tally: Tally): Promise<void> {
-    const isEmpty = tally.equal + tally.copied + tally.problems === 0;
+  async findExtraKeys(stats: PassStats): Promise<void> {
+    const isEmpty = stats.equal + stats.copied + stats.problems === 0;
     // An empty source more likely means a wrong server or database than a wish to delete every key.
-    if (this.terms.deletes && isEmpty)
+    if (this.options.deletes && isEmpty)
       throw new Error('--delete would delete all selected keys, because the source has none');
     await this.forEachKey(this.target, async (key) => {
       if (await this.source.has(key)) return;
-      if (this.terms.deletes) await this.target.delete(key);
-      tally.extra.add(key);
+      if (this.options.deletes) await this.target.delete(key);
+      stats.extra.add(key);
     });
   }
 
-  private async settle(
+  private async syncKey(
     key: Buffer,
-    checks: boolean,
+    verifies: boolean,
   ): Promise<'gone' | 'equal' | 'copied' | 'different'> {
     const value = await this.source.read(key);
     if (value === undefined) return 'gone';
     const found = await this.target.read(key);
-    if (await this.isSame(key, value, found)) return 'equal';
-    const { copies, replaces } = this.terms;
+    if (await this.isSameValue(key, value, found)) return 'equal';
+    const { copies, replaces } = this.options;
     if (copies && (found === undefined || replaces)) {
-      await this.target.write(key, value, replaces, this.source.pages(key, value.type));
-      if (!checks || (await this.isSame(key, value, await this.target.read(key)))) return 'copied';
+      await this.target.write(key, value, replaces, this.source.readPages(key, value.type));
+      if (!verifies || (await this.isSameValue(key, value, await this.target.read(key))))
+        return 'copied';
     }
-    return this.isDue(value) ? 'gone' : 'different';
+    return this.isAboutToExpire(value) ? 'gone' : 'different';
   }
 
-  private async isSame(key: Buffer, value: Value, found: Value | undefined): Promise<boolean> {
-    const { type, words, expiresAtMs } = value;
+  private async isSameValue(
+    key: Buffer,
+    value: RedisValue,
+    found: RedisValue | undefined,
+  ): Promise<boolean> {
+    const { type, strings, expiresAtMs } = value;
     if (
       type !== found?.type ||
       (expiresAtMs === 0) !== (found.expiresAtMs === 0) ||
       Math.abs(expiresAtMs - found.expiresAtMs) > this.source.toleranceMs
     )
       return false;
-    if (words !== undefined && found.words !== undefined)
+    if (strings !== undefined && found.strings !== undefined)
       return (
-        words.length === found.words.length && words.every((word, at) => word === found.words?.[at])
+        strings.length === found.strings.length &&
+        strings.every((string, at) => string === found.strings?.[at])
       );
     const { source, target } = this;
     const lengths = await Promise.all([source.length(key, type), target.length(key, type)]);
     // Fields and members are unique, so if the lengths match and the target contains every source
     // element, the collections are equal.
-    return lengths[0] === lengths[1] && target.hasAll(key, type, source.pages(key, type));
+    return lengths[0] === lengths[1] && target.containsAll(key, type, source.readPages(key, type));
   }
 
   /**
    * Returns true if the value expires about now, in which case it may already be gone on only one
    * side.
    */
-  private isDue({ expiresAtMs }: Value): boolean {
+  private isAboutToExpire({ expiresAtMs }: RedisValue): boolean {
     return expiresAtMs !== 0 && expiresAtMs <= Date.now() + this.source.toleranceMs;
   }
 
-  private async forEachKey(store: Store, act: (key: Buffer) => Promise<void>): Promise<void> {
+  private async forEachKey(
+    store: RedisStore,
+    visit: (key: Buffer) => Promise<void>,
+  ): Promise<void> {
     let done = 0;
-    for await (const page of store.keys(this.terms.pattern)) {
+    for await (const page of store.keys(this.options.pattern)) {
       // All workers share one iterator, so each key is processed once.
       const keys = page.values();
       const work = async (): Promise<void> => {
-        for (const key of keys) await act(key);
+        for (const key of keys) await visit(key);
       };
-      await Promise.all(Array.from({ length: this.terms.concurrency }, work));
+      await Promise.all(Array.from({ length: this.options.concurrency }, work));
       done += page.length;
       this.onProgress(done);
     }

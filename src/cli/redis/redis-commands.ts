@@ -4,15 +4,15 @@ import { defaultNodeName } from '../../auth/identity.js';
 import { filesIn } from '../../client/tls.js';
 import { formatAddress, parseAddress, type Address } from '../../config/address.js';
 import {
-  accessOf,
-  endpointsOf,
+  readCredentials,
+  parseEndpoints,
   parseInteger,
   parseTimeoutMs,
   withClientFlags,
   type ClientFlags,
 } from '../options.js';
 import { UsageError } from '../output.js';
-import type { Server } from './connection.js';
+import type { ServerOptions } from './connection.js';
 
 interface ImportFlags extends ClientFlags {
   readonly to?: string;
@@ -25,7 +25,7 @@ interface ImportFlags extends ClientFlags {
 }
 
 /** By default, a node's Redis port is this much lower than its gRPC client port. */
-const portDistance = 21;
+const redisPortOffset = 21;
 
 export function redisCommand(): Command {
   const redis = new Command('redis').addHelpText(
@@ -48,24 +48,26 @@ Examples:
     .option('--partial', 'accept that other databases and Redis functions are not imported')
     .option('--verify-only', 'only compare')
     .option('--concurrency <n>', 'number of keys copied concurrently', '64')
-    .action(importAll);
+    .action(runImportCommand);
   return redis;
 }
 
-async function importAll(url: string, flags: ImportFlags): Promise<void> {
+async function runImportCommand(url: string, flags: ImportFlags): Promise<void> {
   const { match, replace = false, verifyOnly = false, output } = flags;
   const deletes = flags.delete === true;
   if (verifyOnly && (replace || deletes))
     throw new UsageError('--verify-only changes nothing: leave out --replace and --delete');
   const timeoutMs = parseTimeoutMs(flags);
   const request = {
-    source: serverOf(url, timeoutMs),
-    target: targetOf(flags, timeoutMs),
+    source: parseRedisUrl(url, timeoutMs),
+    target: buildTargetOptions(flags, timeoutMs),
     pattern: match,
     concurrency: parseInteger('--concurrency', flags.concurrency, 1, 256),
     copies: !verifyOnly,
     isPartial: flags.partial === true,
-    replaces: replace, deletes, isJson: output === 'json',
+    replaces: replace,
+    deletes,
+    isJson: output === 'json',
   };
   // Imported lazily, so that `--help` does not load ioredis.
   const { runImport } = await import('./import-command.js');
@@ -73,7 +75,7 @@ async function importAll(url: string, flags: ImportFlags): Promise<void> {
 }
 
 /** Parses redis://[[user]:password@]host[:port][/database]. The scheme rediss:// selects TLS. */
-export function serverOf(text: string, timeoutMs: number): Server {
+export function parseRedisUrl(text: string, timeoutMs: number): ServerOptions {
   const url = URL.canParse(text) ? new URL(text) : undefined;
   const [, database] = /^\/?(\d*)$/.exec(url?.pathname ?? '') ?? [];
   if (!/^rediss?:$/.test(url?.protocol ?? '') || !url?.hostname || database === undefined)
@@ -81,21 +83,25 @@ export function serverOf(text: string, timeoutMs: number): Server {
     throw new UsageError(
       'the URL must be redis://[user:password@]host:port[/database], or rediss://',
     );
-  const password = decoded(url.password) || process.env['REDISCLI_AUTH'];
+  const password = decodeUrlComponent(url.password) || process.env['REDISCLI_AUTH'];
   return {
     host: url.hostname.replace(/^\[|\]$/g, ''),
     port: Number(url.port || 6379),
-    ...(url.username === '' ? {} : { username: decoded(url.username) }),
+    ...(url.username === '' ? {} : { username: decodeUrlComponent(url.username) }),
     ...(password ? { password } : {}),
-    database: Number(database), isEncrypted: url.protocol === 'rediss:', timeoutMs,
+    database: Number(database),
+    isEncrypted: url.protocol === 'rediss:',
+    timeoutMs,
   };
 }
 
-function decoded(text: string): string {
+function decodeUrlComponent(text: string): string {
   try {
     return decodeURIComponent(text);
   } catch {
-    throw new UsageError('the URL has a % that does not start an escape sequence: write %25 for it');
+    throw new UsageError(
+      'the URL has a % that does not start an escape sequence: write %25 for it',
+    );
   }
 }
 
@@ -103,25 +109,27 @@ function decoded(text: string): string {
  * Returns the connection settings for the Quorate node's Redis port, with the same TLS files and
  * token as other commands.
  */
-function targetOf(flags: ImportFlags, timeoutMs: number): Server {
-  const { tls, tlsName = defaultNodeName, token } = accessOf(flags);
+function buildTargetOptions(flags: ImportFlags, timeoutMs: number): ServerOptions {
+  const { tls, tlsName = defaultNodeName, token } = readCredentials(flags);
   return {
-    ...addressOf(flags),
-    database: 0, timeoutMs, isEncrypted: tls !== undefined,
+    ...findTargetAddress(flags),
+    database: 0,
+    timeoutMs,
+    isEncrypted: tls !== undefined,
     ...(typeof tls === 'string' && { tls: { ...filesIn(tls), servername: tlsName } }),
     ...(token !== undefined && { password: token }),
   };
 }
 
-function addressOf({ to, endpoints }: ImportFlags): Address {
+function findTargetAddress({ to, endpoints }: ImportFlags): Address {
   if (to !== undefined) {
     const target = parseAddress(to);
     if (target === undefined) throw new UsageError(`--to: '${to}' is not host:port`);
     return target;
   }
-  const [first = ''] = endpointsOf(endpoints);
+  const [first = ''] = parseEndpoints(endpoints);
   const { host, port } = parseAddress(first) ?? { host: '', port: 0 };
-  if (port <= portDistance)
+  if (port <= redisPortOffset)
     throw new UsageError(`no Redis port belongs to ${formatAddress({ host, port })}: use --to`);
-  return { host, port: port - portDistance };
+  return { host, port: port - redisPortOffset };
 }

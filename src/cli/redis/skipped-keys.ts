@@ -1,7 +1,7 @@
 /** Finds source data that an import does not copy, and that comparing keys cannot reveal. */
 import { formatCount } from '../output.js';
 
-export interface LeftBehind {
+export interface SkippedData {
   /** The non-empty databases other than the imported one. */
   readonly databases: readonly { readonly database: number; readonly keys: number }[];
   readonly functions: number;
@@ -16,7 +16,7 @@ export interface LeftBehind {
  * Finds skipped data in the INFO replies of all source servers, taken at the start and at the end
  * of the import.
  */
-export function findLeftBehind(infos: readonly string[], imported: number): LeftBehind {
+export function findSkippedData(infos: readonly string[], imported: number): SkippedData {
   const text = infos.join('\n');
   const keys = new Map(
     Array.from(text.matchAll(/^db(\d+):keys=([1-9]\d*)/gm), ([, database, count]) => [
@@ -37,7 +37,7 @@ export function findLeftBehind(infos: readonly string[], imported: number): Left
  * Describes the skipped databases and functions, for example '2 keys in database 1' and '1
  * function'.
  */
-export function describeLeftBehind({ databases, functions }: LeftBehind): readonly string[] {
+export function describeSkippedData({ databases, functions }: SkippedData): readonly string[] {
   return [
     ...databases.map(({ database, keys }) => `${countNoun(keys, 'key')} in database ${database}`),
     ...(functions > 0 ? [countNoun(functions, 'function')] : []),

@@ -5,28 +5,28 @@
 import { formatBytes } from '../output.js';
 import {
   addCommands,
-  additionTo,
-  expiredText,
+  buildAppendCommands,
+  temporaryExpiredMessage,
   firstPageLength,
-  nextPageLength,
-  replacementOf,
+  estimateNextPageLength,
+  buildRenameCommands,
   stepBytesMax,
-  stepsOf,
-  stepWordsMax,
-  temporaryKey,
+  splitIntoSteps,
+  stepArgsMax,
+  deriveTemporaryKey,
 } from '../kv/collection-steps.js';
-import { Refused, type Connection, type Reply, type Words } from './connection.js';
-import { dialectOf, pagesOf, type Dialect, type ValueType } from './dialects.js';
+import { KeyRejected, type RedisConnection, type Reply, type RedisArgv } from './connection.js';
+import { detectDialect, scanPages, type Dialect, type ValueType } from './dialects.js';
 import type { CollectionType } from '../../backup/dump-item.js';
 
-export interface Value {
+export interface RedisValue {
   readonly type: ValueType;
   /**
    * The value's content as latin1 strings, in the argument order of the command that writes it.
    * Sets, hashes and sorted sets are sorted by member, so equal values have equal arrays. It is
    * undefined if the value is too large for one step and must be read in pages.
    */
-  readonly words: readonly string[] | undefined;
+  readonly strings: readonly string[] | undefined;
   /** The expiry in Unix milliseconds, or 0 if the key never expires. */
   readonly expiresAtMs: number;
 }
@@ -36,40 +36,40 @@ export interface Value {
  */
 export type Pages = AsyncIterable<readonly Buffer[]>;
 
-interface Form {
+interface TypeCommands {
   readonly length: string;
   readonly read: string;
 }
 
-interface CollectionForm extends Form {
+interface UnorderedTypeCommands extends TypeCommands {
   /** The command that looks up several fields or members by name. */
   readonly find: string;
 }
 
-type NamedType = 'hash' | 'set' | 'zset';
+type ScannedType = 'hash' | 'set' | 'zset';
 
-const named: Readonly<Record<NamedType, CollectionForm>> = {
+const scannedTypeCommands: Readonly<Record<ScannedType, UnorderedTypeCommands>> = {
   hash: { length: 'HLEN', read: 'HSCAN', find: 'HMGET' },
   set: { length: 'SCARD', read: 'SSCAN', find: 'SMISMEMBER' },
   zset: { length: 'ZCARD', read: 'ZSCAN', find: 'ZMSCORE' },
 };
 
-const forms: Readonly<Record<ValueType, Form>> = {
+const typeCommands: Readonly<Record<ValueType, TypeCommands>> = {
   string: { length: 'STRLEN', read: 'GETRANGE' },
   list: { length: 'LLEN', read: 'LRANGE' },
-  ...named,
+  ...scannedTypeCommands,
 };
 
 const stringBytesMax = 4 * 2 ** 20;
 
-export class Store {
+export class RedisStore {
   readonly toleranceMs: number;
-  private readonly connection: Connection;
+  private readonly connection: RedisConnection;
   private readonly dialect: Dialect;
 
-  constructor(connection: Connection) {
+  constructor(connection: RedisConnection) {
     this.connection = connection;
-    this.dialect = dialectOf(connection);
+    this.dialect = detectDialect(connection);
     this.toleranceMs = this.dialect.toleranceMs;
   }
 
@@ -79,107 +79,107 @@ export class Store {
   }
 
   async has(key: Buffer): Promise<boolean> {
-    return (await this.dialect.typeOf(this.connection, key)) !== 'none';
+    return (await this.dialect.readType(this.connection, key)) !== 'none';
   }
 
   /**
    * Reads a key's type, content and expiry. Rejects with KeyRejected if Quorate does not support
    * its type or size.
    */
-  async read(key: Buffer): Promise<Value | undefined> {
-    const type = await this.dialect.typeOf(this.connection, key);
+  async read(key: Buffer): Promise<RedisValue | undefined> {
+    const type = await this.dialect.readType(this.connection, key);
     if (type === 'none') return undefined;
-    if (!isValueType(type)) throw new Refused(`type ${type}`);
-    const [words, moment] = await Promise.all([
-      this.words(key, type),
-      this.dialect.expiryOf(this.connection, key, type),
+    if (!isValueType(type)) throw new KeyRejected(`type ${type}`);
+    const [strings, expiry] = await Promise.all([
+      this.strings(key, type),
+      this.dialect.readExpiry(this.connection, key, type),
     ]);
     // A key that was deleted after its type was read looks like an empty value.
-    if (words?.join('') === '' && !(await this.has(key))) return undefined;
-    return { type, words, expiresAtMs: Math.max(0, moment) };
+    if (strings?.join('') === '' && !(await this.has(key))) return undefined;
+    return { type, strings, expiresAtMs: Math.max(0, expiry) };
   }
 
   /**
    * Writes a value atomically. Unless `replaces` is set, a string that was created meanwhile is
    * kept. `pages` supplies the elements of a large collection.
    */
-  async write(key: Buffer, value: Value, replaces: boolean, pages: Pages): Promise<void> {
+  async write(key: Buffer, value: RedisValue, replaces: boolean, pages: Pages): Promise<void> {
     const { type, expiresAtMs } = value;
-    if (value.words === undefined && type !== 'string')
+    if (value.strings === undefined && type !== 'string')
       return this.writeInSteps(key, type, expiresAtMs, pages);
-    const words = (value.words ?? []).map((word) => Buffer.from(word, 'latin1'));
+    const strings = (value.strings ?? []).map((string) => Buffer.from(string, 'latin1'));
     if (type === 'string') {
       const expiry = expiresAtMs === 0 ? [] : ['PXAT', expiresAtMs];
-      await this.connection.ask('SET', key, ...words, ...expiry, ...(replaces ? [] : ['NX']));
+      await this.connection.execute('SET', key, ...strings, ...expiry, ...(replaces ? [] : ['NX']));
       return;
     }
-    const expiry: Words[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
-    await this.connection.askTogether([
+    const expiry: RedisArgv[] = expiresAtMs === 0 ? [] : [['PEXPIREAT', key, expiresAtMs]];
+    await this.connection.executeTransaction([
       ['DEL', key],
-      [addCommands[type], key, ...words],
+      [addCommands[type], key, ...strings],
       ...expiry,
     ]);
   }
 
   /** Returns the number of elements in a collection, or of bytes in a string. */
   async length(key: Buffer, type: ValueType): Promise<number> {
-    return Number(await this.connection.ask(forms[type].length, key));
+    return Number(await this.connection.execute(typeCommands[type].length, key));
   }
 
   /**
    * Returns true if the collection contains all these elements. List elements must be at the same
    * indexes.
    */
-  async hasAll(key: Buffer, type: ValueType, pages: Pages): Promise<boolean> {
-    let place = 0;
+  async containsAll(key: Buffer, type: ValueType, pages: Pages): Promise<boolean> {
+    let offset = 0;
     for await (const page of pages)
-      for (const words of stepsOf(page)) {
-        if (!(await this.hasWords(key, type, words, place))) return false;
-        place += words.length;
+      for (const strings of splitIntoSteps(page)) {
+        if (!(await this.containsElements(key, type, strings, offset))) return false;
+        offset += strings.length;
       }
     return true;
   }
 
   async delete(key: Buffer): Promise<void> {
-    await this.connection.ask('DEL', key);
+    await this.connection.execute('DEL', key);
   }
 
-  async *pages(key: Buffer, type: ValueType): AsyncGenerator<readonly Buffer[]> {
-    const ask = (...words: Words): Promise<Reply> => this.connection.ask(...words);
-    const { read } = forms[type];
+  async *readPages(key: Buffer, type: ValueType): AsyncGenerator<readonly Buffer[]> {
+    const execute = (...argv: RedisArgv): Promise<Reply> => this.connection.execute(...argv);
+    const { read } = typeCommands[type];
     let length = firstPageLength;
-    if (type === 'string') yield [(await ask(read, key, 0, stringBytesMax)) as Buffer];
+    if (type === 'string') yield [(await execute(read, key, 0, stringBytesMax)) as Buffer];
     else if (type === 'list') {
       for (let from = 0, isLast = false; !isLast;) {
-        const page = (await ask(read, key, from, from + length - 1)) as readonly Buffer[];
+        const page = (await execute(read, key, from, from + length - 1)) as readonly Buffer[];
         yield page;
         isLast = page.length < length;
         from += page.length;
-        length = nextPageLength(page);
+        length = estimateNextPageLength(page);
       }
     } else {
       const { prefix, end } = this.dialect.scan;
       const scan = `${prefix}${read}`;
-      for await (const page of pagesOf((at) => ask(scan, key, at, 'COUNT', length), end)) {
+      for await (const page of scanPages((at) => execute(scan, key, at, 'COUNT', length), end)) {
         yield page;
-        length = nextPageLength(page);
+        length = estimateNextPageLength(page);
       }
     }
   }
 
-  private async words(key: Buffer, type: ValueType): Promise<readonly string[] | undefined> {
-    const words: string[] = [];
+  private async strings(key: Buffer, type: ValueType): Promise<readonly string[] | undefined> {
+    const strings: string[] = [];
     let bytes = 0;
-    for await (const page of this.pages(key, type)) {
-      for (const word of page) {
-        words.push(word.toString('latin1'));
-        bytes += word.byteLength;
+    for await (const page of this.readPages(key, type)) {
+      for (const string of page) {
+        strings.push(string.toString('latin1'));
+        bytes += string.byteLength;
       }
       if (type === 'string') {
-        if (bytes > stringBytesMax) throw await this.tooLarge(key);
-      } else if (words.length > stepWordsMax || bytes > stepBytesMax) return undefined;
+        if (bytes > stringBytesMax) throw await this.createTooLargeError(key);
+      } else if (strings.length > stepArgsMax || bytes > stepBytesMax) return undefined;
     }
-    return type === 'string' || type === 'list' ? words : inOrder(type, words);
+    return type === 'string' || type === 'list' ? strings : sortElements(type, strings);
   }
 
   /**
@@ -192,65 +192,72 @@ export class Store {
     expiresAtMs: number,
     pages: Pages,
   ): Promise<void> {
-    const copy = temporaryKey(key);
-    let place = 0;
+    const copy = deriveTemporaryKey(key);
+    let offset = 0;
     try {
       for await (const page of pages)
-        for (const words of stepsOf(page)) {
-          const step = additionTo(copy, type, words, place);
-          const [found] = await this.connection.askTogether(step);
-          if (place > 0 && found !== 1) throw new Refused('interrupted', expiredText);
-          place += words.length;
+        for (const strings of splitIntoSteps(page)) {
+          const step = buildAppendCommands(copy, type, strings, offset);
+          const [found] = await this.connection.executeTransaction(step);
+          if (offset > 0 && found !== 1)
+            throw new KeyRejected('interrupted', temporaryExpiredMessage);
+          offset += strings.length;
         }
-      await this.connection.askTogether(replacementOf(key, copy, expiresAtMs));
+      await this.connection.executeTransaction(buildRenameCommands(key, copy, expiresAtMs));
     } catch (error) {
       // The temporary key has expired, or an earlier attempt has renamed it. The comparison pass
       // detects any difference.
-      if (error instanceof Refused && error.message === 'no such key') return;
-      if (error instanceof Refused) await this.delete(copy);
+      if (error instanceof KeyRejected && error.message === 'no such key') return;
+      if (error instanceof KeyRejected) await this.delete(copy);
       throw error;
     }
   }
 
-  private async hasWords(
+  private async containsElements(
     key: Buffer,
     type: ValueType,
-    words: readonly Buffer[],
-    place: number,
+    strings: readonly Buffer[],
+    offset: number,
   ): Promise<boolean> {
     const { connection } = this;
-    if (!isNamed(type)) {
-      const found = await connection.ask('LRANGE', key, place, place + words.length - 1);
-      return sameWords(words, found);
+    if (!isScannedType(type)) {
+      const found = await connection.execute('LRANGE', key, offset, offset + strings.length - 1);
+      return areStringsEqual(strings, found);
     }
     const isPair = type !== 'set';
-    const names = isPair ? words.filter((_, at) => at % 2 === 0) : words;
-    const found = (await connection.ask(named[type].find, key, ...names)) as readonly Reply[];
+    const names = isPair ? strings.filter((_, at) => at % 2 === 0) : strings;
+    const found = (await connection.execute(
+      scannedTypeCommands[type].find,
+      key,
+      ...names,
+    )) as readonly Reply[];
     if (type === 'set') return found.every((each) => each === 1);
-    const values = words.filter((_, at) => at % 2 === 1);
-    if (type === 'hash') return sameWords(values, found);
-    return values.every((score, at) => scoreText(String(score)) === scoreText(String(found[at])));
+    const values = strings.filter((_, at) => at % 2 === 1);
+    if (type === 'hash') return areStringsEqual(values, found);
+    return values.every(
+      (score, at) => normalizeScore(String(score)) === normalizeScore(String(found[at])),
+    );
   }
 
-  private async tooLarge(key: Buffer): Promise<Refused> {
+  private async createTooLargeError(key: Buffer): Promise<KeyRejected> {
     const size = formatBytes(await this.length(key, 'string'));
-    return new Refused('too large', `${size}, the limit is ${formatBytes(stringBytesMax)}`);
+    return new KeyRejected('too large', `${size}, the limit is ${formatBytes(stringBytesMax)}`);
   }
 }
 
 function isValueType(type: string): type is ValueType {
-  return Object.hasOwn(forms, type);
+  return Object.hasOwn(typeCommands, type);
 }
 
-function isNamed(type: ValueType): type is NamedType {
-  return Object.hasOwn(named, type);
+function isScannedType(type: ValueType): type is ScannedType {
+  return Object.hasOwn(scannedTypeCommands, type);
 }
 
-function sameWords(words: readonly Buffer[], found: Reply): boolean {
+function areStringsEqual(strings: readonly Buffer[], found: Reply): boolean {
   return (
     Array.isArray(found) &&
-    found.length === words.length &&
-    words.every((word, at) => Buffer.isBuffer(found[at]) && word.equals(found[at]))
+    found.length === strings.length &&
+    strings.every((string, at) => Buffer.isBuffer(found[at]) && string.equals(found[at]))
   );
 }
 
@@ -258,17 +265,18 @@ function sameWords(words: readonly Buffer[], found: Reply): boolean {
  * Sorts and deduplicates scanned elements, because a scan may return duplicates and each server has
  * its own order.
  */
-function inOrder(type: NamedType, words: readonly string[]): readonly string[] {
-  if (type === 'set') return [...new Set(words)].sort();
+function sortElements(type: ScannedType, strings: readonly string[]): readonly string[] {
+  if (type === 'set') return [...new Set(strings)].sort();
   const values = new Map<string, string>();
-  for (let at = 0; at < words.length; at += 2) values.set(words[at] ?? '', words[at + 1] ?? '');
+  for (let at = 0; at < strings.length; at += 2)
+    values.set(strings[at] ?? '', strings[at + 1] ?? '');
   return [...values.keys()].sort().flatMap((name) => {
     const value = values.get(name) ?? '';
-    return type === 'hash' ? [name, value] : [scoreText(value), name];
+    return type === 'hash' ? [name, value] : [normalizeScore(value), name];
   });
 }
 
 /** Normalizes a score, because Redis versions format the same number differently. */
-function scoreText(score: string): string {
+function normalizeScore(score: string): string {
   return score.endsWith('inf') ? score : String(Number(score));
 }

@@ -10,18 +10,18 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { countSlots, joinSpans } from '../../slots/slot-spans.js';
-import { carryOut } from '../cluster/metadata-change.js';
+import { submitChange } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import { parseInteger, parseNumber, type ClientFlags } from '../options.js';
 import {
-  formatAge,
+  formatDuration,
   formatBytes,
   formatCount,
   printJson,
   printTable,
   UsageError,
 } from '../output.js';
-import { briefSlots } from './slot-list.js';
+import { formatSlotRanges } from './slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
@@ -30,19 +30,19 @@ export interface RebalanceFlags extends ClientFlags {
   readonly wait?: boolean;
 }
 
-export async function rebalance(client: QuorateClient, flags: RebalanceFlags): Promise<void> {
+export async function runRebalance(client: QuorateClient, flags: RebalanceFlags): Promise<void> {
   const plan = await client.planRebalance({
-    weights: weightsOf(flags.weights),
+    weights: parseWeights(flags.weights),
     thresholdPercent: parseNumber('--threshold', flags.threshold),
   });
-  const isDry = flags.dryRun === true;
+  const isDryRun = flags.dryRun === true;
   if (flags.output === 'table') {
     const { settings } = await client.topology();
     const rate = settings.find(({ name }) => name === 'migrationBytesPerSecond')?.value ?? 1;
-    printPlan(plan, await bytesOf(client, plan.moves), rate);
+    printPlan(plan, await fetchMoveSizes(client, plan.moves), rate);
   }
-  if (isDry && flags.output === 'json') printJson(plan);
-  if (isDry) return;
+  if (isDryRun && flags.output === 'json') printJson(plan);
+  if (isDryRun) return;
   const { leftOff } = plan;
   // The fields are copied one by one, because JSON would omit the fields of a decoded protobuf
   // message that are 0.
@@ -57,14 +57,14 @@ export async function rebalance(client: QuorateClient, flags: RebalanceFlags): P
   }
   // Each move names its source shard, so the command is rejected if a slot has changed its owner
   // since the plan was made.
-  const { migrations = [] } = await carryOut(client, flags, { kind: 'startMigrations', moves });
+  const { migrations = [] } = await submitChange(client, flags, { kind: 'startMigrations', moves });
   if (leftOff > 0)
     console.error(`${formatCount(leftOff)} moves remain: rebalance again when these have ended`);
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
 /** Parses the value of `--weights`, such as '1=100,2=50'. */
-function weightsOf(text: string | undefined): ShardWeight[] {
+function parseWeights(text: string | undefined): ShardWeight[] {
   if (text === undefined) return [];
   return text.split(',').map((part) => {
     const [shard = '', weight, more] = part.split('=');
@@ -81,7 +81,7 @@ function weightsOf(text: string | undefined): ShardWeight[] {
  * Fetches the size in bytes of each move from the leader of its source shard. A size is undefined
  * if that leader does not reply.
  */
-async function bytesOf(
+async function fetchMoveSizes(
   client: QuorateClient,
   moves: readonly PlannedMove[],
 ): Promise<readonly (number | undefined)[]> {
@@ -107,14 +107,14 @@ async function bytesOf(
 /**
  * The fixed cost of migrating one slot, apart from its data. Measured: 4,096 slots took 2 to 5 s.
  */
-const slotMs = 1;
+const slotOverheadMs = 1;
 
 /**
  * Estimates the duration of one migration at its rate limit. Migrations of different shards run
  * concurrently.
  */
-function durationOf(slots: number, bytes: number, rate: number): string {
-  return `about ${formatAge(slots * slotMs + (1000 * bytes) / Math.max(1, rate))}`;
+function estimateDuration(slots: number, bytes: number, rate: number): string {
+  return `about ${formatDuration(slots * slotOverheadMs + (1000 * bytes) / Math.max(1, rate))}`;
 }
 
 function printPlan(
@@ -151,8 +151,8 @@ function printPlan(
         `shard ${target}`,
         formatCount(countSlots(slots)),
         size === undefined ? '?' : formatBytes(size),
-        size === undefined ? '?' : durationOf(countSlots(slots), size, rate),
-        briefSlots(slots),
+        size === undefined ? '?' : estimateDuration(countSlots(slots), size, rate),
+        formatSlotRanges(slots),
       ];
     }),
   );

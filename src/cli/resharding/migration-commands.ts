@@ -6,15 +6,15 @@ import { Command } from 'commander';
 import type { ExportFigures, MigrationInfo, TopologyReply } from '../../../proto/messages.js';
 import type { QuorateClient } from '../../client/index.js';
 import { countSlots, joinSpans, partsOf, type SlotSpan } from '../../slots/slot-spans.js';
-import { shardIn, topologyOf } from '../cluster/cluster-overview.js';
-import { carryOut, change } from '../cluster/metadata-change.js';
+import { requireShard, fetchTopology } from '../cluster/cluster-overview.js';
+import { submitChange, applyChange } from '../cluster/metadata-change.js';
 import {
   followMigrations,
-  isOpen,
-  liveFigures,
-  movedText,
-  progressOf,
-  remainingMs,
+  isUnfinished,
+  fetchLiveStats,
+  formatMovedSlots,
+  sumProgress,
+  estimateRemainingMs,
 } from './migration-progress.js';
 import {
   parseBytes,
@@ -24,14 +24,14 @@ import {
   type ClientFlags,
 } from '../options.js';
 import {
-  formatAge,
+  formatDuration,
   formatBytes,
   formatCount,
   printJson,
   printTable,
   UsageError,
 } from '../output.js';
-import { briefSlots, parseSlots } from './slot-list.js';
+import { formatSlotRanges, parseSlots } from './slot-list.js';
 import { paint } from '../terminal.js';
 
 interface StartFlags extends ClientFlags {
@@ -51,10 +51,11 @@ interface ReasonFlags extends ClientFlags {
 
 const idMax = 0xffff_ffff;
 /** The number of finished migrations that `list` shows without --all. */
-const endedShown = 10;
+const finishedShownMax = 10;
 
-const idOf = (text: string): number => parseInteger('migration', text, 1, Number.MAX_SAFE_INTEGER);
-const shardOf = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
+const parseMigrationId = (text: string): number =>
+  parseInteger('migration', text, 1, Number.MAX_SAFE_INTEGER);
+const parseShardId = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
 
 export function migrationCommand(): Command {
   const migration = new Command('migration').addHelpText(
@@ -67,7 +68,7 @@ Examples:
   quorate cluster rebalance --dry-run                        plan equal shards`,
   );
   addStart(migration);
-  addLooks(migration);
+  addInspectionCommands(migration);
   addControls(migration);
   return migration;
 }
@@ -86,13 +87,13 @@ With --wait the exit code is 0 if all slots moved, 3 if a migration failed or wa
     )
     .action((flags: StartFlags) => {
       const slots = parseSlots('--slots', flags.slots);
-      const target = shardOf('--to', flags.to);
-      const from = flags.from === undefined ? undefined : shardOf('--from', flags.from);
-      return withClient(flags, (client) => start(client, flags, { slots, target, from }));
+      const target = parseShardId('--to', flags.to);
+      const from = flags.from === undefined ? undefined : parseShardId('--from', flags.from);
+      return withClient(flags, (client) => startMigrations(client, flags, { slots, target, from }));
     });
 }
 
-async function start(
+async function startMigrations(
   client: QuorateClient,
   flags: StartFlags,
   {
@@ -105,17 +106,19 @@ async function start(
     readonly from: number | undefined;
   },
 ): Promise<void> {
-  const topology = await topologyOf(client);
-  shardIn({ topology }, target);
+  const topology = await fetchTopology(client);
+  requireShard({ topology }, target);
   const moves =
-    from === undefined ? movesByOwner(topology, slots, target) : [{ slots, source: from, target }];
+    from === undefined
+      ? groupMovesByOwner(topology, slots, target)
+      : [{ slots, source: from, target }];
   if (moves.length === 0) {
     const count = countSlots(slots);
     if (flags.output === 'json') printJson({ changed: false, issued: {} });
     else console.log(`nothing to move: shard ${target} already has all ${count} slots`);
     return;
   }
-  const { migrations = [] } = await carryOut(client, flags, { kind: 'startMigrations', moves });
+  const { migrations = [] } = await submitChange(client, flags, { kind: 'startMigrations', moves });
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
@@ -123,7 +126,7 @@ async function start(
  * Groups the slots into one move for each current owner, skipping the slots that the target already
  * owns.
  */
-function movesByOwner(
+function groupMovesByOwner(
   { slots: map, pins }: TopologyReply,
   slots: readonly SlotSpan[],
   target: number,
@@ -150,22 +153,22 @@ function movesByOwner(
     }));
 }
 
-function addLooks(migration: Command): void {
+function addInspectionCommands(migration: Command): void {
   withClientFlags(migration.command('list').description('list open and recent migrations'))
-    .option('--all', `list all known migrations, not only the last ${endedShown} that ended`)
+    .option('--all', `list all known migrations, not only the last ${finishedShownMax} that ended`)
     .action((flags: ListFlags) =>
       withClient(flags, async (client) => {
-        list((await topologyOf(client)).migrations, flags);
+        listMigrations((await fetchTopology(client)).migrations, flags);
       }),
     );
   withClientFlags(migration.command('show <migration>').description('show a migration')).action(
     (id: string, flags: ClientFlags) =>
       withClient(flags, async (client) => {
-        const found = migrationIn(await topologyOf(client), idOf(id));
-        const live = (await liveFigures(client, [found])).get(found.migrationId);
+        const found = requireMigration(await fetchTopology(client), parseMigrationId(id));
+        const live = (await fetchLiveStats(client, [found])).get(found.migrationId);
         // The messages are not spread, because that would drop protobuf fields whose value is 0.
         if (flags.output === 'json') printJson({ migration: found, live: live ?? null });
-        else show(found, live);
+        else showMigration(found, live);
       }),
   );
   withClientFlags(
@@ -173,10 +176,10 @@ function addLooks(migration: Command): void {
       .command('watch [migrations...]')
       .description('show the progress of migrations (default: all open ones) until they end'),
   ).action((texts: string[], flags: ClientFlags) => {
-    const named = texts.map(idOf);
+    const named = texts.map(parseMigrationId);
     return withClient(flags, async (client) => {
-      const { migrations } = await topologyOf(client);
-      const open = migrations.filter(isOpen).map(({ migrationId }) => migrationId);
+      const { migrations } = await fetchTopology(client);
+      const open = migrations.filter(isUnfinished).map(({ migrationId }) => migrationId);
       const ids = named.length > 0 ? named : open;
       if (ids.length > 0) await followMigrations(client, flags, ids);
       else if (flags.output === 'table') console.log('no migration is open');
@@ -184,13 +187,16 @@ function addLooks(migration: Command): void {
   });
 }
 
-function list(migrations: readonly MigrationInfo[], { all = false, output }: ListFlags): void {
+function listMigrations(
+  migrations: readonly MigrationInfo[],
+  { all = false, output }: ListFlags,
+): void {
   const ended = migrations
-    .filter((each) => !isOpen(each))
+    .filter((each) => !isUnfinished(each))
     .toSorted((a, b) => a.endedMs - b.endedMs);
   const shown = [
-    ...migrations.filter(isOpen),
-    ...(all ? ended : ended.slice(-endedShown)),
+    ...migrations.filter(isUnfinished),
+    ...(all ? ended : ended.slice(-finishedShownMax)),
   ].toSorted((a, b) => a.migrationId - b.migrationId);
   if (output === 'json') {
     printJson(shown);
@@ -204,14 +210,14 @@ function list(migrations: readonly MigrationInfo[], { all = false, output }: Lis
     ['id', 'state', 'from', 'to', 'slots', 'moved', 'keys', 'bytes', 'for', 'why'],
     shown.map((each) => [
       String(each.migrationId),
-      stateText(each.state),
+      formatMigrationState(each.state),
       String(each.source),
       String(each.target),
-      briefSlots(each.slots),
-      movedText(progressOf([each])),
+      formatSlotRanges(each.slots),
+      formatMovedSlots(sumProgress([each])),
       formatCount(each.keys),
       formatBytes(each.bytes),
-      formatAge((each.endedMs === 0 ? Date.now() : each.endedMs) - each.sinceMs),
+      formatDuration((each.endedMs === 0 ? Date.now() : each.endedMs) - each.sinceMs),
       each.reason,
     ]),
   );
@@ -219,25 +225,28 @@ function list(migrations: readonly MigrationInfo[], { all = false, output }: Lis
   if (hidden > 0) console.log(`\nand ${hidden} older ones (--all lists them)`);
 }
 
-function show(migration: MigrationInfo, live: ExportFigures | undefined): void {
+function showMigration(migration: MigrationInfo, live: ExportFigures | undefined): void {
   const { migrationId, state, source, target, slots, sinceMs, endedMs, reason } = migration;
   const { keys, bytes, freezeMsMax, bytesPerSecond, bytesPerSecondNow } = migration;
   const limit = `${formatBytes(bytesPerSecondNow)} per second`;
   const rows: [string, string][] = [
-    ['migration', `${migrationId}, ${stateText(state)}${reason === '' ? '' : `: ${reason}`}`],
-    ['slots', `${briefSlots(slots)}, from shard ${source} to shard ${target}`],
+    [
+      'migration',
+      `${migrationId}, ${formatMigrationState(state)}${reason === '' ? '' : `: ${reason}`}`,
+    ],
+    ['slots', `${formatSlotRanges(slots)}, from shard ${source} to shard ${target}`],
     [
       'moved',
-      `${movedText(progressOf([migration]))}, with ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
+      `${formatMovedSlots(sumProgress([migration]))}, with ${formatCount(keys)} keys, ${formatBytes(bytes)}`,
     ],
-    ...row(freezeMsMax > 0, 'frozen', `${freezeMsMax} ms at most for a slot`),
-    ...(live === undefined ? [] : liveRows(migration, live)),
+    ...optionalRow(freezeMsMax > 0, 'frozen', `${freezeMsMax} ms at most for a slot`),
+    ...(live === undefined ? [] : formatLiveRows(migration, live)),
     [
       'limit',
       bytesPerSecond === 0 ? `${limit} (cluster setting)` : `${limit} (set for this migration)`,
     ],
-    ['begun', `${formatAge(Date.now() - sinceMs)} ago`],
-    ...row(endedMs > 0, 'ended', `${formatAge(Date.now() - endedMs)} ago`),
+    ['begun', `${formatDuration(Date.now() - sinceMs)} ago`],
+    ...optionalRow(endedMs > 0, 'ended', `${formatDuration(Date.now() - endedMs)} ago`),
   ];
   for (const [name, value] of rows) console.log(`${name.padEnd(13)}${value}`);
 }
@@ -246,31 +255,34 @@ function show(migration: MigrationInfo, live: ExportFigures | undefined): void {
  * Formats the live statistics of a migration. The source shard's leader has collected them since it
  * became leader.
  */
-function liveRows(migration: MigrationInfo, live: ExportFigures): readonly [string, string][] {
+function formatLiveRows(
+  migration: MigrationInfo,
+  live: ExportFigures,
+): readonly [string, string][] {
   const { slotsLeft, keysLeft, bytesLeft } = live;
-  const eta = remainingMs(migration, bytesLeft);
+  const eta = estimateRemainingMs(migration, bytesLeft);
   return [
     [
       'left',
       `${formatCount(slotsLeft)} slots, ${formatCount(keysLeft)} keys, ${formatBytes(bytesLeft)}` +
-        (eta === undefined ? '' : `, about ${formatAge(eta)} left`),
+        (eta === undefined ? '' : `, about ${formatDuration(eta)} left`),
     ],
     [
       'sent',
       `${formatCount(live.recordsSent)} records, ${formatBytes(live.bytesSent)}; ` +
         `${formatCount(live.lag)} changes behind`,
     ],
-    ...row(
+    ...optionalRow(
       live.freezes > 0,
       'freezes',
       `${live.freezes}, median ${Math.round(live.freezeMsMedian)} ms, ` +
         `p99 ${Math.round(live.freezeMsP99)} ms, longest ${Math.round(live.freezeMsMax)} ms`,
     ),
-    ...row(live.trouble !== '', 'waits', live.trouble),
+    ...optionalRow(live.trouble !== '', 'waits', live.trouble),
   ];
 }
 
-function row(isShown: boolean, name: string, value: string): readonly [string, string][] {
+function optionalRow(isShown: boolean, name: string, value: string): readonly [string, string][] {
   return isShown ? [[name, value]] : [];
 }
 
@@ -283,8 +295,13 @@ function addControls(migration: Command): void {
     withClientFlags(migration.command(`${action} <migration>`).description(description))
       .option('--reason <text>', 'reason to record', '')
       .action((id: string, flags: ReasonFlags) => {
-        const command = { kind: 'setMigration', id: idOf(id), action, reason: flags.reason };
-        return withClient(flags, (client) => change(client, flags, command));
+        const command = {
+          kind: 'setMigration',
+          id: parseMigrationId(id),
+          action,
+          reason: flags.reason,
+        };
+        return withClient(flags, (client) => applyChange(client, flags, command));
       });
   withClientFlags(
     migration
@@ -295,14 +312,14 @@ function addControls(migration: Command): void {
   ).action((id: string, text: string, flags: ClientFlags) => {
     const command = {
       kind: 'throttleMigration',
-      id: idOf(id),
-      bytesPerSecond: text === 'setting' ? 0 : rateOf(text),
+      id: parseMigrationId(id),
+      bytesPerSecond: text === 'setting' ? 0 : parseRate(text),
     };
-    return withClient(flags, (client) => change(client, flags, command));
+    return withClient(flags, (client) => applyChange(client, flags, command));
   });
 }
 
-function rateOf(text: string): number {
+function parseRate(text: string): number {
   const rate = parseBytes('bytesPerSecond', text);
   if (rate > 0) return rate;
   throw new UsageError(
@@ -313,7 +330,7 @@ function rateOf(text: string): number {
 /**
  * Returns the migration with this id, or throws an error that explains how to list the known ones.
  */
-function migrationIn({ migrations }: TopologyReply, id: number): MigrationInfo {
+function requireMigration({ migrations }: TopologyReply, id: number): MigrationInfo {
   const found = migrations.find(({ migrationId }) => migrationId === id);
   if (found !== undefined) return found;
   throw new Error(
@@ -321,7 +338,7 @@ function migrationIn({ migrations }: TopologyReply, id: number): MigrationInfo {
   );
 }
 
-export function stateText(state: string): string {
+export function formatMigrationState(state: string): string {
   if (state === 'done') return paint.green(state);
   if (state === 'failed' || state === 'failing') return paint.red(state);
   return state === 'running' ? paint.cyan(state) : paint.yellow(state);

@@ -7,15 +7,15 @@ import type { SingleBar } from 'cli-progress';
 import type { ExportFigures, MigrationInfo } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import type { ClientFlags } from '../options.js';
-import { formatAge, formatBytes, formatCount, Unhealthy } from '../output.js';
-import { startBar, visible } from '../terminal.js';
+import { formatDuration, formatBytes, formatCount, Unhealthy } from '../output.js';
+import { startProgressBar, escapeControls } from '../terminal.js';
 
 const pollMs = 500;
 /**
  * How long to wait for a new migration to appear in the topology, because the queried node may lag
  * behind.
  */
-const unheardMs = 10_000;
+const propagationTimeoutMs = 10_000;
 
 /**
  * The fixed cost of migrating a slot, expressed as the number of bytes that could be copied in the
@@ -23,12 +23,12 @@ const unheardMs = 10_000;
  */
 const emptySlotBytes = 4096;
 /** The timeout for fetching live statistics. After it, progress is shown without them. */
-const liveMsMax = 1000;
+const liveStatsTimeoutMs = 1000;
 
-const endings: readonly string[] = ['done', 'cancelled', 'failed'];
+const finalStates: readonly string[] = ['done', 'cancelled', 'failed'];
 
-export function isOpen({ state }: MigrationInfo): boolean {
-  return !endings.includes(state);
+export function isUnfinished({ state }: MigrationInfo): boolean {
+  return !finalStates.includes(state);
 }
 
 export interface MigrationProgress {
@@ -41,7 +41,7 @@ export interface MigrationProgress {
 }
 
 /** Adds up the progress of several migrations. */
-export function progressOf(migrations: readonly MigrationInfo[]): MigrationProgress {
+export function sumProgress(migrations: readonly MigrationInfo[]): MigrationProgress {
   const sum = (of: (migration: MigrationInfo) => number): number =>
     migrations.reduce((total, each) => total + of(each), 0);
   return {
@@ -56,15 +56,15 @@ export function progressOf(migrations: readonly MigrationInfo[]): MigrationProgr
  * Fetches the live statistics of unfinished migrations from their source shards' leaders. They
  * include slots that are being copied and have not been handed over yet.
  */
-export async function liveFigures(
+export async function fetchLiveStats(
   client: QuorateClient,
   migrations: readonly MigrationInfo[],
 ): Promise<ReadonlyMap<number, ExportFigures>> {
-  const sources = new Set(migrations.filter(isOpen).map(({ source }) => source));
+  const sources = new Set(migrations.filter(isUnfinished).map(({ source }) => source));
   const replies = await Promise.all(
     Array.from(sources, async (shardId) => {
       try {
-        return (await client.shardFigures({ shardId }, { timeoutMs: liveMsMax })).exports;
+        return (await client.shardFigures({ shardId }, { timeoutMs: liveStatsTimeoutMs })).exports;
       } catch (error) {
         // If the source shard has no leader, progress is shown without its statistics.
         if (error instanceof KvError) return [];
@@ -72,14 +72,14 @@ export async function liveFigures(
       }
     }),
   );
-  return new Map(replies.flat().map((figures) => [figures.migrationId, figures]));
+  return new Map(replies.flat().map((stats) => [stats.migrationId, stats]));
 }
 
 /**
  * Estimates a migration's remaining time from its speed so far. Returns undefined until the first
  * slot has moved.
  */
-export function remainingMs(
+export function estimateRemainingMs(
   { moved, slotCount, bytes, sinceMs }: MigrationInfo,
   bytesLeft: number,
 ): number | undefined {
@@ -90,7 +90,7 @@ export function remainingMs(
 }
 
 /** Formats the number of moved slots, such as '12 of 100 (12 %)'. */
-export function movedText({ slots, moved }: MigrationProgress): string {
+export function formatMovedSlots({ slots, moved }: MigrationProgress): string {
   // Round down, so that 100 % is shown only when every slot has moved.
   const percent = slots === 0 ? 100 : Math.floor((100 * moved) / slots);
   return `${formatCount(moved)} of ${formatCount(slots)} (${percent} %)`;
@@ -105,8 +105,9 @@ export async function followMigrations(
   flags: ClientFlags,
   ids: readonly number[],
 ): Promise<void> {
-  const screen = flags.output === 'table' && process.stderr.isTTY ? new Bar() : new Lines(flags);
-  const deadline = performance.now() + unheardMs;
+  const display =
+    flags.output === 'table' && process.stderr.isTTY ? new BarDisplay() : new LineDisplay(flags);
+  const deadline = performance.now() + propagationTimeoutMs;
   const known = new Set<number>();
   for (;;) {
     const { migrations } = await client.topology();
@@ -114,13 +115,13 @@ export async function followMigrations(
     const missing = ids.filter((id) => !found.some(({ migrationId }) => migrationId === id));
     const gone = missing.find((id) => known.has(id) || performance.now() > deadline);
     if (gone !== undefined) {
-      screen.stop();
+      display.stop();
       throw new Unhealthy(`unknown migration ${gone}: it ended long ago or never existed`);
     }
     for (const { migrationId } of found) known.add(migrationId);
-    if (found.length > 0) screen.show(found, await liveFigures(client, found));
-    if (missing.length === 0 && !found.some(isOpen)) {
-      screen.stop();
+    if (found.length > 0) display.show(found, await fetchLiveStats(client, found));
+    if (missing.length === 0 && !found.some(isUnfinished)) {
+      display.stop();
       throwUnlessDone(found);
       return;
     }
@@ -131,23 +132,23 @@ export async function followMigrations(
 function throwUnlessDone(migrations: readonly MigrationInfo[]): void {
   const bad = migrations.filter(({ state }) => state !== 'done');
   if (bad.length === 0) return;
-  const said = bad.map(({ migrationId, state, reason, moved, slotCount }) => {
+  const descriptions = bad.map(({ migrationId, state, reason, moved, slotCount }) => {
     const why = reason === '' ? '' : `: ${reason}`;
     return `migration ${migrationId} ${state}${why} (${moved} of ${slotCount} slots moved)`;
   });
-  throw new Unhealthy(said.join('; '));
+  throw new Unhealthy(descriptions.join('; '));
 }
 
-class Bar {
+class BarDisplay {
   private bar: SingleBar | undefined;
 
   show(migrations: readonly MigrationInfo[], live: ReadonlyMap<number, ExportFigures>): void {
-    const progress = progressOf(migrations);
-    this.bar ??= startBar(progress.slots, barOptions, { rest: '' });
+    const progress = sumProgress(migrations);
+    this.bar ??= startProgressBar(progress.slots, barOptions, { rest: '' });
     this.bar.setTotal(progress.slots);
     this.bar.update(progress.moved, {
       // The bar bypasses the patched console, so control characters are escaped here.
-      rest: visible(restText(migrations, progress, live)),
+      rest: escapeControls(formatDetails(migrations, progress, live)),
     });
   }
 
@@ -162,7 +163,7 @@ const barOptions = {
 };
 
 /** Prints one line whenever the progress changes, for logs and scripts. */
-class Lines {
+class LineDisplay {
   private readonly isJson: boolean;
   private last = '';
 
@@ -171,10 +172,10 @@ class Lines {
   }
 
   show(migrations: readonly MigrationInfo[], live: ReadonlyMap<number, ExportFigures>): void {
-    const progress = progressOf(migrations);
+    const progress = sumProgress(migrations);
     const line = this.isJson
-      ? JSON.stringify({ ...progress, migrations: migrations.map(stateOf) })
-      : `${movedText(progress)} slots moved, ${restText(migrations, progress, live)}`;
+      ? JSON.stringify({ ...progress, migrations: migrations.map(formatStateJson) })
+      : `${formatMovedSlots(progress)} slots moved, ${formatDetails(migrations, progress, live)}`;
     if (line !== this.last) console.log(line);
     this.last = line;
   }
@@ -184,11 +185,11 @@ class Lines {
   }
 }
 
-function stateOf({ migrationId, state, moved, slotCount, reason }: MigrationInfo): object {
+function formatStateJson({ migrationId, state, moved, slotCount, reason }: MigrationInfo): object {
   return { migrationId, state, moved, slotCount, reason };
 }
 
-function restText(
+function formatDetails(
   migrations: readonly MigrationInfo[],
   progress: MigrationProgress,
   live: ReadonlyMap<number, ExportFigures>,
@@ -199,9 +200,10 @@ function restText(
   });
   const { keys, bytes } = progress;
   const remaining = migrations
-    .map((each) => remainingMs(each, live.get(each.migrationId)?.bytesLeft ?? 0) ?? 0)
+    .map((each) => estimateRemainingMs(each, live.get(each.migrationId)?.bytesLeft ?? 0) ?? 0)
     .filter((ms) => ms > 0);
-  const eta = remaining.length === 0 ? '' : `, about ${formatAge(Math.max(...remaining))} left`;
+  const eta =
+    remaining.length === 0 ? '' : `, about ${formatDuration(Math.max(...remaining))} left`;
   const trouble = [...live.values()].find((each) => each.trouble !== '')?.trouble;
   return (
     `${formatCount(keys)} keys, ${formatBytes(bytes)}, ${states.join(', ')}${eta}` +

@@ -7,14 +7,14 @@ import type { Command } from 'commander';
 import type { MigrationInfo, PinInfo, TopologyReply } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { slotCount } from '../../slots/slot.js';
-import { carryOut } from '../cluster/metadata-change.js';
-import { isOpen } from './migration-progress.js';
+import { submitChange } from '../cluster/metadata-change.js';
+import { isUnfinished } from './migration-progress.js';
 import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
 import {
   formatBytes,
   formatCount,
   printTable,
-  showBytes,
+  formatTextOrBase64,
   Unhealthy,
   UsageError,
 } from '../output.js';
@@ -24,7 +24,7 @@ const pollMs = 200;
  * How long to wait for a new pin to appear in the topology, because the queried node may lag
  * behind.
  */
-const unheardMs = 10_000;
+const propagationTimeoutMs = 10_000;
 
 interface PinFlags extends ClientFlags {
   readonly prefix?: string;
@@ -34,7 +34,7 @@ interface PinFlags extends ClientFlags {
 
 type UnpinFlags = Omit<PinFlags, 'shard'>;
 
-export function addPins(slot: Command): void {
+export function addPinCommands(slot: Command): void {
   withClientFlags(
     slot
       .command('pin [key]')
@@ -53,26 +53,26 @@ The new slot gets a number from ${slotCount} up and can migrate like any other. 
 include keys of other slots. With --wait the exit code is 3 if the keys could not be moved.`,
     )
     .action((key: string | undefined, flags: PinFlags) => {
-      const named = keysOf(key, flags.prefix);
+      const named = parsePinTarget(key, flags.prefix);
       const shard = parseInteger('--shard', flags.shard, 1, 0xffff_ffff);
       return withClient(flags, async (client) => {
-        const { pin } = await carryOut(client, flags, { kind: 'pinKeys', ...named, shard });
-        if (flags.wait === true) await settled(client, pin, (each) => isThere(each, shard));
+        const { pin } = await submitChange(client, flags, { kind: 'pinKeys', ...named, shard });
+        if (flags.wait === true) await waitForPin(client, pin, (each) => isPinnedTo(each, shard));
       });
     });
   withClientFlags(slot.command('unpin [key]').description('return pinned keys to their hash slot'))
     .option('--prefix <prefix>', 'pinned prefix, instead of a key')
     .option('--wait', 'wait until the hash slot has the keys')
     .action((key: string | undefined, flags: UnpinFlags) => {
-      const named = keysOf(key, flags.prefix);
+      const named = parsePinTarget(key, flags.prefix);
       return withClient(flags, async (client) => {
-        const { pin } = await carryOut(client, flags, { kind: 'unpinKeys', ...named });
-        if (flags.wait === true) await settled(client, pin, (each) => each === undefined);
+        const { pin } = await submitChange(client, flags, { kind: 'unpinKeys', ...named });
+        if (flags.wait === true) await waitForPin(client, pin, (each) => each === undefined);
       });
     });
 }
 
-function keysOf(
+function parsePinTarget(
   key: string | undefined,
   prefix: string | undefined,
 ): { readonly key: string; readonly isPrefix: boolean } {
@@ -85,7 +85,7 @@ function keysOf(
   return { key: bytes.toString('base64'), isPrefix: prefix !== undefined };
 }
 
-function isThere(pin: PinInfo | undefined, shard: number): boolean {
+function isPinnedTo(pin: PinInfo | undefined, shard: number): boolean {
   return pin?.state === 'pinned' && pin.shardId === shard;
 }
 
@@ -93,24 +93,24 @@ function isThere(pin: PinInfo | undefined, shard: number): boolean {
  * Polls until the pin satisfies `isDone`. Rejects with Unhealthy (exit code 3) if nothing in
  * progress can lead to that state.
  */
-async function settled(
+async function waitForPin(
   client: QuorateClient,
   slot: number | undefined,
   isDone: (pin: PinInfo | undefined) => boolean,
 ): Promise<void> {
-  const untilMs = Date.now() + unheardMs;
+  const untilMs = Date.now() + propagationTimeoutMs;
   for (;;) {
     const topology = await client.topology();
     const pin = topology.pins.find((each) => each.slot === slot);
     if (isDone(pin)) return;
-    const problem = problemOf(topology, pin);
+    const problem = describeStalledPin(topology, pin);
     if (problem !== undefined && (pin !== undefined || Date.now() > untilMs))
       throw new Unhealthy(problem);
     await sleep(pollMs);
   }
 }
 
-function problemOf(
+function describeStalledPin(
   { slots, migrations }: TopologyReply,
   pin: PinInfo | undefined,
 ): string | undefined {
@@ -119,9 +119,9 @@ function problemOf(
   const home = slots.find(({ first, last }) => hashSlot >= first && hashSlot <= last);
   // The pin's shard is still moving keys into or out of the pin, so there is no problem yet.
   if (state === 'pinning' || (state === 'unpinning' && shardId === home?.shardId)) return undefined;
-  const ofPin = migrations.filter((each) => holds(each, slot));
-  if (ofPin.some(isOpen)) return undefined;
-  const why = ofPin.at(-1)?.reason ?? '';
+  const pinMigrations = migrations.filter((each) => includesSlot(each, slot));
+  if (pinMigrations.some(isUnfinished)) return undefined;
+  const why = pinMigrations.at(-1)?.reason ?? '';
   return (
     `pin ${slot} stays with shard ${shardId}${why === '' ? '' : `: ${why}`}; ` +
     (state === 'pinned'
@@ -130,7 +130,7 @@ function problemOf(
   );
 }
 
-function holds({ slots }: MigrationInfo, slot: number): boolean {
+function includesSlot({ slots }: MigrationInfo, slot: number): boolean {
   return slots.some(({ first, last }) => slot >= first && slot <= last);
 }
 
@@ -138,7 +138,7 @@ function holds({ slots }: MigrationInfo, slot: number): boolean {
  * A pin as the CLI displays it. `keys` and `bytes` come from its shard's leader, and are null if
  * that leader did not report them.
  */
-export interface ShownPin {
+export interface PinReport {
   readonly slot: number;
   readonly key: string;
   readonly prefix: boolean;
@@ -150,20 +150,20 @@ export interface ShownPin {
   readonly bytes: number | null;
 }
 
-export async function shownPins(
+export async function fetchPinReports(
   client: QuorateClient,
   pins: readonly PinInfo[],
-): Promise<readonly ShownPin[]> {
-  const held = new Map<number, { readonly keys: number; readonly bytes: number }>();
+): Promise<readonly PinReport[]> {
+  const statsBySlot = new Map<number, { readonly keys: number; readonly bytes: number }>();
   for (const shardId of new Set(pins.map((pin) => pin.shardId))) {
-    const slots = await slotsOf(client, shardId);
-    for (const { slot, keys, bytes } of slots) held.set(slot, { keys, bytes });
+    const slots = await fetchSlotStats(client, shardId);
+    for (const { slot, keys, bytes } of slots) statsBySlot.set(slot, { keys, bytes });
   }
   return pins.map(({ slot, key, prefix, hashSlot, shardId, epoch, state }) => {
-    const { keys = null, bytes = null } = held.get(slot) ?? {};
+    const { keys = null, bytes = null } = statsBySlot.get(slot) ?? {};
     return {
       slot,
-      key: showBytes(key),
+      key: formatTextOrBase64(key),
       prefix,
       hashSlot,
       shard: shardId,
@@ -179,7 +179,7 @@ export async function shownPins(
  * Fetches the per-slot statistics from a shard's leader. Returns an empty list if the leader is
  * unavailable.
  */
-async function slotsOf(
+async function fetchSlotStats(
   client: QuorateClient,
   shardId: number,
 ): Promise<readonly { readonly slot: number; readonly keys: number; readonly bytes: number }[]> {
@@ -191,7 +191,7 @@ async function slotsOf(
   }
 }
 
-export function printPins(pins: readonly ShownPin[]): void {
+export function printPins(pins: readonly PinReport[]): void {
   printTable(
     ['pin', 'keys that', 'hash slot', 'shard', 'epoch', 'state', 'keys', 'bytes'],
     pins.map(({ slot, key, prefix, hashSlot, shard, epoch, state, keys, bytes }) => [
@@ -208,7 +208,7 @@ export function printPins(pins: readonly ShownPin[]): void {
 }
 
 /** Returns the pin that a key belongs to, if any. */
-export function pinOfKey({ pins }: TopologyReply, key: Uint8Array): PinInfo | undefined {
+export function findPin({ pins }: TopologyReply, key: Uint8Array): PinInfo | undefined {
   return pins.find(({ key: pinned, prefix }) => {
     const part = prefix ? key.subarray(0, pinned.byteLength) : key;
     return Buffer.compare(part, pinned) === 0;

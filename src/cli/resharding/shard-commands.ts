@@ -5,15 +5,15 @@
 import { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
 import {
-  shardIn,
-  slotsOf,
+  requireShard,
+  formatShardSlots,
   readOverview,
-  topologyOf,
+  fetchTopology,
   type GroupOverview,
   type Overview,
 } from '../cluster/cluster-overview.js';
-import { groupRow } from '../cluster/cluster-status.js';
-import { change } from '../cluster/metadata-change.js';
+import { formatGroupRow } from '../cluster/cluster-status.js';
+import { applyChange } from '../cluster/metadata-change.js';
 import {
   parseInteger,
   parseNumber,
@@ -22,7 +22,7 @@ import {
   type ClientFlags,
 } from '../options.js';
 import { ExitCode, formatCount, printJson, printTable } from '../output.js';
-import { addReshaping } from './split-merge.js';
+import { addSplitMergeCommands } from './split-merge.js';
 
 interface NodeFlags extends ClientFlags {
   readonly node: string;
@@ -37,8 +37,8 @@ interface CreateFlags extends ClientFlags {
 }
 
 const idMax = 0xffff_ffff;
-const idOf = (text: string): number => parseInteger('shard', text, 1, idMax);
-const nodeOf = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
+const parseShardId = (text: string): number => parseInteger('shard', text, 1, idMax);
+const parseNodeId = (name: string, text: string): number => parseInteger(name, text, 1, idMax);
 
 export function shardCommand(): Command {
   const shard = new Command('shard').addHelpText(
@@ -51,14 +51,14 @@ Examples:
   quorate shard split 3 --wait                  move half of its slots to a new shard
   quorate shard merge 3 --into 1,2 --wait       move its slots to others, then remove it`,
   );
-  addLooks(shard);
+  addListAndShow(shard);
   addTransfer(shard);
   addReplicas(shard);
-  addReshaping(shard);
+  addSplitMergeCommands(shard);
   return shard;
 }
 
-function addLooks(shard: Command): void {
+function addListAndShow(shard: Command): void {
   withClientFlags(
     shard.command('list').description('list all shards: slots, leader, replicas, keys'),
   ).action((flags: ClientFlags) =>
@@ -66,13 +66,14 @@ function addLooks(shard: Command): void {
       const overview = await readOverview(client);
       const groups = overview.groups.slice(1);
       if (groups.some(({ problem }) => problem !== '')) process.exitCode = ExitCode.unhealthy;
-      if (flags.output === 'json') printJson(groups.map((group) => jsonOf(overview, group)));
+      if (flags.output === 'json')
+        printJson(groups.map((group) => formatShardJson(overview, group)));
       else
         printTable(
           ['shard', 'slots', 'leader', 'nodes', 'replicas', 'lag', 'keys'],
           groups.map((group) => [
             String(group.id),
-            ...groupRow(group, slotsOf(overview.topology, group.id)).slice(1),
+            ...formatGroupRow(group, formatShardSlots(overview.topology, group.id)).slice(1),
           ]),
         );
     }),
@@ -81,31 +82,31 @@ function addLooks(shard: Command): void {
     shard.command('show <shard>').description('show the slots and replicas of a shard'),
   ).action((id: string, flags: ClientFlags) =>
     withClient(flags, async (client) => {
-      show(await readOverview(client), idOf(id), flags.output);
+      showShard(await readOverview(client), parseShardId(id), flags.output);
     }),
   );
 }
 
-function show(overview: Overview, id: number, form: string): void {
-  shardIn(overview, id);
+function showShard(overview: Overview, id: number, outputFormat: string): void {
+  requireShard(overview, id);
   const group = overview.groups.find((each) => each.id === id);
   if (group === undefined) return;
   if (group.problem !== '') process.exitCode = ExitCode.unhealthy;
-  if (form === 'json') {
-    printJson(jsonOf(overview, group));
+  if (outputFormat === 'json') {
+    printJson(formatShardJson(overview, group));
     return;
   }
-  const slots = slotsOf(overview.topology, id);
+  const slots = formatShardSlots(overview.topology, id);
   console.log(`shard ${id}, slots ${slots === '' ? 'none' : slots}\n`);
   const nodes = [...new Set([...group.nodes, ...group.replicas.keys()])].sort((a, b) => a - b);
   printTable(
     ['node', 'replica', 'role', 'term', 'last', 'commit', 'applied', 'keys'],
-    nodes.map((node) => replicaRow(group, node)),
+    nodes.map((node) => formatReplicaRow(group, node)),
   );
   console.log(group.problem === '' ? '\nall replicas are complete' : `\n! ${group.problem}`);
 }
 
-function replicaRow({ replicas, leader }: GroupOverview, node: number): string[] {
+function formatReplicaRow({ replicas, leader }: GroupOverview, node: number): string[] {
   const status = replicas.get(node);
   if (status === undefined) return [String(node), '', 'missing, or no answer', '', '', '', '', ''];
   const { term, lastIndex, commitIndex, appliedIndex, keys } = status;
@@ -120,13 +121,13 @@ function replicaRow({ replicas, leader }: GroupOverview, node: number): string[]
   ];
 }
 
-function jsonOf({ topology }: Overview, group: GroupOverview): object {
+function formatShardJson({ topology }: Overview, group: GroupOverview): object {
   return {
     id: group.id,
     slots: topology.slots.filter(({ shardId }) => shardId === group.id),
     leader: group.leader?.node ?? null,
     nodes: group.nodes,
-    present: group.present,
+    present: group.availableNodes,
     replication: group.replication,
     problem: group.problem,
     replicas: [...group.replicas].map(([node, status]) => ({ node, status })),
@@ -142,14 +143,18 @@ function addTransfer(shard: Command): void {
     .option('--to <node>', 'new leader (default: most up-to-date replica)')
     .addHelpText('after', '\nLeadership returns to that node whenever it can lead.')
     .action((id: string, flags: TransferFlags) =>
-      withClient(flags, (client) => transfer(client, idOf(id), flags)),
+      withClient(flags, (client) => transferLeadership(client, parseShardId(id), flags)),
     );
 }
 
-async function transfer(client: QuorateClient, id: number, flags: TransferFlags): Promise<void> {
-  const topology = await topologyOf(client);
-  const { nodes, replicas } = shardIn({ topology }, id);
-  const to = flags.to === undefined ? 0 : nodeOf('--to', flags.to);
+async function transferLeadership(
+  client: QuorateClient,
+  id: number,
+  flags: TransferFlags,
+): Promise<void> {
+  const topology = await fetchTopology(client);
+  const { nodes, replicas } = requireShard({ topology }, id);
+  const to = flags.to === undefined ? 0 : parseNodeId('--to', flags.to);
   // Record the preferred leader first. Otherwise the shard would transfer leadership back to the
   // previously preferred node.
   if (to > 0) await client.changeCluster({ kind: 'setLeader', shard: id, node: to });
@@ -168,7 +173,7 @@ function addReplicas(shard: Command): void {
     .action((flags: CreateFlags) =>
       withClient(flags, async (client) => {
         const replication = parseNumber('--replicas', flags.replicas);
-        await change(client, flags, { kind: 'createShard', replication });
+        await applyChange(client, flags, { kind: 'createShard', replication });
       }),
     );
   for (const [name, kind, description] of [
@@ -179,10 +184,10 @@ function addReplicas(shard: Command): void {
       .requiredOption('--node <id>', 'node id')
       .action((id: string, flags: NodeFlags) =>
         withClient(flags, async (client) => {
-          await change(client, flags, {
+          await applyChange(client, flags, {
             kind,
-            shard: idOf(id),
-            node: nodeOf('--node', flags.node),
+            shard: parseShardId(id),
+            node: parseNodeId('--node', flags.node),
           });
         }),
       );

@@ -6,8 +6,14 @@ import { Command } from 'commander';
 import type { SlotRangeInfo } from '../../../proto/messages.js';
 import { pinSlotMax, slotCount, slotOf } from '../../slots/slot.js';
 import type { QuorateClient } from '../../client/index.js';
-import { readOverview, topologyOf, type Overview } from '../cluster/cluster-overview.js';
-import { addPins, pinOfKey, printPins, shownPins, type ShownPin } from './pin-commands.js';
+import { readOverview, fetchTopology, type Overview } from '../cluster/cluster-overview.js';
+import {
+  addPinCommands,
+  findPin,
+  printPins,
+  fetchPinReports,
+  type PinReport,
+} from './pin-commands.js';
 import { parseInteger, withClient, withClientFlags, type ClientFlags } from '../options.js';
 import { formatBytes, formatCount, printJson, printTable, UsageError } from '../output.js';
 
@@ -31,7 +37,7 @@ Examples:
   ).action((flags: ClientFlags) =>
     withClient(flags, async (client) => {
       const overview = await readOverview(client);
-      map(overview, await shownPins(client, overview.topology.pins), flags.output);
+      printSlotMap(overview, await fetchPinReports(client, overview.topology.pins), flags.output);
     }),
   );
   withClientFlags(
@@ -41,18 +47,18 @@ Examples:
   )
     .option('--key <key>', 'show the slot of this key')
     .action((text: string | undefined, flags: ShowFlags) => {
-      const named = slotFrom(text, flags.key);
+      const named = parseSlotOrKey(text, flags.key);
       return withClient(flags, async (client) => {
         const overview = await readOverview(client);
         const { topology } = overview;
-        const own = flags.key === undefined ? undefined : pinOfKey(topology, bytesOf(flags.key));
+        const own = flags.key === undefined ? undefined : findPin(topology, encodeKey(flags.key));
         const slot = own?.slot ?? named;
         const pins = topology.pins.filter((pin) => pin.slot === slot || pin.hashSlot === slot);
-        show(overview, slot, await shownPins(client, pins), flags.output);
+        showSlot(overview, slot, await fetchPinReports(client, pins), flags.output);
       });
     });
   addHot(slot);
-  addPins(slot);
+  addPinCommands(slot);
   return slot;
 }
 
@@ -77,15 +83,21 @@ function addHot(slot: Command): void {
       const order = orders.find((each) => each === flags.by);
       if (order === undefined)
         throw new UsageError(`--by must be one of ${orders.join(', ')}, got '${flags.by}'`);
-      return withClient(flags, (client) => hot(client, { limit, order, form: flags.output }));
+      return withClient(flags, (client) =>
+        listHotSlots(client, { limit, order, outputFormat: flags.output }),
+      );
     });
 }
 
-async function hot(
+async function listHotSlots(
   client: QuorateClient,
-  { limit, order, form }: { readonly limit: number; readonly order: Order; readonly form: string },
+  {
+    limit,
+    order,
+    outputFormat,
+  }: { readonly limit: number; readonly order: Order; readonly outputFormat: string },
 ): Promise<void> {
-  const { shards } = await topologyOf(client);
+  const { shards } = await fetchTopology(client);
   const replies = await Promise.all(
     shards.map(async ({ shardId }) => {
       const { slots } = await client.shardFigures({ shardId, withSlots: true });
@@ -102,7 +114,7 @@ async function hot(
     .flat()
     .toSorted((a, b) => b[order] - a[order] || a.slot - b.slot)
     .slice(0, limit);
-  if (form === 'json') {
+  if (outputFormat === 'json') {
     printJson(top);
     return;
   }
@@ -118,34 +130,37 @@ async function hot(
   );
 }
 
-function slotFrom(text: string | undefined, key: string | undefined): number {
+function parseSlotOrKey(text: string | undefined, key: string | undefined): number {
   if ((text === undefined) === (key === undefined))
     throw new UsageError(
       'name a slot or a key, e.g. quorate slot show 42, or quorate slot show --key a',
     );
-  return key === undefined ? parseInteger('slot', text ?? '', 0, pinSlotMax) : slotOf(bytesOf(key));
+  return key === undefined
+    ? parseInteger('slot', text ?? '', 0, pinSlotMax)
+    : slotOf(encodeKey(key));
 }
 
-function bytesOf(key: string): Uint8Array {
+function encodeKey(key: string): Uint8Array {
   return Buffer.from(key, 'utf8');
 }
 
-function leaderOf(
+function findLeaderNode(
   { groups }: Overview,
   { shardId }: Pick<SlotRangeInfo, 'shardId'>,
 ): number | null {
   return groups.find(({ id }) => id === shardId)?.leader?.node ?? null;
 }
 
-const leaderText = (leader: number | null): string => (leader === null ? 'none' : `node ${leader}`);
+const formatLeader = (leader: number | null): string =>
+  leader === null ? 'none' : `node ${leader}`;
 
-function map(overview: Overview, pins: readonly ShownPin[], form: string): void {
+function printSlotMap(overview: Overview, pins: readonly PinReport[], outputFormat: string): void {
   const { slots, version } = overview.topology;
   const ranges = slots.map((range) => {
     const { first, last, shardId: shard, epoch } = range;
-    return { first, last, shard, epoch, leader: leaderOf(overview, range) };
+    return { first, last, shard, epoch, leader: findLeaderNode(overview, range) };
   });
-  if (form === 'json') {
+  if (outputFormat === 'json') {
     printJson({ mapVersion: version, ranges, pins });
     return;
   }
@@ -156,14 +171,19 @@ function map(overview: Overview, pins: readonly ShownPin[], form: string): void 
       String(last - first + 1),
       String(shard),
       String(epoch),
-      leaderText(leader),
+      formatLeader(leader),
     ]),
   );
   if (pins.length > 0) printPins(pins);
   console.log(`\nmap version ${version}`);
 }
 
-function show(overview: Overview, slot: number, pins: readonly ShownPin[], form: string): void {
+function showSlot(
+  overview: Overview,
+  slot: number,
+  pins: readonly PinReport[],
+  outputFormat: string,
+): void {
   const { slots, pins: all } = overview.topology;
   const range =
     slots.find(({ first, last }) => slot >= first && slot <= last) ??
@@ -172,14 +192,14 @@ function show(overview: Overview, slot: number, pins: readonly ShownPin[], form:
     throw new Error(`unknown pin ${slot}: list slots and pins with quorate slot map`);
   const { shardId: shard, epoch } = range;
   const { nodes } = overview.groups.find(({ id }) => id === shard) ?? { nodes: [] };
-  const leader = leaderOf(overview, range);
-  if (form === 'json') {
+  const leader = findLeaderNode(overview, range);
+  if (outputFormat === 'json') {
     printJson({ slot, shard, epoch, leader, nodes, pins });
     return;
   }
   console.log(
     `slot ${slot}: shard ${shard} at epoch ${epoch}, on nodes ${nodes.join(', ')}, ` +
-      `leader ${leaderText(leader)}`,
+      `leader ${formatLeader(leader)}`,
   );
   if (pins.length > 0) printPins(pins);
 }

@@ -3,7 +3,7 @@ import { joinSpans, problemOfSpans, textOfSpans, type SlotSpan } from '../../slo
 import { UsageError } from '../output.js';
 
 /** The maximum number of ranges in one table cell. */
-const shownMax = 6;
+const rangesShownMax = 6;
 
 /**
  * Parses a list such as '0-99,200', in any order, into sorted and merged ranges. Throws UsageError
@@ -22,9 +22,9 @@ export function parseSlots(name: string, text: string): readonly SlotSpan[] {
 }
 
 /** Formats slot ranges for a table cell, such as '0-99, 200 and 12 more ranges'. */
-export function briefSlots(spans: readonly SlotSpan[]): string {
-  const shown = textOfSpans(spans.slice(0, shownMax));
-  const more = spans.length - shownMax;
+export function formatSlotRanges(spans: readonly SlotSpan[]): string {
+  const shown = textOfSpans(spans.slice(0, rangesShownMax));
+  const more = spans.length - rangesShownMax;
   if (more <= 0) return shown;
   return `${shown} and ${more} more ${more === 1 ? 'range' : 'ranges'}`;
 }

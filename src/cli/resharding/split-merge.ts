@@ -1,7 +1,7 @@
 /** Implements `quorate shard split`, `merge` and `remove`, which change the number of shards. */
 import type { Command } from 'commander';
 import type { QuorateClient } from '../../client/index.js';
-import { carryOut, change, follow } from '../cluster/metadata-change.js';
+import { submitChange, applyChange, followOperation } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import {
   parseInteger,
@@ -22,9 +22,9 @@ interface MergeFlags extends ClientFlags {
   readonly wait?: boolean;
 }
 
-const idOf = (text: string): number => parseInteger('shard', text, 1, 0xffff_ffff);
+const parseShardId = (text: string): number => parseInteger('shard', text, 1, 0xffff_ffff);
 
-export function addReshaping(shard: Command): void {
+export function addSplitMergeCommands(shard: Command): void {
   withClientFlags(
     shard.command('split <shard>').description('move equal shares of its slots to new shards'),
   )
@@ -34,13 +34,13 @@ export function addReshaping(shard: Command): void {
     .action((id: string, flags: SplitFlags) => {
       const command = {
         kind: 'splitShard',
-        shard: idOf(id),
+        shard: parseShardId(id),
         into: parseNumber('--into', flags.into),
         ...(flags.replicas === undefined
           ? {}
           : { replication: parseNumber('--replicas', flags.replicas) }),
       };
-      return withClient(flags, (client) => reshape(client, flags, command));
+      return withClient(flags, (client) => submitAndWait(client, flags, command));
     });
   withClientFlags(
     shard
@@ -53,24 +53,26 @@ export function addReshaping(shard: Command): void {
       const into = flags.into
         .split(',')
         .map((text) => parseInteger('--into', text, 1, 0xffff_ffff));
-      const command = { kind: 'mergeShard', shard: idOf(id), into };
-      return withClient(flags, (client) => reshape(client, flags, command));
+      const command = { kind: 'mergeShard', shard: parseShardId(id), into };
+      return withClient(flags, (client) => submitAndWait(client, flags, command));
     });
   withClientFlags(
     shard.command('remove <shard>').description('remove a shard that has no slots'),
   ).action((id: string, flags: ClientFlags) =>
-    withClient(flags, (client) => change(client, flags, { kind: 'removeShard', shard: idOf(id) })),
+    withClient(flags, (client) =>
+      applyChange(client, flags, { kind: 'removeShard', shard: parseShardId(id) }),
+    ),
   );
 }
 
-async function reshape(
+async function submitAndWait(
   client: QuorateClient,
   flags: ClientFlags & { readonly wait?: boolean },
   command: object,
 ): Promise<void> {
-  const issued = await carryOut(client, flags, command);
+  const issued = await submitChange(client, flags, command);
   if (flags.wait !== true) return;
   const { migrations = [] } = issued;
   if (migrations.length > 0) await followMigrations(client, flags, migrations);
-  await follow(client, flags, issued);
+  await followOperation(client, flags, issued);
 }

@@ -7,10 +7,10 @@ import { UserPermissions } from '../../auth/access.js';
 import type { Permissions, Role } from '../../auth/permissions.js';
 import type { QuorateClient } from '../../client/index.js';
 import { messageOf } from '../../errors.js';
-import { addToken, nodesWithoutTls } from './auth-steps.js';
-import { change } from '../cluster/metadata-change.js';
+import { addToken, findNodesWithoutTls } from './auth-steps.js';
+import { applyChange } from '../cluster/metadata-change.js';
 import { withClient, withClientFlags, type ClientFlags } from '../options.js';
-import { printJson, printTable, showBytes, Unhealthy, UsageError } from '../output.js';
+import { printJson, printTable, formatTextOrBase64, Unhealthy, UsageError } from '../output.js';
 import { dayMs, parseDurationMs } from '../duration.js';
 
 interface RoleFlags extends ClientFlags {
@@ -39,7 +39,7 @@ Examples:
   quorate auth test ann write shop/cart/7
   quorate auth enable`,
   );
-  addSwitches(auth);
+  addEnableDisableList(auth);
   addRoles(auth.command('role').description('manage roles, which are named sets of permissions'));
   addUsers(auth.command('user').description('manage users'));
   addTokens(auth.command('token').description('manage tokens'));
@@ -47,27 +47,30 @@ Examples:
   return auth;
 }
 
-function addSwitches(auth: Command): void {
-  withClientFlags(
-    auth.command('enable').description('enforce permissions for all users'),
-  ).action((flags: ClientFlags) =>
-    withClient(flags, async (client) => {
-      checkOperator(await client.rights());
-      await checkTls(client);
-      await change(client, flags, { kind: 'enableRights', enabled: true });
-    }),
+function addEnableDisableList(auth: Command): void {
+  withClientFlags(auth.command('enable').description('enforce permissions for all users')).action(
+    (flags: ClientFlags) =>
+      withClient(flags, async (client) => {
+        requireOperator(await client.rights());
+        await requireTls(client);
+        await applyChange(client, flags, { kind: 'enableRights', enabled: true });
+      }),
   );
   withClientFlags(
-    auth.command('disable').description('stop enforcing permissions: every client may do everything'),
+    auth
+      .command('disable')
+      .description('stop enforcing permissions: every client may do everything'),
   ).action((flags: ClientFlags) =>
-    withClient(flags, (client) => change(client, flags, { kind: 'enableRights', enabled: false })),
+    withClient(flags, (client) =>
+      applyChange(client, flags, { kind: 'enableRights', enabled: false }),
+    ),
   );
   withClientFlags(auth.command('list').description('show roles, users and tokens')).action(
     (flags: ClientFlags) =>
       withClient(flags, async (client) => {
         const rights = await client.rights();
         if (flags.output === 'json') printJson(rights);
-        else printRights(rights);
+        else printPermissions(rights);
       }),
   );
 }
@@ -76,7 +79,7 @@ function addSwitches(auth: Command): void {
  * Throws unless some user has the `operate` permission. Otherwise only a node's certificate could
  * administer the cluster once permissions are enabled.
  */
-function checkOperator(rights: Permissions): void {
+function requireOperator(rights: Permissions): void {
   if (
     rights.users.some(({ name }) =>
       new UserPermissions(name, rights, () => undefined).has('operate'),
@@ -89,8 +92,8 @@ function checkOperator(rights: Permissions): void {
   );
 }
 
-async function checkTls(client: QuorateClient): Promise<void> {
-  const plain = await nodesWithoutTls(client);
+async function requireTls(client: QuorateClient): Promise<void> {
+  const plain = await findNodesWithoutTls(client);
   if (plain.length > 0)
     throw new Unhealthy(
       `connections without TLS are open at node ${plain.join(', ')}: start each node with --tls DIR ` +
@@ -109,12 +112,14 @@ function addRoles(role: Command): void {
     .action((name: string, flags: RoleFlags) => {
       const { read = [], write = [], backup = false, operate = false } = flags;
       const role = { name, read: read.map(base64), write: write.map(base64), backup, operate };
-      return withClient(flags, (client) => change(client, flags, { kind: 'setRole', ...role }));
+      return withClient(flags, (client) =>
+        applyChange(client, flags, { kind: 'setRole', ...role }),
+      );
     });
   withClientFlags(
     role.command('remove <name>').description('remove a role that no user has'),
   ).action((name: string, flags: ClientFlags) =>
-    withClient(flags, (client) => change(client, flags, { kind: 'removeRole', name })),
+    withClient(flags, (client) => applyChange(client, flags, { kind: 'removeRole', name })),
   );
 }
 
@@ -123,13 +128,13 @@ function addUsers(user: Command): void {
     .requiredOption('--role <name...>', 'roles of the user')
     .action((name: string, flags: UserFlags) =>
       withClient(flags, (client) =>
-        change(client, flags, { kind: 'setUser', name, roles: flags.role }),
+        applyChange(client, flags, { kind: 'setUser', name, roles: flags.role }),
       ),
     );
   withClientFlags(
     user.command('remove <name>').description('remove a user with all its tokens'),
   ).action((name: string, flags: ClientFlags) =>
-    withClient(flags, (client) => change(client, flags, { kind: 'removeUser', name })),
+    withClient(flags, (client) => applyChange(client, flags, { kind: 'removeUser', name })),
   );
 }
 
@@ -146,17 +151,19 @@ function addTokens(token: Command): void {
       const days =
         parseDurationMs('--days', flags.days, { unit: 'd', min: 0, max: 36_500 }) / dayMs;
       return withClient(flags, async (client) => {
-        const made = await addToken(client, user, days);
-        if (flags.output === 'json') printJson(made);
-        else console.log(made.token);
+        const created = await addToken(client, user, days);
+        if (flags.output === 'json') printJson(created);
+        else console.log(created.token);
       });
     });
-  withClientFlags(token.command('revoke <id>').description('revoke a token, even on open connections'))
+  withClientFlags(
+    token.command('revoke <id>').description('revoke a token, even on open connections'),
+  )
     .addHelpText('after', '\nThe id is the part between the first two dashes: qt-ID-...')
     .action((text: string, flags: ClientFlags) => {
       // Accept the whole token as well as its id, which is convenient for revoking a leaked token.
       const [, id = text] = /^qt-([a-z0-9]+)-/.exec(text) ?? [];
-      return withClient(flags, (client) => change(client, flags, { kind: 'removeToken', id }));
+      return withClient(flags, (client) => applyChange(client, flags, { kind: 'removeToken', id }));
     });
 }
 
@@ -173,10 +180,11 @@ function addTest(auth: Command): void {
         if (!rights.users.some(({ name }) => name === user))
           throw new Unhealthy(`there is no user '${user}': see quorate auth list`);
         const access = new UserPermissions(user, rights, () => undefined);
-        checkRight(access, right, key);
+        requirePermission(access, right, key);
         const allowed = `user '${user}' may ${[right, key].filter(Boolean).join(' ')}`;
         if (flags.output === 'json') printJson({ user, right, key, allowed: true });
-        else console.log(rights.enabled ? allowed : `${allowed}; permissions are off: everyone may`);
+        else
+          console.log(rights.enabled ? allowed : `${allowed}; permissions are off: everyone may`);
       }),
     );
 }
@@ -185,26 +193,31 @@ function addTest(auth: Command): void {
  * Throws Unhealthy, with the message that the user would receive, unless the user has the
  * permission.
  */
-function checkRight(access: UserPermissions, right: string, key: string | undefined): void {
-  const isOfKey = right === 'read' || right === 'write';
-  const isOther = right === 'backup' || right === 'operate';
-  if (!(isOfKey ? key !== undefined : isOther && key === undefined))
+function requirePermission(access: UserPermissions, right: string, key: string | undefined): void {
+  const isKeyPermission = right === 'read' || right === 'write';
+  const isClusterPermission = right === 'backup' || right === 'operate';
+  if (!(isKeyPermission ? key !== undefined : isClusterPermission && key === undefined))
     throw new UsageError('name a permission: read KEY, write KEY, backup or operate');
   try {
-    if (isOfKey) access.requireKey(right, Buffer.from(key ?? ''));
-    else if (isOther) access.require(right);
+    if (isKeyPermission) access.requireKey(right, Buffer.from(key ?? ''));
+    else if (isClusterPermission) access.require(right);
   } catch (error) {
     throw new Unhealthy(messageOf(error));
   }
 }
 
-function printRights({ enabled, roles, users, tokens }: Permissions): void {
+function printPermissions({ enabled, roles, users, tokens }: Permissions): void {
   console.log(`permissions are ${enabled ? 'on' : 'off: everyone may do everything'}`);
   const others = ({ backup, operate }: Role): string =>
     [backup ? 'backup' : '', operate ? 'operate' : ''].filter(Boolean).join(', ');
   printTable(
     ['role', 'read', 'write', 'may also'],
-    roles.map((role) => [role.name, shown(role.read), shown(role.write), others(role)]),
+    roles.map((role) => [
+      role.name,
+      formatPrefixes(role.read),
+      formatPrefixes(role.write),
+      others(role),
+    ]),
   );
   printTable(
     ['user', 'roles'],
@@ -222,8 +235,10 @@ function printRights({ enabled, roles, users, tokens }: Permissions): void {
 
 const base64 = (text: string): string => Buffer.from(text).toString('base64');
 
-function shown(prefixes: readonly string[]): string {
+function formatPrefixes(prefixes: readonly string[]): string {
   return prefixes
-    .map((prefix) => (prefix === '' ? '(all keys)' : showBytes(Buffer.from(prefix, 'base64'))))
+    .map((prefix) =>
+      prefix === '' ? '(all keys)' : formatTextOrBase64(Buffer.from(prefix, 'base64')),
+    )
     .join(', ');
 }

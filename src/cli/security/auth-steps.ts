@@ -13,9 +13,9 @@ import { dayMs } from '../duration.js';
 
 const firstTokenDays = 365;
 /** The lowest cluster level that can store permissions. */
-const levelMin = 4;
+const permissionsLevelMin = 4;
 
-export interface MadeToken {
+export interface CreatedToken {
   readonly id: string;
   readonly user: string;
   readonly token: string;
@@ -39,7 +39,7 @@ export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
   user: string,
   days: number,
-): Promise<MadeToken> {
+): Promise<CreatedToken> {
   const id = randomBytes(6).toString('hex');
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
   const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
@@ -52,7 +52,7 @@ export async function addToken(
  * Returns the nodes that do not require TLS. Tokens sent to them could be intercepted, and they
  * cannot authenticate their peers.
  */
-export async function nodesWithoutTls(
+export async function findNodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
   const { nodes } = await client.topology();
@@ -75,16 +75,16 @@ export async function nodesWithoutTls(
  * token. Returns undefined and changes nothing if the cluster level is too low, a node does not
  * require TLS, or permissions were set up before.
  */
-export async function startRights(
+export async function bootstrapPermissions(
   client: Pick<QuorateClient, 'topology' | 'status' | 'rights' | 'changeCluster'>,
   user: string,
   { evenWithTokens = false }: BootstrapOptions = {},
-): Promise<MadeToken | undefined> {
+): Promise<CreatedToken | undefined> {
   const { level = 0 } = await client.topology();
-  if (level < levelMin) return undefined;
+  if (level < permissionsLevelMin) return undefined;
   const { enabled, tokens } = await client.rights();
   if (enabled || (tokens.length > 0 && !evenWithTokens)) return undefined;
-  if ((await nodesWithoutTls(client)).length > 0) return undefined;
+  if ((await findNodesWithoutTls(client)).length > 0) return undefined;
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
   await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
@@ -97,21 +97,23 @@ export async function startRights(
  * Bootstraps permissions, unless the cluster already holds keys. A repeated `cluster init` may find
  * a cluster that is in use without permissions, and enabling them would lock out its clients.
  */
-export async function startNewRights(
-  client: Parameters<typeof startRights>[0] & Pick<QuorateClient, 'shardFigures'>,
+export async function bootstrapPermissionsIfEmpty(
+  client: Parameters<typeof bootstrapPermissions>[0] & Pick<QuorateClient, 'shardFigures'>,
   user: string,
   options: BootstrapOptions = {},
-): Promise<MadeToken | undefined> {
+): Promise<CreatedToken | undefined> {
   const { shards } = await client.topology();
-  const figures = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
-  return figures.some(({ keys }) => keys > 0) ? undefined : startRights(client, user, options);
+  const stats = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
+  return stats.some(({ keys }) => keys > 0)
+    ? undefined
+    : bootstrapPermissions(client, user, options);
 }
 
 /**
  * Returns the user that the certificate in a TLS directory identifies, or undefined if there is no
  * user certificate.
  */
-export function userOf(directory: string): string | undefined {
+export function readCertificateUser(directory: string): string | undefined {
   const file = join(directory, 'tls.crt');
   if (!existsSync(file)) return undefined;
   const identity = parseIdentity(new X509Certificate(readFileSync(file)));

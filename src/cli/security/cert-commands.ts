@@ -9,14 +9,14 @@ import { dirname, join } from 'node:path';
 import { Command } from 'commander';
 import { findFirstToExpire, splitPem } from '../../auth/chain.js';
 import type * as issue from '../../auth/issue.js';
-import { parseForm } from '../options.js';
+import { parseOutputFormat } from '../options.js';
 import {
-  formatAge,
+  formatDuration,
   printJson,
   printTable,
   Unhealthy,
   UsageError,
-  type OutputForm,
+  type OutputFormat,
 } from '../output.js';
 import { shellQuote } from '../../config/shell-quote.js';
 import { dayMs, parseDurationMs } from '../duration.js';
@@ -56,22 +56,26 @@ Examples:
   );
   withIssueFlags(cert.command('ca [directory]'), '3650')
     .description('create a CA, which signs all certificates of a cluster (default: quorate-ca)')
-    .action(makeCa);
+    .action(runCreateCa);
   withIssueFlags(cert.command('node [directory]'), '365')
     .description('create the certificate of a node (default: node)')
     .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
-    .option('--tls-name <name>', 'name in the certificate; must match the server option --tls-name', 'node.quorate')
+    .option(
+      '--tls-name <name>',
+      'name in the certificate; must match the server option --tls-name',
+      'node.quorate',
+    )
     .option('--host <names>', 'DNS names and IP addresses for clients that verify host names')
-    .action(makeNode);
+    .action(runCreateNode);
   withIssueFlags(cert.command('user <name> [directory]'), '365')
     .description('create the certificate of a user (default: a directory of that name)')
     .option('--ca <directory>', 'directory of the CA', 'quorate-ca')
-    .action(makeUser);
+    .action(runCreateUser);
   cert
     .command('show <directory>')
     .description('show the identity, issuer and expiry of a certificate')
-    .option('-o, --output <form>', 'output format: table or json', parseForm, 'table')
-    .action(show);
+    .option('-o, --output <form>', 'output format: table or json', parseOutputFormat, 'table')
+    .action(showCertificate);
   return cert;
 }
 
@@ -81,31 +85,34 @@ function withIssueFlags(command: Command, days: string): Command {
     .option('--force', 'replace files that exist');
 }
 
-async function makeCa(directory = 'quorate-ca', flags: IssueFlags): Promise<void> {
-  const asked = issued(directory, flags);
-  await (await load()).createCa(asked);
-  tell(directory, 'ca.crt', 'ca.key');
+async function runCreateCa(directory = 'quorate-ca', flags: IssueFlags): Promise<void> {
+  const options = parseIssueFlags(directory, flags);
+  await (await load()).createCa(options);
+  printCreated(directory, 'ca.crt', 'ca.key');
   const ca = directory === 'quorate-ca' ? '' : ` --ca ${shellQuote(directory)}`;
   console.log(`next: quorate cert node node-1${ca}   for each node
       quorate cert user ann${ca}      for each user
 Keep ${join(directory, 'ca.key')} secret and away from the nodes: with it anyone can become a node.`);
 }
 
-async function makeNode(directory = 'node', flags: NodeFlags): Promise<void> {
+async function runCreateNode(directory = 'node', flags: NodeFlags): Promise<void> {
   const { ca, tlsName } = flags;
   const hosts = flags.host?.split(',').map((name) => name.trim()) ?? [];
   for (const name of hosts)
     if (isIP(name) === 0) checkName('--host', name, hostName, 'DNS names or IP addresses');
   checkName('--tls-name', tlsName, hostName, 'a DNS name');
-  await (await load()).createNode({ ...issued(directory, flags), ca, tlsName, hosts });
-  tell(directory, 'tls.crt', 'tls.key, ca.crt');
+  await (await load()).createNode({ ...parseIssueFlags(directory, flags), ca, tlsName, hosts });
+  printCreated(directory, 'tls.crt', 'tls.key, ca.crt');
   const named = tlsName === 'node.quorate' ? '' : ` --tls-name ${tlsName}`;
   console.log(
     `next: copy ${directory} to the node's machine, and start the node with --tls ${shellQuote(directory)}${named}`,
   );
 }
 
-async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]): Promise<void> {
+async function runCreateUser(
+  name: string,
+  ...rest: [string | undefined, SignedFlags]
+): Promise<void> {
   const [directory = name, flags] = rest;
   checkName(
     'the name',
@@ -113,14 +120,17 @@ async function makeUser(name: string, ...rest: [string | undefined, SignedFlags]
     userName,
     'up to 63 letters (a to z), digits, dashes and underscores',
   );
-  await (await load()).createUser({ ...issued(directory, flags), ca: flags.ca, name });
-  tell(directory, 'tls.crt', 'tls.key, ca.crt');
+  await (await load()).createUser({ ...parseIssueFlags(directory, flags), ca: flags.ca, name });
+  printCreated(directory, 'tls.crt', 'tls.key, ca.crt');
   console.log(
     `next: give ${directory} to ${name}, who runs quorate with --tls ${shellQuote(directory)} or sets QUORATE_TLS`,
   );
 }
 
-function issued(directory: string, { days, force = false }: IssueFlags): issue.CertificateOptions {
+function parseIssueFlags(
+  directory: string,
+  { days, force = false }: IssueFlags,
+): issue.CertificateOptions {
   const validityMs = parseDurationMs('--days', days, { unit: 'd', min: 1, max: daysMax });
   return { directory, force, days: validityMs / dayMs };
 }
@@ -129,37 +139,39 @@ function checkName(what: string, name: string, pattern: RegExp, rule: string): v
   if (!pattern.test(name)) throw new UsageError(`${what} must be ${rule}, got '${name}'`);
 }
 
-function tell(directory: string, certificate: string, others: string): void {
-  const { identity, ends } = factsOf(join(directory, certificate));
-  console.log(`made ${join(directory, certificate)} for ${identity}, valid until ${dayOf(ends)}`);
+function printCreated(directory: string, certificate: string, others: string): void {
+  const { identity, expiresAt: ends } = summarizeCertificate(join(directory, certificate));
+  console.log(
+    `made ${join(directory, certificate)} for ${identity}, valid until ${formatDate(ends)}`,
+  );
   console.log(`     and beside it ${others}`);
 }
 
-interface Facts {
+interface CertificateSummary {
   readonly identity: string;
   readonly issuer: string;
   /** The earliest expiry in the certificate chain. */
-  readonly ends: Date;
+  readonly expiresAt: Date;
   /** The name of the CA that expires first, or undefined if the certificate itself does. */
   readonly limitedBy: string | undefined;
 }
 
-function factsOf(path: string): Facts {
-  const [own, ...chain] = read(path);
+function summarizeCertificate(path: string): CertificateSummary {
+  const [own, ...chain] = readCertificates(path);
   const caPath = join(dirname(path), 'ca.crt');
-  const trusted = caPath !== path && existsSync(caPath) ? read(caPath) : [];
+  const trusted = caPath !== path && existsSync(caPath) ? readCertificates(caPath) : [];
   const expiry = findFirstToExpire(own, chain, trusted);
   const { subject, subjectAltName, issuer } = own;
   const names = subjectAltName?.replaceAll(/(DNS|IP Address):/g, '');
   return {
     identity: names ?? subject.replace('CN=', ''),
     issuer: issuer.replace('CN=', ''),
-    ends: new Date(expiry.atMs),
+    expiresAt: new Date(expiry.atMs),
     limitedBy: expiry.ca,
   };
 }
 
-function read(path: string): [X509Certificate, ...X509Certificate[]] {
+function readCertificates(path: string): [X509Certificate, ...X509Certificate[]] {
   try {
     const bytes = readFileSync(path);
     // A file without a PEM block may be DER-encoded.
@@ -170,7 +182,7 @@ function read(path: string): [X509Certificate, ...X509Certificate[]] {
   }
 }
 
-function show(directory: string, { output }: { readonly output: OutputForm }): void {
+function showCertificate(directory: string, { output }: { readonly output: OutputFormat }): void {
   const path = ['tls.crt', 'ca.crt']
     .map((name) => join(directory, name))
     .find((each) => existsSync(each));
@@ -178,7 +190,7 @@ function show(directory: string, { output }: { readonly output: OutputForm }): v
     throw new Error(
       `${directory} has neither tls.crt nor ca.crt: name a directory created by \`quorate cert\``,
     );
-  const { identity, issuer, ends, limitedBy } = factsOf(path);
+  const { identity, issuer, expiresAt: ends, limitedBy } = summarizeCertificate(path);
   const leftMs = ends.getTime() - Date.now();
   if (output === 'json')
     printJson({
@@ -190,7 +202,7 @@ function show(directory: string, { output }: { readonly output: OutputForm }): v
   else {
     printTable(
       ['identity', 'issuer', 'ends', 'left'],
-      [[identity, issuer, dayOf(ends), leftMs < 0 ? 'expired' : formatAge(leftMs)]],
+      [[identity, issuer, formatDate(ends), leftMs < 0 ? 'expired' : formatDuration(leftMs)]],
     );
     if (limitedBy !== undefined)
       console.log(`the CA '${limitedBy}' expires on that day, before the certificate itself`);
@@ -198,11 +210,11 @@ function show(directory: string, { output }: { readonly output: OutputForm }): v
   if (leftMs < 0)
     throw new Unhealthy(
       limitedBy === undefined
-        ? `${path} expired on ${dayOf(ends)}: make a new one with \`quorate cert\` --force`
-        : `the CA '${limitedBy}' of ${path} expired on ${dayOf(ends)}: renew the CA and the certificate`,
+        ? `${path} expired on ${formatDate(ends)}: make a new one with \`quorate cert\` --force`
+        : `the CA '${limitedBy}' of ${path} expired on ${formatDate(ends)}: renew the CA and the certificate`,
     );
 }
 
-function dayOf(date: Date): string {
+function formatDate(date: Date): string {
   return date.toISOString().slice(0, 10);
 }

@@ -15,7 +15,7 @@ export type Fault =
 export class BucketServer {
   /** Decides which requests get an injected fault. */
   fault = (_: IncomingMessage): Fault | undefined =>
-    ++this.requests % 7 === 0 ? { status: 503, body: errorOf('SlowDown') } : undefined;
+    ++this.requests % 7 === 0 ? { status: 503, body: formatErrorXml('SlowDown') } : undefined;
   readonly objects = new Map<string, Buffer>();
   private readonly server = createServer((request, response) => {
     void this.answer(request, response);
@@ -45,11 +45,11 @@ export class BucketServer {
     if (fault === 'reset') request.socket.destroy();
     else if (fault !== undefined) response.writeHead(fault.status, fault.headers).end(fault.body);
     else if (request.headers.authorization?.startsWith('AWS4-HMAC-SHA256 ') !== true)
-      end(403, errorOf('AccessDenied'));
-    else if (bucket !== 'bucket') end(404, errorOf('NoSuchBucket'));
+      end(403, formatErrorXml('AccessDenied'));
+    else if (bucket !== 'bucket') end(404, formatErrorXml('NoSuchBucket'));
     // A bucket with Object Lock requires the MD5 checksum.
     else if (request.method === 'PUT' && request.headers['content-md5'] !== md5)
-      end(400, errorOf('InvalidRequest'));
+      end(400, formatErrorXml('InvalidRequest'));
     else if (request.method === 'PUT') {
       this.objects.set(key, body);
       end(200);
@@ -60,9 +60,9 @@ export class BucketServer {
     else {
       const found = this.objects.get(key);
       const [, from, to] = /^bytes=(\d+)-(\d+)$/.exec(request.headers.range ?? '') ?? [];
-      if (found === undefined) end(404, errorOf('NoSuchKey'));
+      if (found === undefined) end(404, formatErrorXml('NoSuchKey'));
       else if (from === undefined) end(200, found, 'application/octet-stream');
-      else if (Number(from) >= found.byteLength) end(416, errorOf('InvalidRange'));
+      else if (Number(from) >= found.byteLength) end(416, formatErrorXml('InvalidRange'));
       else end(206, found.subarray(Number(from), Number(to) + 1), 'application/octet-stream');
     }
   }
@@ -89,6 +89,6 @@ export class BucketServer {
   }
 }
 
-export function errorOf(code: string, message = code): string {
+export function formatErrorXml(code: string, message = code): string {
   return `<?xml version="1.0"?><Error><Code>${code}</Code><Message>${message}</Message></Error>`;
 }

@@ -1,47 +1,54 @@
 /** Builds in-memory cuts, so that the backup writer can be tested without a cluster. */
 import { KeyKind } from '../../../storage/index.js';
 import { ByteWriter } from '../../../src/bytes.js';
-import { contentOf } from '../../../src/backup/records.js';
-import type { Cut, SavedSlot } from '../../../src/backup/slot-source.js';
+import { computeTotals } from '../../../src/backup/records.js';
+import type { Cut, SlotMetadata } from '../../../src/backup/slot-source.js';
 import { encodeRecord, type MovedRecord } from '../../../src/shard/migration/migration-step.js';
 import { encodeValue } from '../../../src/shard/apply/value-codec.js';
 
-export interface MadeSlot extends Omit<SavedSlot, 'epoch' | 'change' | 'shardSum' | 'logTimeMs'> {
+export interface FakeSlot extends Omit<
+  SlotMetadata,
+  'epoch' | 'change' | 'shardSum' | 'logTimeMs'
+> {
   readonly epoch?: number;
   readonly change?: number;
   /** The slot's records, grouped into chunks. */
-  readonly pieces: readonly (readonly MovedRecord[])[];
+  readonly chunks: readonly (readonly MovedRecord[])[];
 }
 
-export function madeCut(slots: readonly MadeSlot[], clusterId = 'made'): Cut {
+export function createFakeCut(slots: readonly FakeSlot[], clusterId = 'made'): Cut {
   return {
     clusterId,
     takenMs: 1_700_000_000_000,
     heldMs: 9,
     isConsistent: true,
-    sources: slots.map(({ pieces, epoch = 1, change = 9, ...rest }) => ({
-      saved: {
+    sources: slots.map(({ chunks, epoch = 1, change = 9, ...rest }) => ({
+      metadata: {
         ...rest,
         epoch,
         change,
-        shardSum: contentOf(bytesOf(pieces.flat())).sum,
+        shardSum: computeTotals(encodeRecords(chunks.flat())).sum,
         logTimeMs: 1000,
       },
-      pieces: async function* () {
-        for (const records of pieces) yield await Promise.resolve(bytesOf(records));
+      readChunks: async function* () {
+        for (const records of chunks) yield await Promise.resolve(encodeRecords(records));
       },
     })),
     close: () => Promise.resolve(),
   };
 }
 
-export function bytesOf(records: readonly MovedRecord[]): Buffer {
+export function encodeRecords(records: readonly MovedRecord[]): Buffer {
   const writer = new ByteWriter();
   for (const record of records) encodeRecord(writer, record);
   return writer.take();
 }
 
-export function text(key: string, value: string | Uint8Array, change = 1): MovedRecord {
+export function createStringRecord(
+  key: string,
+  value: string | Uint8Array,
+  change = 1,
+): MovedRecord {
   const stored = encodeValue({
     revision: change,
     ordinal: 0,

@@ -1,7 +1,7 @@
 /** An in-memory backup store that records its reads. */
-import type { Store } from '../../../src/backup/stores/store.js';
+import type { BackupStore } from '../../../src/backup/stores/store.js';
 
-export class MemoryStore implements Store {
+export class MemoryStore implements BackupStore {
   readonly name = 'memory';
   readonly files = new Map<string, Buffer>();
   /** The length in bytes of each read from a pack. */

@@ -3,8 +3,8 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { BackupFolder } from '../../../src/backup/repository.js';
-import { FolderStore } from '../../../src/backup/stores/store.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
 /**
@@ -43,7 +43,7 @@ describe('the backup commands', function () {
       quorate.expect(argv`backup show ${folder} x`, 2, /no backup 'x': see quorate backup list/),
       quorate.expect(argv`backup list ${directory}`, 2, /no complete backup: write one with/),
     ]);
-    const killed = await new BackupFolder(new FolderStore(folder)).begin();
+    const killed = await new BackupRepository(new DirectoryStore(folder)).begin();
     const remedy = new RegExp(`if no backup is running, remove backups/${killed}.begun first`);
     await quorate.expect(argv`backup prune ${folder} --keep 1`, 0, remedy);
     const [pack = ''] = readdirSync(join(folder, 'data'));

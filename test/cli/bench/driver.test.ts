@@ -1,10 +1,10 @@
 import { expect } from 'chai';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Drive, type DriveOptions } from '../../../src/cli/bench/driver.js';
-import type { Action } from '../../../src/cli/bench/workload.js';
+import { LoadDriver, type DriverOptions } from '../../../src/cli/bench/driver.js';
+import type { BenchOperation } from '../../../src/cli/bench/workload.js';
 import { KvError } from '../../../src/errors.js';
 
-const closed: DriveOptions = {
+const closed: DriverOptions = {
   clients: 4,
   operations: 100,
   seconds: Infinity,
@@ -13,12 +13,12 @@ const closed: DriveOptions = {
   stop: new AbortController().signal,
 };
 
-const quick = (): Action => ({ kind: 'read', run: () => Promise.resolve(true) });
+const quick = (): BenchOperation => ({ kind: 'read', run: () => Promise.resolve(true) });
 
 describe('the driver of quorate bench', () => {
   it('closed loop: runs one operation per client at a time, and exactly the requested number', async () => {
     let [now, most] = [0, 0];
-    const next = (): Action => ({
+    const next = (): BenchOperation => ({
       kind: 'update',
       run: async () => {
         most = Math.max(most, ++now);
@@ -27,7 +27,7 @@ describe('the driver of quorate bench', () => {
         return true;
       },
     });
-    const { kinds, notBegun, interrupted } = await new Drive(next, closed).run();
+    const { kinds, notStarted: notBegun, interrupted } = await new LoadDriver(next, closed).run();
     expect(kinds.get('update')?.latencyUs.totalCount).to.equal(100);
     expect(most).to.equal(4);
     expect({ notBegun, interrupted }).to.deep.equal({ notBegun: 0, interrupted: false });
@@ -36,7 +36,7 @@ describe('the driver of quorate bench', () => {
   it("open loop: measures latency from each operation's scheduled time, including time spent queued", async () => {
     const [stallMs, ratePerSecond] = [300, 200];
     let begun = 0;
-    const next = (): Action => ({
+    const next = (): BenchOperation => ({
       kind: 'read',
       run: async () => {
         if (begun++ === 0) await sleep(stallMs);
@@ -44,7 +44,7 @@ describe('the driver of quorate bench', () => {
       },
     });
     const options = { ...closed, clients: 1, operations: 60, ratePerSecond };
-    const { kinds, lateUs } = await new Drive(next, options).run();
+    const { kinds, lateUs } = await new LoadDriver(next, options).run();
     const latencyUs = kinds.get('read')?.latencyUs;
     expect(latencyUs?.totalCount).to.equal(60);
     // All 60 operations were due during the stall, so the tenth, due at 50 ms, cannot have finished
@@ -57,11 +57,11 @@ describe('the driver of quorate bench', () => {
   it('open loop: starts no operation before it is due, and reports those that were due but not started', async () => {
     const started = performance.now();
     const paced = { ...closed, operations: 21, ratePerSecond: 200 };
-    await new Drive(quick, paced).run();
+    await new LoadDriver(quick, paced).run();
     expect(performance.now() - started).to.be.at.least(99);
 
     const never = new AbortController();
-    const slow = (): Action => ({ kind: 'read', run: () => sleep(100, true) });
+    const slow = (): BenchOperation => ({ kind: 'read', run: () => sleep(100, true) });
     const options = {
       ...closed,
       clients: 1,
@@ -69,7 +69,10 @@ describe('the driver of quorate bench', () => {
       seconds: 0.1,
       stop: never.signal,
     };
-    const { notBegun, kinds } = await new Drive(slow, { ...options, ratePerSecond: 1000 }).run();
+    const { notStarted: notBegun, kinds } = await new LoadDriver(slow, {
+      ...options,
+      ratePerSecond: 1000,
+    }).run();
     expect(notBegun).to.be.greaterThan(0);
     expect(notBegun + (kinds.get('read')?.latencyUs.totalCount ?? 0)).to.equal(100);
   });
@@ -77,7 +80,7 @@ describe('the driver of quorate bench', () => {
   it('starts no new operation once stopped, waits for those in flight, and reports its results', async () => {
     const stop = new AbortController();
     let ended = 0;
-    const next = (): Action => ({
+    const next = (): BenchOperation => ({
       kind: 'read',
       run: async () => {
         await new Promise(setImmediate);
@@ -86,14 +89,14 @@ describe('the driver of quorate bench', () => {
       },
     });
     const options = { ...closed, operations: Infinity, stop: stop.signal };
-    const figures = await new Drive(next, options).run();
+    const figures = await new LoadDriver(next, options).run();
     expect(figures.interrupted).to.equal(true);
     expect(figures.kinds.get('read')?.latencyUs.totalCount).to.equal(ended);
     expect(ended).to.be.within(10, 10 + closed.clients);
 
     const waiting = new AbortController();
     const hourly = { ...closed, clients: 2, operations: Infinity, ratePerSecond: 1 };
-    const drive = new Drive(quick, { ...hourly, stop: waiting.signal });
+    const drive = new LoadDriver(quick, { ...hourly, stop: waiting.signal });
     setImmediate(() => {
       waiting.abort();
     });
@@ -102,7 +105,7 @@ describe('the driver of quorate bench', () => {
 
   it('counts failures by code, and missing records, separately from successes', async () => {
     let n = 0;
-    const next = (): Action => ({
+    const next = (): BenchOperation => ({
       kind: 'read',
       run: () => {
         n += 1;
@@ -113,7 +116,7 @@ describe('the driver of quorate bench', () => {
         return Promise.resolve(n % 4 === 1);
       },
     });
-    const { kinds, failures } = await new Drive(next, closed).run();
+    const { kinds, failures } = await new LoadDriver(next, closed).run();
     const read = kinds.get('read');
     expect(read?.errors).to.equal(25);
     expect(read?.missing).to.equal(50);
@@ -122,15 +125,18 @@ describe('the driver of quorate bench', () => {
   });
 
   it('aborts on an error that is not a KvError', async () => {
-    const next = (): Action => ({ kind: 'read', run: () => Promise.reject(new TypeError('bug')) });
+    const next = (): BenchOperation => ({
+      kind: 'read',
+      run: () => Promise.reject(new TypeError('bug')),
+    });
     let failure: unknown;
-    await new Drive(next, closed).run().catch((error: unknown) => (failure = error));
+    await new LoadDriver(next, closed).run().catch((error: unknown) => (failure = error));
     expect(failure).to.be.instanceOf(TypeError);
   });
 
   it('gives each client its own session token', async () => {
     const tokens = new Set<unknown>();
-    const next = (): Action => ({
+    const next = (): BenchOperation => ({
       kind: 'read',
       run: async ({ token }) => {
         tokens.add(token);
@@ -138,7 +144,7 @@ describe('the driver of quorate bench', () => {
         return true;
       },
     });
-    await new Drive(next, { ...closed, sessions: true }).run();
+    await new LoadDriver(next, { ...closed, sessions: true }).run();
     expect(tokens.size).to.equal(4);
     expect(tokens.has(undefined)).to.equal(false);
   });

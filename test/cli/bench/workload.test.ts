@@ -7,7 +7,12 @@ import {
   type ScanReply,
 } from '../../../proto/messages.js';
 import { InsertSequence } from '../../../src/cli/bench/insert-sequence.js';
-import { Loading, Running, workloads, type Subject } from '../../../src/cli/bench/workload.js';
+import {
+  InsertGenerator,
+  OperationGenerator,
+  workloads,
+  type BenchTarget,
+} from '../../../src/cli/bench/workload.js';
 import { KvError } from '../../../src/errors.js';
 
 /** A fake client that records all requests. With `failing`, every insert of a new record fails. */
@@ -16,12 +21,12 @@ class Recorder {
   readonly written: number[] = [];
   readonly scans: number[] = [];
   failing = false;
-  readonly subject: Subject;
+  readonly subject: BenchTarget;
 
   constructor(records: number) {
     const of = (key: Uint8Array): number => Number(Buffer.from(key).toString());
     this.subject = {
-      keyOf: (record) => Buffer.from(String(record)),
+      formatKey: (record) => Buffer.from(String(record)),
       prefix: new Uint8Array(),
       valueBytes: 10,
       client: {
@@ -56,7 +61,7 @@ describe('the workloads of quorate bench', () => {
     it(`have YCSB's operation mix and access only existing records: ${name}`, async () => {
       const [records, operations] = [100, 4000];
       const recorder = new Recorder(records);
-      const running = new Running(recorder.subject, { workload, records, reads });
+      const running = new OperationGenerator(recorder.subject, { workload, records, reads });
       const counts = new Map<string, number>();
       for (let n = 0; n < operations; n++) {
         const { kind, run } = running.next();
@@ -80,7 +85,7 @@ describe('the workloads of quorate bench', () => {
     const { d } = workloads;
     if (d === undefined) throw new Error('there is no workload d');
     const recorder = new Recorder(10);
-    const running = new Running(recorder.subject, { workload: d, records: 10, reads });
+    const running = new OperationGenerator(recorder.subject, { workload: d, records: 10, reads });
     recorder.failing = true;
     let failures = 0;
     for (let n = 0; n < 3000; n++)
@@ -100,7 +105,7 @@ describe('the workloads of quorate bench', () => {
 
   it('load each record once, in order', async () => {
     const recorder = new Recorder(0);
-    const loading = new Loading(recorder.subject);
+    const loading = new InsertGenerator(recorder.subject);
     for (let n = 0; n < 50; n++) await loading.next().run({});
     expect(recorder.written).to.deep.equal(Array.from({ length: 50 }, (_, n) => n));
   });
@@ -118,7 +123,7 @@ describe('the workloads of quorate bench', () => {
           let expected = 7;
           while (ended.has(expected)) expected += 1;
           expect(sequence.acknowledged).to.equal(expected);
-          expect(sequence.failed(record)).to.equal(written[record - 7] === false);
+          expect(sequence.hasFailed(record)).to.equal(written[record - 7] === false);
         }
       }),
     );

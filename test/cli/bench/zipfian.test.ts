@@ -13,12 +13,12 @@ import { cases } from '../../support/cases.js';
  * Returns evenly spaced numbers in place of random ones, so that the drawn frequencies have no
  * sampling noise.
  */
-function evenly(count: number): () => number {
+function createEvenSequence(count: number): () => number {
   let n = 0;
   return () => ((n++ % count) + 0.5) / count;
 }
 
-function countsOf(draw: () => number, draws: number): Map<number, number> {
+function countDraws(draw: () => number, draws: number): Map<number, number> {
   const counts = new Map<number, number>();
   for (let n = 0; n < draws; n++) {
     const item = draw();
@@ -45,8 +45,8 @@ describe('the zipfian generator of quorate bench', () => {
     const draws = 50_000;
     fc.assert(
       fc.property(fc.integer({ min: 3, max: 1_000_000 }), (items) => {
-        const ranks = new Zipfian(items, evenly(draws));
-        const counts = countsOf(() => ranks.next(), draws);
+        const ranks = new Zipfian(items, createEvenSequence(draws));
+        const counts = countDraws(() => ranks.next(), draws);
         expect((counts.get(0) ?? 0) / draws).to.be.closeTo(1 / zeta(items), 2 / draws);
         expect((counts.get(1) ?? 0) / draws).to.be.closeTo(2 ** -theta / zeta(items), 2 / draws);
         // Gray's algorithm uses a continuous approximation for all ranks after the first two.
@@ -85,9 +85,9 @@ describe('the zipfian generator of quorate bench', () => {
         fc.integer({ min: 1, max: 100_000 }),
         fc.integer({ min: 1, max: 100_000 }),
         (before, after) => {
-          const resized = new Zipfian(before, evenly(1000));
+          const resized = new Zipfian(before, createEvenSequence(1000));
           resized.resize(after);
-          const made = new Zipfian(after, evenly(1000));
+          const made = new Zipfian(after, createEvenSequence(1000));
           for (let n = 0; n < 1000; n++) expect(resized.next()).to.equal(made.next());
         },
       ),
@@ -103,8 +103,8 @@ describe('the zipfian generator of quorate bench', () => {
 
   it('spreads the frequent items over all records', () => {
     const [records, draws] = [1000, 200_000];
-    const scrambled = new ScrambledZipfian(records, evenly(draws));
-    const counts = countsOf(() => scrambled.next(), draws);
+    const scrambled = new ScrambledZipfian(records, createEvenSequence(draws));
+    const counts = countDraws(() => scrambled.next(), draws);
     const hottest = [...counts].sort(([, a], [, b]) => b - a)[0] ?? [0, 0];
     expect(hottest[0]).to.equal(scramble(0, records));
     expect(hottest[1] / draws).to.be.within(1 / zeta(1e10), 1 / zeta(1e10) + 5 / records);

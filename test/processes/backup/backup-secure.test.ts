@@ -5,9 +5,9 @@ import { copyFileSync, existsSync, mkdirSync, readdirSync, statSync } from 'node
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
 import { addToken } from '../../../src/cli/security/auth-steps.js';
-import { BackupFolder } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
 import { createCluster } from '../../../src/backup/restore.js';
-import { FolderStore } from '../../../src/backup/stores/store.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { rpc } from '../../../src/wire/rpc.js';
@@ -36,7 +36,7 @@ describe('a cluster that is restored on nodes with TLS', function () {
     const { endpoints } = cluster;
     const client = new QuorateClient({ endpoints, tls, timeoutMs: 45_000 });
     try {
-      const manifest = await new BackupFolder(new FolderStore(backup)).read();
+      const manifest = await new BackupRepository(new DirectoryStore(backup)).read();
       await createCluster(client, manifest, { endpoints, shards: 2, replicas: 3 });
       await client.changeCluster({ kind: 'setUser', name: 'admin', roles: [] });
       await addToken(client, 'admin', 1);

@@ -1,9 +1,9 @@
 import { expect } from 'chai';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { BackupFolder } from '../../../src/backup/repository.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
 import { restoreBackup } from '../../../src/backup/restore.js';
-import { FolderStore } from '../../../src/backup/stores/store.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text, withCluster } from '../support/fixture.js';
@@ -47,7 +47,7 @@ describe('a backup', function () {
       const last = await client.put({ key: bytes('key-0'), value: bytes('last') });
       const quorate = new QuorateCommand(cluster.endpoints);
       await quorate.expect('slot pin key-1 --shard 2 --wait', 0, /pin/);
-      const folder = new BackupFolder(new FolderStore(join(directory, 'backup')));
+      const folder = new BackupRepository(new DirectoryStore(join(directory, 'backup')));
       const metrics = join(directory, 'backup.prom');
       const create = argv`backup create ${folder.store.name} --since latest --metrics-file ${metrics}`;
       await quorate.expect(create, 0, /is complete: 310 keys/);

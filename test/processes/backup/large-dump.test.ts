@@ -3,7 +3,7 @@ import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { cutToWholeLines, dump, load, parseLine } from '../../../src/cli/kv/load-dump.js';
+import { truncateToLastCompleteKey, dump, load, parseLine } from '../../../src/cli/kv/load-dump.js';
 import type { QuorateClient } from '../../../src/client/index.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
@@ -60,7 +60,7 @@ describe('a dump of large collections', function () {
       const begun = `${lines.slice(0, cutAt).join('\n')}\n`;
       const file = join(directory, 'dump.jsonl');
       writeFileSync(file, `${begun}{"key"`);
-      const rest = await dumped(client, cutToWholeLines(file));
+      const rest = await dumped(client, truncateToLastCompleteKey(file));
       expect(readFileSync(file, 'utf8') + rest).to.equal(text);
 
       expect(await target.ask('DEL hash list set zset text small')).to.equal(6);

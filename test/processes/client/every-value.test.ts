@@ -5,7 +5,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync 
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { Readable } from 'node:stream';
-import { encodeWords, type Item } from '../../../src/backup/dump-item.js';
+import { encodeBulkStrings, type DumpItem } from '../../../src/backup/dump-item.js';
 import { dump, formatLine, load, parseLine } from '../../../src/cli/kv/load-dump.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { freePorts } from '../../../src/testing/ports.js';
@@ -19,25 +19,25 @@ const edgeValues = [[], [0], [0x30], [0xff, 0xfe], [0x0a], [0xef, 0xbb, 0xbf]].m
 );
 const anyValue = fc.oneof(fc.constantFrom(...edgeValues), fc.uint8Array(), fc.string().map(bytes));
 
-function makeItems(prefix: string, values: readonly Uint8Array[]): readonly Item[] {
+function makeItems(prefix: string, values: readonly Uint8Array[]): readonly DumpItem[] {
   return values.map((value, at) => ({ key: Buffer.from([...bytes(prefix), at, 0xff]), value }));
 }
 
 /** Has every edge value, the largest value, and the largest key. */
-function makeExtremes(prefix: string): readonly Item[] {
+function makeExtremes(prefix: string): readonly DumpItem[] {
   const longest = { key: bytes(prefix.padEnd(4096, 'k')), value: bytes('') };
   return [...makeItems(prefix, [...edgeValues, Buffer.alloc(2 ** 20, 0x80)]), longest];
 }
 
-function expectSame(found: readonly Item[], wanted: readonly Item[]): void {
-  const sortLines = (items: readonly Item[]): readonly string[] =>
+function expectSame(found: readonly DumpItem[], wanted: readonly DumpItem[]): void {
+  const sortLines = (items: readonly DumpItem[]): readonly string[] =>
     items.map(({ key, value }) => formatLine({ key, value })).sort();
   expect(sortLines(found)).to.deep.equal(sortLines(wanted));
 }
 
-const parseLines = (text: string): readonly Item[] =>
+const parseLines = (text: string): readonly DumpItem[] =>
   text.split('\n').flatMap((line, at) => (line === '' ? [] : [parseLine(line, at + 1)]));
-const formatLines = (items: readonly Item[]): string => items.map(formatLine).join('\n');
+const formatLines = (items: readonly DumpItem[]): string => items.map(formatLine).join('\n');
 
 describe('every value', function () {
   this.timeout(120_000);
@@ -64,10 +64,10 @@ describe('every value', function () {
     return out;
   }
 
-  const loadItems = (items: readonly Item[]): Promise<unknown> =>
+  const loadItems = (items: readonly DumpItem[]): Promise<unknown> =>
     load(client, Readable.from([bytes(formatLines(items))]));
 
-  async function dumpItems(prefix: string): Promise<readonly Item[]> {
+  async function dumpItems(prefix: string): Promise<readonly DumpItem[]> {
     let text = '';
     const write = (lines: string): Promise<void> => Promise.resolve(void (text += lines));
     await dump(client, write, { prefix: bytes(prefix) });
@@ -75,8 +75,8 @@ describe('every value', function () {
   }
 
   /** Copies each record, as a program does that spreads it. */
-  async function scanItems(prefix: string): Promise<readonly Item[]> {
-    const items: Item[] = [];
+  async function scanItems(prefix: string): Promise<readonly DumpItem[]> {
+    const items: DumpItem[] = [];
     for await (const { kvs = [] } of client.scan({ prefix: bytes(prefix) }))
       items.push(...kvs.map((kv) => ({ ...kv })));
     return items;
@@ -153,7 +153,7 @@ describe('every value', function () {
       ['list', [...numbers, ...large], ['LPOS', 'list', '11999'], ':11999\r\n'],
     ] as const) {
       const part = { type, number: 1, isLast: true };
-      await loadItems([{ key: bytes(type), type, part, value: encodeWords(words) }]);
+      await loadItems([{ key: bytes(type), type, part, value: encodeBulkStrings(words) }]);
       expect(Buffer.from(await client.command(bytes(type), question)).toString()).to.equal(answer);
     }
   });
@@ -166,6 +166,6 @@ describe('every value', function () {
     ];
     for (const word of words) await client.command(key, ['RPUSH', key, word]);
     const parts = (await dumpItems('growing')).map(({ value }) => value);
-    expect(Buffer.concat(parts).equals(encodeWords(words))).to.equal(true);
+    expect(Buffer.concat(parts).equals(encodeBulkStrings(words))).to.equal(true);
   });
 });

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect } from 'chai';
 import { createCa, createNode } from '../../../src/auth/issue.js';
-import { startRights } from '../../../src/cli/security/auth-steps.js';
+import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { LocalCluster } from '../../../src/testing/local-cluster.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { builds, type Command } from './stock-clients/build.js';
@@ -52,7 +52,7 @@ describe('the gRPC library of a language', function () {
         target.push(...cluster.endpoints);
         if (!isSecure) return;
         const client = new QuorateClient({ endpoints: cluster.endpoints, tls });
-        const made = await startRights(client, 'tester').finally(() => client.close());
+        const made = await bootstrapPermissions(client, 'tester').finally(() => client.close());
         target.push(join(ca, 'ca.crt'), made?.token ?? '');
       });
       after(() => cluster?.stop());

@@ -5,7 +5,7 @@ import { createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { startRights } from '../../../src/cli/security/auth-steps.js';
+import { bootstrapPermissions } from '../../../src/cli/security/auth-steps.js';
 import { makeCertificates } from '../../../src/cli/local/secure.js';
 import { QuorateClient } from '../../../src/client/index.js';
 import { bytes, text } from '../support/fixture.js';
@@ -95,7 +95,7 @@ describe('quorate server --instances', function () {
     const [host, client] = await founders(1, (await makeCertificates(root)).node);
     await host.start().logs(/"serving"/);
     await client.initCluster({ shards: 2, replicas: 1 });
-    expect(await startRights(client, 'ann')).to.include({ user: 'ann' });
+    expect(await bootstrapPermissions(client, 'ann')).to.include({ user: 'ann' });
     for (let n = 0; n < 40; n++) await client.put({ key: bytes(`${n}`), value: bytes(`${n}`) });
     await host.ended('SIGTERM');
 

@@ -1,11 +1,11 @@
 import { expect } from 'chai';
 import { setTimeout } from 'node:timers/promises';
-import { temporaryKey } from '../../../src/cli/kv/collection-steps.js';
+import { deriveTemporaryKey } from '../../../src/cli/kv/collection-steps.js';
 import { freePorts } from '../../../src/testing/ports.js';
-import { serverOf } from '../../../src/cli/redis/redis-commands.js';
-import { Connection } from '../../../src/cli/redis/connection.js';
-import { Import } from '../../../src/cli/redis/import.js';
-import { Store } from '../../../src/cli/redis/store.js';
+import { parseRedisUrl } from '../../../src/cli/redis/redis-commands.js';
+import { RedisConnection } from '../../../src/cli/redis/connection.js';
+import { RedisImport } from '../../../src/cli/redis/import.js';
+import { RedisStore } from '../../../src/cli/redis/store.js';
 import { RealRedis, isInstalled } from '../../resp/support/real-redis.js';
 import { RedisClient } from '../../support/redis-client.js';
 import { withCluster } from '../support/fixture.js';
@@ -107,7 +107,7 @@ describe('quorate redis import', function () {
         const quorate = new QuorateCommand();
         const line = `redis import ${url} --to ${redisAddress}`;
         await ask(fill(30_000, `'rpush','list',i`), `PEXPIREAT list ${inTenYears}`);
-        const copy = temporaryKey(Buffer.from('list')).toString();
+        const copy = deriveTemporaryKey(Buffer.from('list')).toString();
         const killed = quorate.run(line.split(' '), '', (_, child) => {
           void cluster
             .waitFor('a part', 30_000, async () => (await target.ask(`EXISTS ${copy}`)) === 1)
@@ -190,19 +190,25 @@ describe('quorate redis import', function () {
   it('copies again what the source has changed meanwhile', () =>
     withRedis((from) =>
       withRedis(async (to) => {
-        const open = (url: string): Promise<Connection> => Connection.open(serverOf(url, 10_000));
+        const open = (url: string): Promise<RedisConnection> =>
+          RedisConnection.open(parseRedisUrl(url, 10_000));
         const [source, target] = await Promise.all([open(from.url), open(to.url)]);
         const terms = { pattern: undefined, concurrency: 2, copies: true };
         const all = { ...terms, replaces: true, deletes: true };
-        const run = new Import(new Store(source), new Store(target), all, () => undefined);
+        const run = new RedisImport(
+          new RedisStore(source),
+          new RedisStore(target),
+          all,
+          () => undefined,
+        );
         await from.ask('SET a 1', 'RPUSH b 1', 'SET c 1', 'SADD d 1');
         expect(await run.copy(false)).to.include({ copied: 4, equal: 0, problems: 0 });
         await from.ask('SET a 2', 'RPUSH b 2', 'DEL c', `PEXPIREAT d ${inTenYears}`);
         const last = await run.copy(true);
         expect(last).to.include({ copied: 3, equal: 0, problems: 0 });
-        await run.findExtra(last);
+        await run.findExtraKeys(last);
         expect(last.extra.examples.map(({ key }) => String(key))).to.deep.equal(['c']);
-        expect(await target.ask('EXISTS', 'c')).to.equal(0);
+        expect(await target.execute('EXISTS', 'c')).to.equal(0);
         expect(await run.copy(true)).to.include({ copied: 0, equal: 3, problems: 0 });
 
         await from.ask(
@@ -219,7 +225,7 @@ describe('quorate redis import', function () {
           'ZADD g 7 m6000',
         );
         expect(await run.copy(true)).to.include({ copied: 4, equal: 2, problems: 0 });
-        expect(await target.ask('DBSIZE')).to.equal(6);
+        expect(await target.execute('DBSIZE')).to.equal(6);
         source.close();
         target.close();
       }),

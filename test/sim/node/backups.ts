@@ -3,7 +3,7 @@
  * and backups one after the other. A backup that has a write must have all earlier ones of its chain.
  */
 import { ByteReader } from '../../../src/bytes.js';
-import { takeCut, type ClusterCalls } from '../../../src/backup/cut.js';
+import { takeCut, type ClusterAccess } from '../../../src/backup/cut.js';
 import type { Cut } from '../../../src/backup/slot-source.js';
 import { Unhealthy } from '../../../src/cli/output.js';
 import { KvError } from '../../../src/errors.js';
@@ -134,7 +134,9 @@ export class Backups implements Script {
     try {
       const keys = await keysOf(cut);
       this.tally.taken++;
-      this.tally.pins += cut.sources.filter(({ saved }) => saved.pin !== undefined).length;
+      this.tally.pins += cut.sources.filter(
+        ({ metadata: saved }) => saved.pin !== undefined,
+      ).length;
       for (let chain = 0; chain < chains; chain++) requireChain(chain, keys);
     } catch (error) {
       // A node was killed while it was read.
@@ -145,23 +147,23 @@ export class Backups implements Script {
     }
   }
 
-  private clusterCalls(): ClusterCalls {
+  private clusterCalls(): ClusterAccess {
     const { calls, random } = this;
     return {
-      leaders: () => Promise.resolve(this.leaders()),
-      at: async (address, called, request, { timeoutMs }) => {
+      findLeaders: () => Promise.resolve(this.leaders()),
+      callNode: async (address, called, request, { timeoutMs }) => {
         const bytes = called.request.encode(request);
         const reply = await calls.attempt(address, called.path, bytes, timeoutMs);
         return called.reply.decode(Buffer.from(reply));
       },
-      pause: (ms) => calls.pause(ms),
-      every: (ms, run) => calls.life.every(ms, run),
+      sleep: (ms) => calls.pause(ms),
+      startInterval: (ms, run) => calls.life.every(ms, run),
       wallMs: () => calls.life.wallMs(),
       random: () => random.between(0, 1),
     };
   }
 
-  private leaders(): Awaited<ReturnType<ClusterCalls['leaders']>> {
+  private leaders(): Awaited<ReturnType<ClusterAccess['findLeaders']>> {
     const leaders = new Map<number, string>();
     for (const { id } of this.operator.topology.shards) {
       const node = this.world.nodes.find(
@@ -177,7 +179,7 @@ export class Backups implements Script {
 async function keysOf({ sources }: Cut): Promise<ReadonlySet<string>> {
   const keys = new Set<string>();
   for (const source of sources)
-    for await (const piece of source.pieces()) {
+    for await (const piece of source.readChunks()) {
       const reader = new ByteReader(piece);
       while (reader.left > 0) {
         const kind = reader.u8();
