@@ -106,10 +106,7 @@ export async function takeCut(cluster: ClusterAccess, perShard = false): Promise
           `${missing} slots have no owner yet, because a restore has not finished: repeat the restore first`,
         );
     } catch (error) {
-      if (
-        !(error instanceof KvError || error instanceof Unhealthy) ||
-        isPermanentError(error)
-      ) {
+      if (!(error instanceof KvError || error instanceof Unhealthy) || isPermanentError(error)) {
         await closeSnapshots(cluster, snapshots);
         throw error instanceof KvError && error.code === 'KV_UNIMPLEMENTED'
           ? createUnsupportedError(error)
@@ -196,7 +193,9 @@ function createSlotSources(
   slots: readonly ChosenSlot<OpenSnapshot>[],
 ): Pick<Cut, 'sources' | 'close'> {
   const sources = snapshots.flatMap((snapshot) => {
-    const savedSlots = slots.filter((slot) => slot.snapshot === snapshot).map(({ metadata }) => metadata);
+    const savedSlots = slots
+      .filter((slot) => slot.snapshot === snapshot)
+      .map(({ metadata }) => metadata);
     const numbers = savedSlots.map(({ slot }) => slot);
     const reader = new SnapshotReader(numbers, (slotNumbers, after) =>
       readSnapshot(cluster, snapshot, { slots: [...slotNumbers], after }),
@@ -213,7 +212,9 @@ function createSlotSources(
     for (const snapshot of snapshots)
       // A failed keep-alive is ignored: if the snapshot is gone, the next read of one of its slots
       // reports the error.
-      readSnapshot(cluster, snapshot, { slots: [], after: new Uint8Array() }).catch(() => undefined);
+      readSnapshot(cluster, snapshot, { slots: [], after: new Uint8Array() }).catch(
+        () => undefined,
+      );
   });
   return {
     sources: sources.sort((a, b) => a.metadata.slot - b.metadata.slot),

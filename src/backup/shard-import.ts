@@ -168,10 +168,7 @@ export class ShardImport {
     yield buildPart([], true);
   }
 
-  private verifyImportedSlot(
-    { slot, totals }: HashSlotData,
-    state: SlotState | undefined,
-  ): void {
+  private verifyImportedSlot({ slot, totals }: HashSlotData, state: SlotState | undefined): void {
     if (state === undefined || state.ended >= restoreMigrationId) return;
     if (state.ownership !== SlotOwnership.ready)
       throw new Unhealthy(

@@ -14,21 +14,37 @@ function createSnapshots(...states: readonly (readonly State[])[]): readonly Sha
     logTimeMs: 1000 + n,
     untouched: 0,
     slots: slots.map((state) => ({
-      slot: 5, epoch: 0, owned: false, handedTo: 0, change: 0, sum: 0, pins: [], ...state,
+      slot: 5,
+      epoch: 0,
+      owned: false,
+      handedTo: 0,
+      change: 0,
+      sum: 0,
+      pins: [],
+      ...state,
     })),
   }));
 }
 
 /** Returns the shard from which each slot is read. */
-function chooseShards(views: readonly ShardSnapshot[]): Readonly<Record<number, number>> | undefined {
-  const slots = chooseSlots(views)?.map(({ metadata, snapshot: view }) => [metadata.slot, view.shard]);
+function chooseShards(
+  views: readonly ShardSnapshot[],
+): Readonly<Record<number, number>> | undefined {
+  const slots = chooseSlots(views)?.map(({ metadata, snapshot: view }) => [
+    metadata.slot,
+    view.shard,
+  ]);
   return slots && (Object.fromEntries(slots) as Record<number, number>);
 }
 
 describe('the choice of a snapshot for each slot', () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
   const cases: readonly (readonly [string, readonly ShardSnapshot[], object | undefined])[] = [
-    ['picks the snapshot of the owner', createSnapshots([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
+    [
+      'picks the snapshot of the owner',
+      createSnapshots([{ epoch: 1, owned: true }], [{ epoch: 0 }]),
+      { 5: 1 },
+    ],
     [
       'picks the new owner once it has activated the slot',
       createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
@@ -39,7 +55,11 @@ describe('the choice of a snapshot for each slot', () => {
       createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
       { 5: 1 },
     ],
-    ['fails if the new owner has no snapshot', createSnapshots([{ epoch: 2, handedTo: 2 }]), undefined],
+    [
+      'fails if the new owner has no snapshot',
+      createSnapshots([{ epoch: 2, handedTo: 2 }]),
+      undefined,
+    ],
     ['fails if the old owner no longer has the data', createSnapshots([{ epoch: 2 }]), undefined],
     ['skips a slot that was never written', createSnapshots([{ epoch: 0 }]), {}],
     [
@@ -148,7 +168,9 @@ describe('a consistent cut', () => {
 
   it('fails after three attempts, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
-    expect(await captureFailure(cluster)).to.match(/in 3 attempts.*shard 2 could not keep.*--per-shard/);
+    expect(await captureFailure(cluster)).to.match(
+      /in 3 attempts.*shard 2 could not keep.*--per-shard/,
+    );
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
     const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
     expect(cut.isConsistent).to.equal(false);
@@ -163,7 +185,9 @@ describe('a consistent cut', () => {
   it('fails while a restore has not imported all slots', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     for (const perShard of [false, true])
-      expect(await captureFailure(cluster, perShard)).to.match(/4 slots have no owner yet.*restore/);
+      expect(await captureFailure(cluster, perShard)).to.match(
+        /4 slots have no owner yet.*restore/,
+      );
     expect(cluster.open.size).to.equal(0);
   });
 

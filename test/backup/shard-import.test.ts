@@ -42,7 +42,10 @@ describe('the import of a slot from a backup', () => {
   });
 
   it('resumes after interruptions, and raises the change number', async () => {
-    const { manifest } = await writeBackup(repository, createFakeCut([{ slot, chunks: [records] }]));
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot, chunks: [records] }]),
+    );
     const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each }));
     const target = new Target();
     const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
