@@ -105,7 +105,7 @@ export const backupMutants: readonly Omit<Mutant, 'section'>[] = [
     name: `restore-ignores-${field}`,
     breaks: `A restored slot serves although it differs from the manifest in its ${field}`,
     file: 'src/backup/shard-import.ts',
-    find: `state.${field} === content.${field}`,
+    find: `state.${field} === totals.${field}`,
     replace: `state.${field} >= 0`,
     checks: [tests('backup/shard-import', 'fails before activating a slot')],
   })),

@@ -85,18 +85,22 @@ describe('quorate redis import', () => {
       expect(keys).to.deep.equal(['both', 'b', 'text', 'both', 'list', 'hash', 'zset']);
       const read = (key: string): ReturnType<RedisStore['read']> => store.read(Buffer.from(key));
       const text = await read('text');
-      expect(text).to.include({ type: 'string' }).and.to.have.deep.property('words', ['hello']);
+      expect(text).to.include({ type: 'string' }).and.to.have.deep.property('strings', ['hello']);
       expect(text?.expiresAtMs).to.be.within(Date.now() + 90_000, Date.now() + 100_000);
       const stays = { expiresAtMs: 0 };
-      expect(await read('list')).to.deep.equal({ type: 'list', words: ['b', 'a', 'b'], ...stays });
+      expect(await read('list')).to.deep.equal({
+        type: 'list',
+        strings: ['b', 'a', 'b'],
+        ...stays,
+      });
       expect(await read('hash')).to.deep.equal({
         type: 'hash',
-        words: ['f', '2', 'g', '1'],
+        strings: ['f', '2', 'g', '1'],
         ...stays,
       });
       expect(await read('zset')).to.deep.equal({
         type: 'zset',
-        words: ['20', 'a', '-3', 'm'],
+        strings: ['20', 'a', '-3', 'm'],
         ...stays,
       });
       expect(await read('b')).to.equal(undefined);
