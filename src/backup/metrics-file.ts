@@ -1,25 +1,24 @@
-/** A file for the textfile collector of Prometheus' node exporter: how old the last good backup is, and how large. */
+/**
+ * Writes the timestamp and size of the last successful backup to a file for the textfile collector
+ * of the Prometheus node exporter.
+ */
 import { rename, writeFile } from 'node:fs/promises';
 
-export interface BackupFigures {
+export interface BackupStats {
   readonly clusterId: string;
-  /** ISO 8601. */
+  /** The backup's timestamp in ISO 8601 format. */
   readonly taken: string;
   readonly keys: number;
   readonly bytes: number;
 }
 
-/** The collector never sees half of it. */
-export async function writeMetrics(path: string, figures: BackupFigures): Promise<void> {
-  const { clusterId, taken, keys, bytes } = figures;
+/** Writes the metrics file atomically, so that the collector never reads a partial file. */
+export async function writeMetrics(path: string, stats: BackupStats): Promise<void> {
+  const { clusterId, taken, keys, bytes } = stats;
   const metrics = [
-    [
-      'taken_timestamp_seconds',
-      'Moment of the last backup that was checked.',
-      Date.parse(taken) / 1000,
-    ],
-    ['keys', 'Keys in that backup.', keys],
-    ['bytes', 'Size of its keys and values.', bytes],
+    ['taken_timestamp_seconds', 'Timestamp of the last verified backup.', Date.parse(taken) / 1000],
+    ['keys', 'Number of keys in the last verified backup.', keys],
+    ['bytes', 'Size of the keys and values in the last verified backup.', bytes],
   ] as const;
   const text = metrics.map(([name, help, value]) =>
     [

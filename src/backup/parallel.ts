@@ -1,27 +1,28 @@
-/** Workers that share a list. */
+/** Runs a fixed number of workers that take items from a shared iterator. */
 
 /**
- * Resolves when all items are taken and each worker has ended. After a failure the others get no more items, and it
- * rejects once they have ended, too: what is left would disturb a repetition.
+ * Resolves when all items are processed. After a failure, the other workers get no more items. The
+ * promise rejects only once they have finished, because work still in flight would interfere with a
+ * retry.
  */
-export async function inParallel<T>(
+export async function runWorkers<T>(
   workers: number,
   items: Iterable<T>,
-  work: (own: Iterable<T>) => Promise<void>,
+  worker: (takeItems: Iterable<T>) => Promise<void>,
 ): Promise<void> {
-  const left = items[Symbol.iterator]();
+  const iterator = items[Symbol.iterator]();
   const failures: unknown[] = [];
-  function* own(): Generator<T, void> {
+  function* takeItems(): Generator<T, void> {
     while (failures.length === 0) {
-      const next = left.next();
+      const next = iterator.next();
       if (next.done === true) return;
       yield next.value;
     }
   }
-  const one = (): Promise<void> =>
-    work(own()).catch((error: unknown) => {
+  const runWorker = (): Promise<void> =>
+    worker(takeItems()).catch((error: unknown) => {
       failures.push(error);
     });
-  await Promise.all(Array.from({ length: workers }, one));
+  await Promise.all(Array.from({ length: workers }, runWorker));
   if (failures.length > 0) throw failures[0];
 }

@@ -1,23 +1,26 @@
 /**
- * The backups of one cluster in a store: `data/` has the packs, which backups share, and `backups/NAME.json` is the
- * manifest. It is written last: without it there is no backup. `backups/NAME.begun` is there until then.
+ * A backup repository holds the backups of one cluster in a store. `data/` contains the packs,
+ * which backups share, and `backups/NAME.json` is a backup's manifest. The manifest is written last
+ * and commits the backup. Until then, the marker `backups/NAME.begun` shows that the backup is in
+ * progress.
  *
- * Names sort in the order in which the backups began (D61). A manifest under another name than its id is a copy that an
- * operator wants to keep: it can be read by that name, and is never the latest backup.
+ * Names sort in the order in which the backups started (D61). A manifest whose file name differs
+ * from its id is a copy that an operator wants to keep: it can be read by that name, and never
+ * counts as the latest backup.
  */
 import { randomBytes } from 'node:crypto';
 import { messageOf } from '../errors.js';
 import { Unhealthy, UsageError } from '../command-errors.js';
 import { decodeManifest, encodeManifest, type Manifest } from './manifest.js';
-import { isPackName, packFolder } from './packs.js';
-import { finalName, type Store } from './stores/store.js';
+import { isPackName, packDirectory } from './packs.js';
+import { stripTemporarySuffix, type BackupStore } from './stores/store.js';
 
-const folder = 'backups';
+const manifestDirectory = 'backups';
 const [complete, begun] = ['.json', '.begun'];
 const idPattern = /^(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)-(\d{3})-[0-9a-f]{6}$/;
 
-export const manifestPath = (name: string): string => `${folder}/${name}${complete}`;
-export const markerPath = (name: string): string => `${folder}/${name}${begun}`;
+export const manifestPath = (name: string): string => `${manifestDirectory}/${name}${complete}`;
+export const markerPath = (name: string): string => `${manifestDirectory}/${name}${begun}`;
 
 /** The result of one listing of `backups/`. Both lists are sorted. */
 export interface Listing {
@@ -27,28 +30,31 @@ export interface Listing {
   readonly begun: readonly string[];
 }
 
-export class BackupFolder {
-  readonly store: Store;
+export class BackupRepository {
+  readonly store: BackupStore;
   private readonly warn: (line: string) => void;
 
-  constructor(store: Store, warn: (line: string) => void = console.error) {
+  constructor(store: BackupStore, warn: (line: string) => void = console.error) {
     this.store = store;
     this.warn = warn;
   }
 
   async list(): Promise<Listing> {
-    const files = [...(await this.store.list(folder)).keys()].sort();
-    const namesWith = (ending: string): readonly string[] =>
-      files.filter((file) => file.endsWith(ending)).map((file) => file.slice(0, -ending.length));
+    const files = [...(await this.store.list(manifestDirectory)).keys()].sort();
+    const namesWith = (suffix: string): readonly string[] =>
+      files.filter((file) => file.endsWith(suffix)).map((file) => file.slice(0, -suffix.length));
     return { manifests: namesWith(complete), begun: namesWith(begun).filter(isBackupId) };
   }
 
-  /** Names of the complete backups, the oldest first. */
-  async names(): Promise<readonly string[]> {
+  /** Returns the names of the complete backups, oldest first. */
+  async listCompleteBackups(): Promise<readonly string[]> {
     return (await this.list()).manifests.filter(isBackupId);
   }
 
-  /** `name`: 'latest' for the last one. Rejects with UsageError if there is none. */
+  /**
+   * Reads the manifest of the named backup, or of the newest one for 'latest'. Rejects with
+   * UsageError if there is no such backup.
+   */
   async read(name = 'latest'): Promise<Manifest> {
     const { manifests } = await this.list();
     if (name !== 'latest' && manifests.includes(name)) return this.readListed(name);
@@ -57,15 +63,17 @@ export class BackupFolder {
         const manifest = await this.readListed(each);
         if (manifest.id === each) return manifest;
       }
-    const place = this.store.name;
+    const location = this.store.name;
     throw new UsageError(
       manifests.length === 0
-        ? `${place} has no complete backup: write one with quorate backup create`
-        : `${place} has no backup '${name}': see quorate backup list ${place}`,
+        ? `${location} has no complete backup: write one with quorate backup create`
+        : `${location} has no backup '${name}': see quorate backup list ${location}`,
     );
   }
 
-  /** Reads a manifest that `list` has named. Rejects with Unhealthy if it is missing or damaged. */
+  /**
+   * Reads a manifest that `list` has returned. Rejects with Unhealthy if it is missing or damaged.
+   */
   async readListed(name: string): Promise<Manifest> {
     const text = await this.store.read(manifestPath(name));
     if (text !== undefined) return decodeManifest(text.toString(), name);
@@ -75,17 +83,20 @@ export class BackupFolder {
     );
   }
 
-  /** Announces a new backup. It is named after the time, unless that would sort before an existing backup (D61). */
+  /**
+   * Writes the marker of a new backup and returns its name. The name is the current time, unless
+   * that would sort before an existing backup (D61).
+   */
   async begin(): Promise<string> {
     const { manifests, begun: unfinished } = await this.list();
     const last = manifests.filter(isBackupId).at(-1);
-    if (last === undefined && unfinished.length === 0) await this.refuseOthers();
+    if (last === undefined && unfinished.length === 0) await this.rejectUnrelatedFiles();
     const nowMs = Date.now();
-    const lastMs = last === undefined ? 0 : startTime(last);
+    const lastMs = last === undefined ? 0 : parseStartTime(last);
     if (lastMs > nowMs + 1000)
       this.warn(
         `warning: the name of backup ${last ?? ''} is ahead of this machine's clock, so the new backup gets the next ` +
-          'name and not that of the time: check the clocks of the machines that write backups',
+          'name in sequence instead of the current time: check the clocks of the machines that write backups',
       );
     const time = new Date(Math.max(nowMs, lastMs + 1)).toISOString();
     const digits = time.replaceAll(/[-:Z]/g, '').replaceAll(/[T.]/g, '-');
@@ -94,16 +105,19 @@ export class BackupFolder {
     return name;
   }
 
-  /** Before its first backup, a place may hold only what a failed backup leaves behind. */
-  private async refuseOthers(): Promise<void> {
+  /**
+   * Rejects if a repository without backups contains anything other than the leftovers of a failed
+   * backup.
+   */
+  private async rejectUnrelatedFiles(): Promise<void> {
     const isOwn: Readonly<Record<string, (name: string) => boolean>> = {
-      '': (name) => [`${folder}/`, `${packFolder}/`, 'lost+found/'].includes(name),
-      [folder]: (name) => isBackupId(name.replace(/\.(json|begun)$/, '')),
-      [packFolder]: isPackName,
+      '': (name) => [`${manifestDirectory}/`, `${packDirectory}/`, 'lost+found/'].includes(name),
+      [manifestDirectory]: (name) => isBackupId(name.replace(/\.(json|begun)$/, '')),
+      [packDirectory]: isPackName,
     };
     for (const [directory, accepts] of Object.entries(isOwn)) {
       const names = [...(await this.store.list(directory)).keys()];
-      const other = names.find((name) => !accepts(finalName(name)));
+      const other = names.find((name) => !accepts(stripTemporarySuffix(name)));
       if (other !== undefined)
         throw new UsageError(
           `${this.store.name} has other files and no backups, such as ${directory && `${directory}/`}${other}: ` +
@@ -112,14 +126,20 @@ export class BackupFolder {
     }
   }
 
-  /** From here on the backup exists. Rejects with Unhealthy if `prune` has taken it for a killed one meanwhile. */
-  async complete(manifest: Manifest): Promise<void> {
+  /**
+   * Commits a backup by writing its manifest. Rejects with Unhealthy if `prune` has meanwhile
+   * treated the backup as killed.
+   */
+  async commit(manifest: Manifest): Promise<void> {
     const { store } = this;
     const path = manifestPath(manifest.id);
     await store.write(path, Buffer.from(encodeManifest(manifest)));
-    // Either `prune` has found the manifest, or this finds that its announcement is gone.
-    if ((await store.read(markerPath(manifest.id))) !== undefined) return this.abandon(manifest.id);
-    // With the manifest gone as well, `prune` has found the backup complete, and has kept newer ones instead.
+    // The marker is checked after the manifest is written: either a concurrent `prune` sees the
+    // manifest, or this read sees that the marker is gone.
+    if ((await store.read(markerPath(manifest.id))) !== undefined)
+      return this.removeMarker(manifest.id);
+    // If the manifest is gone too, `prune` saw a complete backup and deleted it in favour of newer
+    // ones.
     if ((await store.read(path)) === undefined) return;
     await store.remove(path);
     throw new Unhealthy(
@@ -128,8 +148,11 @@ export class BackupFolder {
     );
   }
 
-  /** Removes the marker of a backup that has ended. Failure is only a warning: credentials may forbid deletion. */
-  async abandon(name: string): Promise<void> {
+  /**
+   * Deletes the marker of a finished or failed backup. A failure is only a warning, because the
+   * credentials may forbid deletion.
+   */
+  async removeMarker(name: string): Promise<void> {
     await this.store.remove(markerPath(name)).catch((error: unknown) => {
       this.warn(
         `warning: ${markerPath(name)} stays until quorate backup prune removes it: ${messageOf(error)}`,
@@ -139,10 +162,10 @@ export class BackupFolder {
 }
 
 function isBackupId(name: string): boolean {
-  return idPattern.test(name) && !Number.isNaN(startTime(name));
+  return idPattern.test(name) && !Number.isNaN(parseStartTime(name));
 }
 
-/** Returns the time in a backup's id, in milliseconds since 1970. */
-export function startTime(id: string): number {
+/** Returns the timestamp in a backup's id, in Unix milliseconds. */
+export function parseStartTime(id: string): number {
   return Date.parse(id.replace(idPattern, '$1-$2-$3T$4:$5:$6.$7Z'));
 }

@@ -1,74 +1,82 @@
 /**
- * A restore is a migration from a backup: the new cluster is created without slots, and each shard gets its slots by the
- * steps that a target takes (docs/architecture.md, "Slot migration"). Their states say how far it has come, so it can be killed
- * and repeated. A slot serves when it is complete.
+ * Restores a backup into a new cluster, as a migration whose source is the backup. The cluster is
+ * created without slots, and each shard imports its slots with the steps of a migration target (see
+ * docs/architecture.md). The slot states record the progress, so a restore can be killed and repeated. A
+ * slot serves requests as soon as it is complete.
  */
 import type { InitClusterRequest, TopologyReply } from '../../proto/messages.js';
 import { KvError, type QuorateClient } from '../client/index.js';
 import { slotCount, type Slot } from '../slots/slot.js';
 import { UsageError } from '../command-errors.js';
-import type { BackupFolder } from './repository.js';
-import { groupBy, homeOf, type Manifest, type StoredSlot } from './manifest.js';
-import { inParallel } from './parallel.js';
-import { ShardImport, type SavedHome } from './shard-import.js';
-import { addContent, noContent } from './records.js';
+import type { BackupRepository } from './repository.js';
+import { groupBy, findHashSlot, type Manifest, type ManifestSlot } from './manifest.js';
+import { runWorkers } from './parallel.js';
+import { ShardImport, type HashSlotData } from './shard-import.js';
+import { addTotals, emptyTotals } from './records.js';
 
-/** Neighbouring slots of a shard that are brought one after the other. */
-const runSlots = 1024;
-const runsAtOnce = 8;
+/** The number of neighbouring slots of a shard that one worker imports sequentially. */
+const slotsPerBatch = 1024;
+const concurrentBatches = 8;
 
 export interface RestoreOptions {
-  /** Addresses of the new nodes. */
+  /** The client addresses of the new cluster's nodes. */
   readonly endpoints: readonly string[];
   readonly shards: number;
   readonly replicas: number;
   readonly onProgress?: (progress: { readonly slots: number; readonly bytes: number }) => void;
 }
 
-/** Rejects with UsageError for a cluster that has other data. Resolves when all slots serve. */
+/**
+ * Creates the cluster and imports all slots. Rejects with UsageError if the cluster holds other
+ * data.
+ */
 export async function restoreBackup(
   client: QuorateClient,
-  folder: BackupFolder,
+  repository: BackupRepository,
   manifest: Manifest,
   options: RestoreOptions,
 ): Promise<TopologyReply> {
   const topology = await createCluster(client, manifest, options);
-  const homes = homesOf(manifest);
+  const homes = groupByHashSlot(manifest);
   let [slots, bytes] = [0, 0];
-  const onDone = (done: readonly SavedHome[]): void => {
+  const onDone = (done: readonly HashSlotData[]): void => {
     slots += done.length;
-    for (const { content } of done) bytes += content.bytes;
+    for (const { totals } of done) bytes += totals.bytes;
     options.onProgress?.({ slots, bytes });
   };
-  const runs = topology.shards.flatMap(({ shardId }) => {
+  const batches = topology.shards.flatMap(({ shardId }) => {
     const own = topology.slots.filter((range) => range.shardId === shardId);
-    const ofShard = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
-    return Array.from({ length: Math.ceil(ofShard.length / runSlots) }, (_, n) => ({
-      ...{ shardId, n },
-      homes: ofShard.slice(n * runSlots, (n + 1) * runSlots),
+    const shardSlots = own.flatMap(({ first, last }) => homes.slice(first, last + 1));
+    return Array.from({ length: Math.ceil(shardSlots.length / slotsPerBatch) }, (_, n) => ({
+      shardId,
+      n,
+      homes: shardSlots.slice(n * slotsPerBatch, (n + 1) * slotsPerBatch),
     }));
   });
-  // All shards are busy at the same time.
-  const inTurn = runs.toSorted((a, b) => a.n - b.n);
-  await inParallel(runsAtOnce, inTurn, async (own) => {
+  // Interleave the batches of the shards, so that all shards import concurrently.
+  const interleaved = batches.toSorted((a, b) => a.n - b.n);
+  await runWorkers(concurrentBatches, interleaved, async (own) => {
     for (const { shardId, homes: some } of own)
-      await new ShardImport({ client, shardId, folder, manifest, onDone }).run(some);
+      await new ShardImport({ client, shardId, repository, manifest, onDone }).run(some);
   });
   return topology;
 }
 
-/** Creates the cluster without slots, unless an earlier call has done so. */
+/** Creates the cluster without slots, unless an earlier attempt has done so. */
 export async function createCluster(
   client: QuorateClient,
   manifest: Manifest,
   { endpoints, shards, replicas }: RestoreOptions,
 ): Promise<TopologyReply> {
-  await refuseSameId(client, manifest, endpoints);
-  return newCluster(client, { shards, replicas, restoring: manifest.id });
+  await rejectSameClusterId(client, manifest, endpoints);
+  return initCluster(client, { shards, replicas, restoring: manifest.id });
 }
 
-/** The same again changes nothing, so an interrupted restore can continue. */
-async function newCluster(
+/**
+ * Initializes the cluster. Repeating the same request changes nothing, so an interrupted restore
+ * can continue.
+ */
+async function initCluster(
   client: QuorateClient,
   request: Required<InitClusterRequest>,
 ): Promise<TopologyReply> {
@@ -77,7 +85,7 @@ async function newCluster(
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'KV_INVALID') throw error;
     const { version, clusterId } = await client.topology();
-    // No cluster was created, and the error says why.
+    // No cluster exists, so the request itself was invalid, and the original error explains why.
     if (version === 0) throw error;
     throw new UsageError(
       `cluster '${clusterId}' exists already, and was not created by this restore: to continue an interrupted one, name ` +
@@ -87,8 +95,11 @@ async function newCluster(
   }
 }
 
-/** Clients and tokens of the old cluster must not take the new one for it. */
-async function refuseSameId(
+/**
+ * Rejects nodes that have the backup's cluster id, because clients and session tokens of the old
+ * cluster would mistake the new one for it.
+ */
+async function rejectSameClusterId(
   client: QuorateClient,
   { clusterId }: Manifest,
   endpoints: readonly string[],
@@ -101,22 +112,22 @@ async function refuseSameId(
   if (status.clusterId !== clusterId) return;
   throw new UsageError(
     `the nodes have the cluster id of the backup, '${clusterId}': start them with another --cluster-id and empty data ` +
-      'directories, so that no client takes the new cluster for the old one',
+      'directories, so that no client mistakes the new cluster for the old one',
   );
 }
 
-/** What each hash slot gets: its own records and those of its pins. */
-function homesOf({ slots }: Manifest): readonly SavedHome[] {
-  const groups = groupBy(slots, homeOf);
+/** Returns the data to import for each hash slot: its own records and those of its pins. */
+function groupByHashSlot({ slots }: Manifest): readonly HashSlotData[] {
+  const groups = groupBy(slots, findHashSlot);
   return Array.from({ length: slotCount }, (_, slot) => {
     const parts = groups.get(slot) ?? [];
-    const highest = (numberOf: (part: StoredSlot) => number): number =>
-      Math.max(0, ...parts.map(numberOf));
+    const highest = (getNumber: (part: ManifestSlot) => number): number =>
+      Math.max(0, ...parts.map(getNumber));
     return {
       slot: slot as Slot,
       change: highest(({ change }) => change),
       logTimeMs: highest(({ logTimeMs }) => logTimeMs),
-      content: parts.reduce(addContent, noContent),
+      totals: parts.reduce(addTotals, emptyTotals),
       places: parts.flatMap(({ places }) => places),
     };
   });

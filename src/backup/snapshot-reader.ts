@@ -1,19 +1,31 @@
-/** Reads slots from the view that one node has of its shard. */
+/**
+ * Reads slots, with prefetching, from the engine snapshot that a shard leader has opened for a
+ * backup.
+ */
 import type { ReadViewReply, SlotPart } from '../../proto/backup-messages.js';
 
-/** Small slots that are asked for together. Each takes some 50 us at the node, where others wait meanwhile. */
-const aheadMax = 64;
+/**
+ * The maximum number of slots in one request. Each takes about 50 microseconds on the node, which
+ * blocks its other requests.
+ */
+const prefetchSlotsMax = 64;
 
 export type ReadParts = (slots: readonly number[], after: Uint8Array) => Promise<ReadViewReply>;
 
-/** Fetches each slot once, although several writers take slots from it at the same time. */
-export class ViewReader {
-  /** Slots that are still to be fetched, in the order in which they will be read. */
+/**
+ * Fetches each slot once, even though several backup writers read slots from the snapshot
+ * concurrently.
+ */
+export class SnapshotReader {
+  /** The slots that have not been fetched yet, in the order in which they will be read. */
   private readonly unfetched: Set<number>;
   private readonly read: ReadParts;
-  /** First parts that were fetched ahead, by their slots. */
-  private readonly ahead = new Map<number, SlotPart>();
-  /** Only its reply tells how many slots a request has covered, so the next one waits for it. */
+  /** The prefetched first part of each slot, by slot number. */
+  private readonly prefetched = new Map<number, SlotPart>();
+  /**
+   * The prefetch request in flight. Only its reply shows how many slots it covered, so the next
+   * request waits for it.
+   */
   private fetching: Promise<void> | undefined;
 
   constructor(slots: readonly number[], read: ReadParts) {
@@ -25,22 +37,22 @@ export class ViewReader {
     this.unfetched.delete(slot);
   }
 
-  async *pieces(slot: number): AsyncGenerator<Uint8Array, void, void> {
-    for (let part = await this.first(slot); ; part = await this.next(part)) {
+  async *readChunks(slot: number): AsyncGenerator<Uint8Array, void, void> {
+    for (let part = await this.readFirstPart(slot); ; part = await this.readNextPart(part)) {
       if (part.records.byteLength > 0) yield part.records;
       if (part.end) return;
     }
   }
 
-  private async next({ slot, next }: SlotPart): Promise<SlotPart> {
+  private async readNextPart({ slot, next }: SlotPart): Promise<SlotPart> {
     const { parts } = await this.read([slot], next);
-    return partOf(parts, slot);
+    return requireFirstPart(parts, slot);
   }
 
-  private async first(slot: number): Promise<SlotPart> {
+  private async readFirstPart(slot: number): Promise<SlotPart> {
     for (;;) {
-      const part = this.ahead.get(slot);
-      this.ahead.delete(slot);
+      const part = this.prefetched.get(slot);
+      this.prefetched.delete(slot);
       if (part !== undefined) return part;
       this.fetching ??= this.fetchFrom(slot).finally(() => {
         this.fetching = undefined;
@@ -50,17 +62,18 @@ export class ViewReader {
   }
 
   private async fetchFrom(slot: number): Promise<void> {
-    const asked = [slot];
-    for (const each of this.unfetched) if (each > slot && asked.push(each) === aheadMax) break;
-    const { parts } = await this.read(asked, new Uint8Array());
-    for (const part of [partOf(parts, slot), ...parts.slice(1)]) {
+    const requested = [slot];
+    for (const each of this.unfetched)
+      if (each > slot && requested.push(each) === prefetchSlotsMax) break;
+    const { parts } = await this.read(requested, new Uint8Array());
+    for (const part of [requireFirstPart(parts, slot), ...parts.slice(1)]) {
       this.unfetched.delete(part.slot);
-      this.ahead.set(part.slot, part);
+      this.prefetched.set(part.slot, part);
     }
   }
 }
 
-function partOf([part]: readonly SlotPart[], slot: number): SlotPart {
-  if (part?.slot !== slot) throw new Error('a node answered without the slot that was asked for');
+function requireFirstPart([part]: readonly SlotPart[], slot: number): SlotPart {
+  if (part?.slot !== slot) throw new Error("a node's reply lacks the requested slot");
   return part;
 }

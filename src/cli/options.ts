@@ -1,50 +1,56 @@
-/** Options that many commands share, and how their text is read. */
+/** The flags that many CLI commands share, and the parsers for their values. */
 import type { Command } from 'commander';
 import { QuorateClient, SessionToken, type ClientOptions } from '../client/index.js';
 import { ReadLevel } from '../../proto/messages.js';
 import { parseAddress } from '../config/address.js';
 import { parseDurationMs } from './duration.js';
-import { UsageError, type OutputForm } from './output.js';
+import { UsageError, type OutputFormat } from './output.js';
 
 export const defaultEndpoint = '127.0.0.1:7400';
 
 export interface ClientFlags {
   readonly endpoints: string;
   readonly timeout: string;
-  readonly output: OutputForm;
+  readonly output: OutputFormat;
   readonly tls?: string;
   readonly tlsName?: string;
   readonly authToken?: string;
 }
 
-/** Adds the options that all commands with a client have. */
+/** Adds the connection, authentication and output flags to a command that talks to a cluster. */
 export function withClientFlags(command: Command): Command {
   return command
     .option(
       '-e, --endpoints <list>',
       'client addresses, separated by commas (or QUORATE_ENDPOINTS)',
-      variable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
+      readVariable('QUORATE_ENDPOINTS') ?? defaultEndpoint,
     )
     .option(
       '--timeout <duration>',
       'timeout of an operation including retries, up to 45s (bare number: milliseconds)',
       '10s',
     )
-    .option('--tls <directory>', 'folder made by `quorate cert` (or QUORATE_TLS; default: no TLS)')
-    .option('--tls-name <name>', "the nodes' option --tls-name (or QUORATE_TLS_NAME)")
+    .option(
+      '--tls <directory>',
+      'certificate directory created by `quorate cert` (or QUORATE_TLS; default: no TLS)',
+    )
+    .option(
+      '--tls-name <name>',
+      'name expected in node certificates, as set by the server option --tls-name (or QUORATE_TLS_NAME)',
+    )
     .option(
       '--auth-token <token>',
-      'says which user calls (or QUORATE_TOKEN, which others on this machine cannot read)',
+      'authentication token (or QUORATE_TOKEN, which does not show in the process list)',
     )
-    .option('-o, --output <form>', 'output format: table or json', parseForm, 'table');
+    .option('-o, --output <form>', 'output format: table or json', parseOutputFormat, 'table');
 }
 
-export function parseForm(text: string): OutputForm {
+export function parseOutputFormat(text: string): OutputFormat {
   if (text === 'table' || text === 'json') return text;
   throw new UsageError(`-o must be table or json, got '${text}'`);
 }
 
-export function endpointsOf(text: string): readonly string[] {
+export function parseEndpoints(text: string): readonly string[] {
   const endpoints = text.split(',').map((part) => part.trim());
   for (const endpoint of endpoints) {
     if (parseAddress(endpoint) === undefined) {
@@ -54,7 +60,7 @@ export function endpointsOf(text: string): readonly string[] {
   return endpoints;
 }
 
-/** Runs with a client and closes it afterwards, whatever happens. */
+/** Calls `run` with a new client, and closes the client afterwards, even if `run` fails. */
 export async function withClient<T>(
   flags: ClientFlags,
   run: (client: QuorateClient) => Promise<T>,
@@ -62,9 +68,9 @@ export async function withClient<T>(
 ): Promise<T> {
   const client = new QuorateClient({
     batching,
-    endpoints: endpointsOf(flags.endpoints),
+    endpoints: parseEndpoints(flags.endpoints),
     timeoutMs: parseTimeoutMs(flags),
-    ...accessOf(flags),
+    ...readCredentials(flags),
   });
   try {
     return await run(client);
@@ -87,11 +93,15 @@ export function parseMaxStalenessMs(text: string | undefined): number {
   });
 }
 
-/** How a client connects, and what tells the nodes who calls. */
-export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
-  const tls = flags.tls ?? variable('QUORATE_TLS');
-  const tlsName = flags.tlsName ?? variable('QUORATE_TLS_NAME');
-  const token = flags.authToken ?? variable('QUORATE_TOKEN');
+/**
+ * Returns the client's TLS settings and authentication token, from flags or environment variables.
+ */
+export function readCredentials(
+  flags: ClientFlags,
+): Pick<ClientOptions, 'tls' | 'tlsName' | 'token'> {
+  const tls = flags.tls ?? readVariable('QUORATE_TLS');
+  const tlsName = flags.tlsName ?? readVariable('QUORATE_TLS_NAME');
+  const token = flags.authToken ?? readVariable('QUORATE_TOKEN');
   return {
     ...(tls !== undefined && { tls }),
     ...(tlsName !== undefined && { tlsName }),
@@ -99,8 +109,11 @@ export function accessOf(flags: ClientFlags): Pick<ClientOptions, 'tls' | 'tlsNa
   };
 }
 
-/** Blank is what `${TOKEN}` becomes in a compose file: not set. */
-function variable(name: string): string | undefined {
+/**
+ * Reads an environment variable. A blank value counts as unset, because Docker Compose expands an
+ * unset `${TOKEN}` to one.
+ */
+function readVariable(name: string): string | undefined {
   return process.env[name]?.trim() || undefined;
 }
 
@@ -123,7 +136,7 @@ const byteUnits: Readonly<Record<string, number>> = {
   GiB: 2 ** 30,
 };
 
-/** Bytes as '500000', '10MiB', '1.5 GB'. Whose bounds they are says them. */
+/** Parses a size such as '500000', '10MiB' or '1.5 GB' into bytes. The caller checks the range. */
 export function parseBytes(name: string, text: string): number {
   const [, digits = '', unit = ''] = /^(\d+(?:\.\d+)?)\s*([A-Za-z]*)$/.exec(text.trim()) ?? [];
   const size = byteUnits[unit];
@@ -135,30 +148,32 @@ export function parseBytes(name: string, text: string): number {
   return Math.round(Number(digits) * size);
 }
 
-/** `new` begins one; undefined: without a session. */
-export function parseToken(text: string | undefined): SessionToken | undefined {
+/** Parses a session token. The text `new` starts a new session, and undefined means no session. */
+export function parseSessionToken(text: string | undefined): SessionToken | undefined {
   if (text === undefined) return undefined;
   return text === 'new' ? new SessionToken() : SessionToken.parse(text);
 }
 
-/** A number whose bounds the cluster knows and says. */
+/** Parses a number without checking its range, for values that the cluster validates. */
 export function parseNumber(name: string, text: string): number {
   const value = Number(text);
   if (text.trim() !== '' && Number.isFinite(value)) return value;
   throw new UsageError(`${name} must be a number, got '${text}'`);
 }
 
-const levels: Readonly<Record<string, number>> = {
+const readLevels: Readonly<Record<string, number>> = {
   linearizable: ReadLevel.LINEARIZABLE,
   lease: ReadLevel.LEASE,
   'at-least': ReadLevel.AT_LEAST,
   stale: ReadLevel.STALE,
 };
 
-export function parseLevel(text: string): number {
-  const level = levels[text];
+export function parseReadLevel(text: string): number {
+  const level = readLevels[text];
   if (level === undefined) {
-    throw new UsageError(`--level must be one of ${Object.keys(levels).join(', ')}, got '${text}'`);
+    throw new UsageError(
+      `--level must be one of ${Object.keys(readLevels).join(', ')}, got '${text}'`,
+    );
   }
   return level;
 }

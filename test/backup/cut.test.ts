@@ -1,50 +1,70 @@
 import { expect } from 'chai';
 import type { SlotInView } from '../../proto/backup-messages.js';
-import { takeCut, type ClusterCalls } from '../../src/backup/cut.js';
-import { chooseSlots, type ShardView } from '../../src/backup/cut-slots.js';
+import { takeCut, type ClusterAccess } from '../../src/backup/cut.js';
+import { chooseSlots, type ShardSnapshot } from '../../src/backup/cut-slots.js';
 import { Unhealthy } from '../../src/cli/output.js';
 import { KvError, type ErrorCode } from '../../src/errors.js';
 
 type State = Partial<SlotInView>;
 
-/** Views of the shards 1, 2 and so on, with these states of one slot. */
-function viewsOf(...states: readonly (readonly State[])[]): readonly ShardView[] {
+/** Creates snapshots of shards 1, 2 and so on, each with the given slot states. */
+function createSnapshots(...states: readonly (readonly State[])[]): readonly ShardSnapshot[] {
   return states.map((slots, n) => ({
     shard: n + 1,
     logTimeMs: 1000 + n,
     untouched: 0,
     slots: slots.map((state) => ({
-      ...{ slot: 5, epoch: 0, owned: false, handedTo: 0, change: 0, sum: 0, pins: [], ...state },
+      slot: 5,
+      epoch: 0,
+      owned: false,
+      handedTo: 0,
+      change: 0,
+      sum: 0,
+      pins: [],
+      ...state,
     })),
   }));
 }
 
-/** Shard from which each slot is read. */
-function chosen(views: readonly ShardView[]): Readonly<Record<number, number>> | undefined {
-  const slots = chooseSlots(views)?.map(({ saved, view }) => [saved.slot, view.shard]);
+/** Returns the shard from which each slot is read. */
+function chooseShards(
+  views: readonly ShardSnapshot[],
+): Readonly<Record<number, number>> | undefined {
+  const slots = chooseSlots(views)?.map(({ metadata, snapshot: view }) => [
+    metadata.slot,
+    view.shard,
+  ]);
   return slots && (Object.fromEntries(slots) as Record<number, number>);
 }
 
-describe('the view from which a slot is read', () => {
+describe('the choice of a snapshot for each slot', () => {
   const pins = [{ slot: 16_384, key: Buffer.from('k'), prefix: false }];
-  const cases: readonly (readonly [string, readonly ShardView[], object | undefined])[] = [
-    ['is that of its owner', viewsOf([{ epoch: 1, owned: true }], [{ epoch: 0 }]), { 5: 1 }],
+  const cases: readonly (readonly [string, readonly ShardSnapshot[], object | undefined])[] = [
     [
-      'is that of the new owner, once it has taken the slot',
-      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
+      'picks the snapshot of the owner',
+      createSnapshots([{ epoch: 1, owned: true }], [{ epoch: 0 }]),
+      { 5: 1 },
+    ],
+    [
+      'picks the new owner once it has activated the slot',
+      createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 2, owned: true }]),
       { 5: 2 },
     ],
     [
-      'is that of the old owner until then',
-      viewsOf([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
+      'picks the old owner until the new one has activated the slot',
+      createSnapshots([{ epoch: 2, handedTo: 2 }], [{ epoch: 0 }]),
       { 5: 1 },
     ],
-    ['is missing when the new owner has no view', viewsOf([{ epoch: 2, handedTo: 2 }]), undefined],
-    ['is missing when the old owner has no data any more', viewsOf([{ epoch: 2 }]), undefined],
-    ['is not needed for a slot that was never written', viewsOf([{ epoch: 0 }]), {}],
     [
-      'may be another one for a pin than for its hash slot',
-      viewsOf(
+      'fails if the new owner has no snapshot',
+      createSnapshots([{ epoch: 2, handedTo: 2 }]),
+      undefined,
+    ],
+    ['fails if the old owner no longer has the data', createSnapshots([{ epoch: 2 }]), undefined],
+    ['skips a slot that was never written', createSnapshots([{ epoch: 0 }]), {}],
+    [
+      'may pick different shards for a pin and its hash slot',
+      createSnapshots(
         [
           { epoch: 1, owned: true, pins },
           { slot: 16_384, epoch: 2 },
@@ -54,8 +74,8 @@ describe('the view from which a slot is read', () => {
       { 5: 1, 16_384: 2 },
     ],
     [
-      'is not looked for when the hash slot has no such pin any more',
-      viewsOf([
+      'skips a pin that its hash slot no longer lists',
+      createSnapshots([
         { epoch: 1, owned: true },
         { slot: 16_384, epoch: 1 },
       ]),
@@ -64,19 +84,22 @@ describe('the view from which a slot is read', () => {
   ];
   for (const [name, views, expected] of cases)
     it(name, () => {
-      expect(chosen(views)).to.deep.equal(expected);
+      expect(chooseShards(views)).to.deep.equal(expected);
     });
 });
 
 interface Answers {
   readonly kept?: readonly boolean[];
   readonly failure?: ErrorCode;
-  /** Empty slots of each shard. */
+  /** The number of slots that each shard has never written. */
   readonly untouched?: number;
 }
 
-/** Two shards. `kept`: what each attempt is told of the second one. */
-class FakeCluster implements ClusterCalls {
+/**
+ * A fake cluster of two shards. `kept` says, for each attempt, whether the second shard's write
+ * barrier held.
+ */
+class FakeCluster implements ClusterAccess {
   readonly open = new Set<string>();
   attempts = 0;
   private readonly answers: Answers;
@@ -85,7 +108,7 @@ class FakeCluster implements ClusterCalls {
     this.answers = answers;
   }
 
-  leaders(): ReturnType<ClusterCalls['leaders']> {
+  findLeaders(): ReturnType<ClusterAccess['findLeaders']> {
     this.attempts++;
     return Promise.resolve({
       clusterId: 'c',
@@ -96,13 +119,13 @@ class FakeCluster implements ClusterCalls {
     });
   }
 
-  at: ClusterCalls['at'] = async (address, called, request) => {
+  callNode: ClusterAccess['callNode'] = async (address, called, request) => {
     const reply = await Promise.resolve(this.answer(address, called.path, request));
     return called.reply.decode(called.reply.encode(reply as never));
   };
 
-  pause = (): Promise<void> => Promise.resolve();
-  every = () => (): void => undefined;
+  sleep = (): Promise<void> => Promise.resolve();
+  startInterval = () => (): void => undefined;
   wallMs = (): number => 7;
   random = (): number => 0;
 
@@ -123,7 +146,7 @@ class FakeCluster implements ClusterCalls {
   }
 }
 
-async function failureOf(cluster: FakeCluster, perShard = false): Promise<string> {
+async function captureFailure(cluster: FakeCluster, perShard = false): Promise<string> {
   try {
     await takeCut(cluster, perShard);
     return '';
@@ -132,8 +155,8 @@ async function failureOf(cluster: FakeCluster, perShard = false): Promise<string
   }
 }
 
-describe('one moment for all shards', () => {
-  it('is tried again until every shard has kept it, and leaves no view open', async () => {
+describe('a consistent cut', () => {
+  it("is retried until every shard's write barrier has held, and leaves no snapshot open", async () => {
     const cluster = new FakeCluster({ kept: [false, false, true] });
     const cut = await takeCut(cluster);
     expect([cut.isConsistent, cut.takenMs, cut.heldMs]).to.deep.equal([true, 7, 5]);
@@ -143,44 +166,48 @@ describe('one moment for all shards', () => {
     expect(cluster.open.size).to.equal(0);
   });
 
-  it('is given up after three attempts, and needs not be kept with --per-shard', async () => {
+  it('fails after three attempts, unless --per-shard waives consistency', async () => {
     const cluster = new FakeCluster({ kept: [false, false, false] });
-    expect(await failureOf(cluster)).to.match(/in 3 attempts.*shard 2 could not hold.*--per-shard/);
+    expect(await captureFailure(cluster)).to.match(
+      /in 3 attempts.*shard 2 could not keep.*--per-shard/,
+    );
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 3]);
     const cut = await takeCut(new FakeCluster({ kept: [false] }), true);
     expect(cut.isConsistent).to.equal(false);
   });
 
-  it('cannot be had without nodes, and the error says just that', async () => {
+  it('fails with the connection error alone if no node is reachable', async () => {
     const cluster = new FakeCluster({});
-    cluster.leaders = () => Promise.reject(new Unhealthy('no node listens there'));
-    expect(await failureOf(cluster)).to.equal('Unhealthy: no node listens there');
+    cluster.findLeaders = () => Promise.reject(new Unhealthy('no node listens there'));
+    expect(await captureFailure(cluster)).to.equal('Unhealthy: no node listens there');
   });
 
-  it('cannot be had while a restore has not brought all slots', async () => {
+  it('fails while a restore has not imported all slots', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
     for (const perShard of [false, true])
-      expect(await failureOf(cluster, perShard)).to.match(/4 slots are in no shard yet.*restore/);
+      expect(await captureFailure(cluster, perShard)).to.match(
+        /4 slots have no owner yet.*restore/,
+      );
     expect(cluster.open.size).to.equal(0);
   });
 
-  it('leaves no view of an earlier attempt open when the last one is refused', async () => {
+  it('closes the snapshots of earlier attempts when the last attempt is rejected', async () => {
     const cluster = new FakeCluster({ untouched: 8190 });
-    const ask = cluster.leaders.bind(cluster);
+    const ask = cluster.findLeaders.bind(cluster);
     const refusal = new KvError('revoked', { code: 'KV_FORBIDDEN', outcome: 'notApplied' });
-    cluster.leaders = () => (cluster.attempts === 2 ? Promise.reject(refusal) : ask());
-    expect(await failureOf(cluster, true)).to.match(/revoked/);
+    cluster.findLeaders = () => (cluster.attempts === 2 ? Promise.reject(refusal) : ask());
+    expect(await captureFailure(cluster, true)).to.match(/revoked/);
     expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, 2]);
   });
 
   for (const [code, attempts, message] of [
     ['KV_UNAVAILABLE', 3, /in 3 attempts.*as the test wants/],
-    ['KV_UNIMPLEMENTED', 1, /knows no backups.*install this program on every node/],
+    ['KV_UNIMPLEMENTED', 1, /without backup support.*install this version on every node/],
     ['KV_FORBIDDEN', 1, /^KvError KV_FORBIDDEN/],
   ] as const)
-    it(`cannot be had when a node answers ${code}`, async () => {
+    it(`fails when a node replies with ${code}`, async () => {
       const cluster = new FakeCluster({ failure: code });
-      expect(await failureOf(cluster)).to.match(message);
+      expect(await captureFailure(cluster)).to.match(message);
       expect([cluster.open.size, cluster.attempts]).to.deep.equal([0, attempts]);
     });
 });

@@ -1,15 +1,15 @@
 import { expect } from 'chai';
-import { BackupFolder } from '../../src/backup/repository.js';
+import { BackupRepository } from '../../src/backup/repository.js';
 import { S3Store } from '../../src/backup/stores/s3-store.js';
 import { pruneBackups } from '../../src/backup/prune.js';
-import { checkBackup } from '../../src/backup/verify.js';
+import { verifyBackup } from '../../src/backup/verify.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { BucketServer } from './support/bucket-server.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
 const keys = { AWS_ACCESS_KEY_ID: 'S3RVER', AWS_SECRET_ACCESS_KEY: 'S3RVER' };
 
-describe('backups in a bucket', function () {
+describe('backups in an S3 bucket', function () {
   this.timeout(30_000);
   const server = new BucketServer();
   let service = '';
@@ -30,30 +30,33 @@ describe('backups in a bucket', function () {
       },
     );
 
-  it('are written, read, shared and removed as in a folder, though some requests fail', async () => {
-    const folder = new BackupFolder(storeOf('s3://bucket/a/path/'));
+  it('can be written, read, incrementally extended and pruned even though some requests fail', async () => {
+    const repository = new BackupRepository(storeOf('s3://bucket/a/path/'));
     const slots = Array.from({ length: 8 }, (_, slot) => ({
       slot,
-      pieces: [[text(`key-${slot}`, Buffer.alloc(500, slot))]],
+      chunks: [[createStringRecord(`key-${slot}`, Buffer.alloc(500, slot))]],
     }));
-    // Each slot has a pack of its own.
+    // These sizes give each slot its own pack.
     const sizes = { packBytesMax: 1, blockBytes: 100 };
-    await writeBackup(folder, madeCut(slots), { sizes });
-    const next = await writeBackup(folder, madeCut(slots.slice(1)), { since: 'latest', sizes });
+    await writeBackup(repository, createFakeCut(slots), { sizes });
+    const next = await writeBackup(repository, createFakeCut(slots.slice(1)), {
+      since: 'latest',
+      sizes,
+    });
     expect(next.copied).to.deep.equal([]);
-    await checkBackup(folder, await folder.read());
-    const { backups, packs } = await pruneBackups(folder, 1);
+    await verifyBackup(repository, await repository.read());
+    const { backups, packs } = await pruneBackups(repository, 1);
     expect([backups.length, packs]).to.deep.equal([1, 1]);
-    await checkBackup(folder, await folder.read());
+    await verifyBackup(repository, await repository.read());
     const { sha256 = '' } = next.manifest.packs[0] ?? {};
     const end = { from: 1_000_000, length: 10 };
-    expect((await folder.store.read(`data/${sha256}`, end))?.byteLength).to.equal(0);
-    await folder.store.remove(`data/${sha256}`);
-    const failure: unknown = await checkBackup(folder, next.manifest).catch((e: unknown) => e);
+    expect((await repository.store.read(`data/${sha256}`, end))?.byteLength).to.equal(0);
+    await repository.store.remove(`data/${sha256}`);
+    const failure: unknown = await verifyBackup(repository, next.manifest).catch((e: unknown) => e);
     expect(String(failure)).to.match(/is missing or incomplete/);
   });
 
-  it('need a bucket and keys', async () => {
+  it('require an existing bucket and credentials', async () => {
     expect(() => new S3Store('s3://', keys)).to.throw(/must be s3:\/\/BUCKET or/);
     expect(() => new S3Store('s3://bucket', {})).to.throw(/needs AWS_ACCESS_KEY_ID and/);
     const reason: unknown = await storeOf('s3://other')

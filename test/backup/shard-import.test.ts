@@ -4,26 +4,26 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import type { StepMigrationReply, StepMigrationRequest } from '../../proto/messages.js';
 import { ByteReader } from '../../src/bytes.js';
-import { BackupFolder } from '../../src/backup/repository.js';
-import { ShardImport, type SavedHome } from '../../src/backup/shard-import.js';
-import { FolderStore } from '../../src/backup/stores/store.js';
+import { BackupRepository } from '../../src/backup/repository.js';
+import { ShardImport, type HashSlotData } from '../../src/backup/shard-import.js';
+import { DirectoryStore } from '../../src/backup/stores/store.js';
 import { writeBackup } from '../../src/backup/write-backup.js';
 import { decodeStep } from '../../src/shard/migration/migration-step.js';
 import { encodeSlotState, SlotOwnership } from '../../src/shard/migration/slot-state.js';
 import { slotOf, type Slot } from '../../src/slots/slot.js';
 import { TwoShards } from '../shard/two-shards.js';
-import { madeCut, text } from './support/fake-cut.js';
+import { createFakeCut, createStringRecord } from './support/fake-cut.js';
 
-/** A shard that answers some calls, and is then gone until it is called by another client. */
+/** A fake target shard that replies to a limited number of RPCs, and then loses the next reply. */
 class Target {
   readonly shards = new TwoShards([]);
-  /** Calls that are still answered. */
+  /** The number of RPCs that still get a reply. */
   left = 0;
 
   async stepMigration({ steps, slots }: StepMigrationRequest): Promise<StepMigrationReply> {
     const { shards } = this;
     for (const step of steps) await shards.step(shards.target, decodeStep(new ByteReader(step)));
-    // It has done what was asked, and the reply is lost.
+    // The steps have been applied, but the reply is lost.
     if (this.left-- <= 0) throw new Error('interrupted');
     return {
       states: slots.map((slot) => encodeSlotState(shards.stateAt(shards.target, slot as Slot))),
@@ -33,20 +33,23 @@ class Target {
 
 describe('the import of a slot from a backup', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
-  const folder = new BackupFolder(new FolderStore(directory));
+  const repository = new BackupRepository(new DirectoryStore(directory));
   const value = (n: number): Buffer => Buffer.alloc(3000, `value ${n}`);
-  const records = Array.from({ length: 1000 }, (_, n) => text(`{a}${n}`, value(n)));
+  const records = Array.from({ length: 1000 }, (_, n) => createStringRecord(`{a}${n}`, value(n)));
   const slot = slotOf(Buffer.from('a'));
   after(() => {
     rmSync(directory, { recursive: true });
   });
 
-  it('continues where it was interrupted, and raises the change number', async () => {
-    const { manifest } = await writeBackup(folder, madeCut([{ slot, pieces: [records] }]));
-    const homes = manifest.slots.map((each): SavedHome => ({ ...each, slot, content: each }));
+  it('resumes after interruptions, and raises the change number', async () => {
+    const { manifest } = await writeBackup(
+      repository,
+      createFakeCut([{ slot, chunks: [records] }]),
+    );
+    const homes = manifest.slots.map((each): HashSlotData => ({ ...each, slot, totals: each }));
     const target = new Target();
-    const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
-    // Two calls are answered each time: too few to bring the slot at once.
+    const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
+    // Each attempt gets two replies, which is too few to import the slot in one go.
     let interruptions = 0;
     for (let isDone = false; !isDone && interruptions < 20;) {
       target.left = 2;
@@ -69,19 +72,19 @@ describe('the import of a slot from a backup', () => {
   });
 
   for (const field of ['sum', 'keys'] as const)
-    it(`ends before the slot serves if its content differs in its ${field}`, async () => {
+    it(`fails before activating a slot that differs from the manifest in its ${field}`, async () => {
       const { manifest } = await writeBackup(
-        folder,
-        madeCut([{ slot, pieces: [records.slice(0, 10)] }]),
+        repository,
+        createFakeCut([{ slot, chunks: [records.slice(0, 10)] }]),
       );
-      const homes = manifest.slots.map((each): SavedHome => ({
+      const homes = manifest.slots.map((each): HashSlotData => ({
         ...each,
         slot,
-        content: { ...each, [field]: each[field] + 1 },
+        totals: { ...each, [field]: each[field] + 1 },
       }));
       const target = new Target();
       target.left = 100;
-      const options = { client: target, shardId: 1, folder, manifest, onDone: () => undefined };
+      const options = { client: target, shardId: 1, repository, manifest, onDone: () => undefined };
       const reason: unknown = await new ShardImport(options).run(homes).catch((e: unknown) => e);
       expect(String(reason)).to.match(/differ from the 1[01] of backup .* does not serve/);
       const { ownership } = target.shards.stateAt(target.shards.target, slot);

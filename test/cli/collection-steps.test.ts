@@ -1,16 +1,16 @@
 import { expect } from 'chai';
 import fc from 'fast-check';
-import { temporaryKey } from '../../src/cli/kv/collection-steps.js';
+import { deriveTemporaryKey } from '../../src/cli/kv/collection-steps.js';
 import { slotOf } from '../../src/slots/slot.js';
 
 describe('a temporary key', () => {
   const expectSameSlot = (key: Uint8Array): void => {
-    const copy = temporaryKey(key);
+    const copy = deriveTemporaryKey(key);
     expect(slotOf(copy), copy.toString()).to.equal(slotOf(key));
     expect(copy.subarray(0, key.byteLength).equals(key)).to.equal(true);
   };
 
-  it('begins with the key and has its slot, wherever the key has braces', () => {
+  it('starts with the original key and has the same hash slot, wherever that key has braces', () => {
     for (const key of ['a', '{', '}', '{}', '}{', '{}{a}', 'a{b', 'a}b', 'x{tag}y', '{a}{'])
       expectSameSlot(Buffer.from(key));
     const pieces = fc.constantFrom('{', '}', 'a', 'b', '\xff');

@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { cutToWholeLines, formatLine } from '../../src/cli/kv/load-dump.js';
+import { truncateToLastCompleteKey, formatLine } from '../../src/cli/kv/load-dump.js';
 
 describe('an interrupted dump', () => {
   const directory = mkdtempSync(join(tmpdir(), 'quorate-dump-'));
@@ -12,7 +12,7 @@ describe('an interrupted dump', () => {
     rmSync(directory, { recursive: true });
   });
 
-  it('continues after the last complete line, wherever it was cut', () => {
+  it('resumes after the last complete line, wherever the file was truncated', () => {
     const lines = fc.array(
       fc.record({ key: fc.uint8Array({ minLength: 1 }), value: fc.uint8Array() }),
       { maxLength: 8 },
@@ -23,7 +23,7 @@ describe('an interrupted dump', () => {
         const text = Buffer.from(whole.join(''));
         const cut = text.subarray(0, at % (text.length + 1));
         writeFileSync(file, cut);
-        const key = cutToWholeLines(file);
+        const key = truncateToLastCompleteKey(file);
         const kept = readFileSync(file, 'utf8');
         const count = kept.split('\n').length - 1;
         expect(kept).to.equal(whole.slice(0, count).join(''));
@@ -36,12 +36,12 @@ describe('an interrupted dump', () => {
     );
   });
 
-  it('finds the last key even before a value of many megabytes', () => {
+  it('finds the last key even if its value has many megabytes', () => {
     const big = formatLine({ key: Buffer.from('big'), value: Buffer.alloc(5_000_000, 'x') });
     writeFileSync(
       file,
       `${formatLine({ key: Buffer.from('a'), value: Buffer.from('1') })}\n${big}\n{"key"`,
     );
-    expect(Buffer.from(cutToWholeLines(file) ?? []).toString()).to.equal('big');
+    expect(Buffer.from(truncateToLastCompleteKey(file) ?? []).toString()).to.equal('big');
   });
 });

@@ -1,13 +1,13 @@
 import { expect } from 'chai';
 import { Readable } from 'node:stream';
-import { textOf } from '../../src/cli/kv/json-input.js';
-import { formatLine, linesOf, parseLine } from '../../src/cli/kv/load-dump.js';
+import { decodeUtf8 } from '../../src/cli/kv/json-input.js';
+import { formatLine, readLines, parseLine } from '../../src/cli/kv/load-dump.js';
 import { UsageError } from '../../src/cli/output.js';
 import { parseTxn } from '../../src/cli/kv/txn-command.js';
 
 const bytes = (text: string): Uint8Array => Buffer.from(text, 'utf8');
 
-describe('JSON from users', () => {
+describe('JSON input', () => {
   for (const [what, json, message] of [
     ['a misnamed condition', '{"if":[],"then":[]}', /field "if".*compare/],
     [
@@ -49,12 +49,12 @@ describe('JSON from users', () => {
     ['a repeated list', '{"then":[],"then":[]}', /"then" twice/],
     ['no list', '{"then":{}}', /"then" must be a list/],
   ] as const) {
-    it(`is refused by txn if it has ${what}`, () => {
+    it(`is rejected by txn if it has ${what}`, () => {
       expect(() => parseTxn(json)).to.throw(UsageError, message);
     });
   }
 
-  it('can have every condition and option of the service for txn', () => {
+  it('for txn supports every condition and option of the service', () => {
     const put = { key: 'a', value: 'é', ttl_ms: 5, if_revision: 7 };
     const { then, compare } = parseTxn(
       JSON.stringify({
@@ -82,19 +82,19 @@ describe('JSON from users', () => {
     ['a whole array', '[{"key":"k","value":"v"}]', /line 3 starts a JSON array/],
     ['half a surrogate pair', '{"key":"k","value":"a\\ud83d"}', /surrogate/],
   ] as const) {
-    it(`is refused by load, with its line, if it has ${what}`, () => {
+    it(`is rejected by load, with its line number, if it has ${what}`, () => {
       expect(() => parseLine(line, 3)).to.throw(UsageError, message);
     });
   }
 
-  it('can have base64 that is URL-safe, unpadded or wrapped', () => {
+  it('may use URL-safe, unpadded or line-wrapped base64', () => {
     for (const coded of ['/+8=', '/+8', '_-8=', '_-8', '/+\n8=\n']) {
       const { value } = parseLine(JSON.stringify({ key: 'k', value_base64: coded }), 1);
       expect([...value], coded).to.deep.equal([0xff, 0xef]);
     }
   });
 
-  it('can be the output of scan for load, even with field names inside of values', () => {
+  it('for load may be the output of scan, even if values contain field names', () => {
     const line =
       '{"key":"k","value":"{\\"key\\": 1, \\"key\\": 2}","revision":4,"expires_at_ms":9}';
     const { value, expiresAtMs } = parseLine(line, 1);
@@ -104,29 +104,31 @@ describe('JSON from users', () => {
     expect(parseLine(formatLine(back), 1).expiresAtMs).to.equal(9);
   });
 
-  it('can have a value of 1 MiB of quotes', () => {
+  it('may have a value that consists of 1 MiB of quotes', () => {
     const value = bytes('"\\'.repeat(524_288));
     const back = parseLine(formatLine({ key: bytes('k'), value }), 1).value;
     expect(Buffer.compare(back, value)).to.equal(0);
   });
 
   it('must be UTF-8, with or without a byte order mark', () => {
-    expect(textOf(bytes('\uFEFF{"ü"}'), 'line 1')).to.equal('{"ü"}');
-    expect(() => textOf(Buffer.from('Zürich', 'latin1'), 'line 7')).to.throw(/line 7 is not UTF-8/);
+    expect(decodeUtf8(bytes('\uFEFF{"ü"}'), 'line 1')).to.equal('{"ü"}');
+    expect(() => decodeUtf8(Buffer.from('Zürich', 'latin1'), 'line 7')).to.throw(
+      /line 7 is not UTF-8/,
+    );
     for (const mark of ['\uFEFF', '']) {
       const utf16 = Buffer.from(`${mark}{"key"`, 'utf16le');
-      expect(() => textOf(utf16, 'line 1')).to.throw(/line 1 is UTF-16.*UTF-8/);
+      expect(() => decodeUtf8(utf16, 'line 1')).to.throw(/line 1 is UTF-16.*UTF-8/);
     }
   });
 
-  it('is split only at newlines, wherever the input is cut', async () => {
+  it('is split into lines only at newlines, regardless of chunk boundaries', async () => {
     const text = bytes('a\u2028b\r\n\nü\u2029\nlast');
     for (let size = 1; size <= text.length; size++) {
       const pieces = Array.from({ length: Math.ceil(text.length / size) }, (_, n) =>
         text.subarray(n * size, (n + 1) * size),
       );
       const lines: string[] = [];
-      for await (const line of linesOf(Readable.from(pieces))) lines.push(line.toString());
+      for await (const line of readLines(Readable.from(pieces))) lines.push(line.toString());
       expect(lines).to.deep.equal(['a\u2028b\r', '', 'ü\u2029', 'last']);
     }
   });

@@ -1,13 +1,13 @@
-/** Reads the replies of S3: pages of a listing, and errors with their remedies. */
+/** Parses S3 replies: pages of an object listing, and errors, to which it adds remedies. */
 import { messageOf } from '../../errors.js';
 
-export interface Reply {
+export interface S3Reply {
   readonly status: number;
   readonly headers: Headers;
   readonly body: Buffer;
 }
 
-/** A request that has failed. */
+/** Reports a failed S3 request. */
 export class S3Failure extends Error {
   override readonly name = 'S3Failure';
   /** True if the same request may succeed later. */
@@ -19,17 +19,21 @@ export class S3Failure extends Error {
   }
 }
 
-export interface Page {
-  /** Keys with their lengths, and common prefixes with the length 0. */
+export interface ListingPage {
+  /** Object keys with their sizes, and common prefixes with size 0. */
   readonly entries: readonly (readonly [key: string, bytes: number])[];
-  /** The continuation token; undefined on the last page. */
+  /** The continuation token, or undefined on the last page. */
   readonly next: string | undefined;
 }
 
-/** Throws unless the reply is a whole page of ListObjectsV2. Proxies send errors with status 200, too (D60). */
-export function parsePage(reply: Reply): Page {
+/**
+ * Parses a ListObjectsV2 page, and throws if it is incomplete. Proxies may send errors with status
+ * 200 (D60).
+ */
+export function parsePage(reply: S3Reply): ListingPage {
   const xml = reply.body.toString();
-  if (reply.status !== 200 || errorCode(reply) !== undefined) throw serviceFailure(reply);
+  if (reply.status !== 200 || parseErrorCode(reply) !== undefined)
+    throw createServiceFailure(reply);
   const incomplete = new S3Failure('the reply is not a complete list of objects', true);
   const [result = ''] = findElements(xml, 'ListBucketResult');
   const isTruncated = readText(result, 'IsTruncated');
@@ -46,14 +50,20 @@ export function parsePage(reply: Reply): Page {
   return { entries: [...objects, ...prefixes], next };
 }
 
-export function errorCode({ body }: Reply): string | undefined {
+export function parseErrorCode({ body }: S3Reply): string | undefined {
   return readText(findElements(body.toString(), 'Error')[0] ?? '', 'Code');
 }
 
 const transientCodes: ReadonlySet<string | undefined> = new Set([
-  ...['RequestTimeout', 'SlowDown', 'InternalError', 'ServiceUnavailable', 'OperationAborted'],
-  // The body was damaged on its way.
-  ...['BadDigest', 'IncompleteBody', 'XAmzContentSHA256Mismatch'],
+  'RequestTimeout',
+  'SlowDown',
+  'InternalError',
+  'ServiceUnavailable',
+  'OperationAborted',
+  // The following codes mean that the request body was corrupted in transit.
+  'BadDigest',
+  'IncompleteBody',
+  'XAmzContentSHA256Mismatch',
 ]);
 
 const remedies: ReadonlyMap<string | undefined, string> = new Map([
@@ -66,14 +76,14 @@ const remedies: ReadonlyMap<string | undefined, string> = new Map([
   ['AccessDenied', 'check the credentials, and their permissions (docs/backup.md)'],
 ]);
 
-/** Describes a reply that is an error, with the service's code and message, and the remedy. */
-export function serviceFailure(reply: Reply): S3Failure {
+/** Converts an error reply to an S3Failure with the service's code and message, and a remedy. */
+export function createServiceFailure(reply: S3Reply): S3Failure {
   const { status, headers } = reply;
-  const [xml, code] = [reply.body.toString(), errorCode(reply)];
+  const [xml, code] = [reply.body.toString(), parseErrorCode(reply)];
   const region = headers.get('x-amz-bucket-region') ?? readText(xml, 'Region');
-  // S3 names the region in other replies, too.
-  const isElsewhere = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
-  const remedy = isElsewhere
+  // The region alone does not prove a wrong region, because S3 includes it in other replies too.
+  const isWrongRegion = (status >= 300 && status < 400) || code === 'AuthorizationHeaderMalformed';
+  const remedy = isWrongRegion
     ? `set AWS_REGION to ${region ?? 'the region of the bucket'}`
     : remedies.get(code);
   const parts = [`${status} ${code ?? 'without an error code'}`, readText(xml, 'Message'), remedy];
@@ -82,8 +92,11 @@ export function serviceFailure(reply: Reply): S3Failure {
   return new S3Failure(parts.filter((part) => (part ?? '') !== '').join(': '), isTransient);
 }
 
-/** Describes a request without a reply. `fetch` says only "fetch failed", and has the reason in `cause`. */
-export function networkFailure(error: unknown, origin: string): S3Failure {
+/**
+ * Converts a network error to an S3Failure. `fetch` only says "fetch failed", and puts the reason
+ * in `cause`.
+ */
+export function createNetworkFailure(error: unknown, origin: string): S3Failure {
   const cause = error instanceof Error && error.cause !== undefined ? error.cause : error;
   const code = String((cause as NodeJS.ErrnoException).code);
   const reason = `no reply from ${origin}: ${messageOf(cause).trim() || code}`;
@@ -92,7 +105,9 @@ export function networkFailure(error: unknown, origin: string): S3Failure {
   return new S3Failure(reason, !/CERT|WRONG_VERSION_NUMBER/.test(code));
 }
 
-/** Returns the content of each element with this name. S3 nests no element in one of the same name. */
+/**
+ * Returns the content of each XML element with this name. S3 never nests elements of the same name.
+ */
 function findElements(xml: string, name: string): readonly string[] {
   const element = new RegExp(`<${name}(?:\\s[^>]*)?>(.*?)</${name}>`, 'gs');
   return Array.from(xml.matchAll(element), ([, content = '']) => content);

@@ -1,9 +1,12 @@
-/** `quorate bench`: the core workloads of YCSB against a running cluster, through the client. */
+/**
+ * Defines `quorate bench`, which runs the YCSB core workloads against a cluster through the client
+ * library.
+ */
 import { Command } from 'commander';
 import { ReadLevel } from '../../../proto/messages.js';
 import {
   parseInteger,
-  parseLevel,
+  parseReadLevel,
   parseMaxStalenessMs,
   withClient,
   withClientFlags,
@@ -41,7 +44,7 @@ interface BenchFlags extends ClientFlags {
 
 export function benchCommand(): Command {
   return withClientFlags(new Command('bench'))
-    .option('-w, --workload <letter>', 'a, b, c, d, e or f', 'a')
+    .option('-w, --workload <letter>', 'YCSB workload: a, b, c, d, e or f', 'a')
     .option(
       '--records <n>',
       `number of records (default: those already loaded, else ${recordsDefault})`,
@@ -66,13 +69,13 @@ export function benchCommand(): Command {
       '--rate <n>',
       'open loop: start this many operations each second, however long they take',
     )
-    .option('--no-batching', 'send each operation as its own call')
-    .option('--prefix <text>', 'prefix of all keys; no other data may have it', 'bench/')
+    .option('--no-batching', 'send each operation as its own RPC')
+    .option('--prefix <text>', 'prefix of all keys; no other data may use it', 'bench/')
     .option('--phases <list>', 'phases to run: load, run, clean', 'load,run')
     .option('--clean', 'remove the records at the end')
     .action(async (flags: BenchFlags) => {
       const options = parseFlags(flags);
-      // Other commands need not wait for what measures.
+      // Imported lazily, so that `--help` does not load the histogram library.
       const { runBench } = await import('./bench.js');
       const { batching } = flags;
       return withClient(flags, (client) => runBench(client, options, flags), { batching });
@@ -89,7 +92,7 @@ function parseFlags(flags: BenchFlags): BenchOptions {
   const optional = (name: string, text: string | undefined, max: number): number | undefined =>
     text === undefined ? undefined : parseInteger(name, text, 1, max);
   const operations = optional('--operations', flags.operations, Number.MAX_SAFE_INTEGER);
-  const level = parseLevel(flags.level);
+  const level = parseReadLevel(flags.level);
   return {
     workload: { ...workload, keys: parseDistribution(flags.keys) ?? workload.keys },
     records: optional('--records', flags.records, recordsMax),
@@ -100,7 +103,7 @@ function parseFlags(flags: BenchFlags): BenchOptions {
     },
     prefix: flags.prefix,
     phases: parsePhases(flags.phases, flags.clean ?? false),
-    drive: {
+    driverOptions: {
       clients: parseInteger('--clients', flags.clients, 1, clientsMax),
       operations: operations ?? Infinity,
       seconds: parseSeconds(flags.time) ?? (operations === undefined ? secondsDefault : Infinity),

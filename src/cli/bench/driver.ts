@@ -1,54 +1,63 @@
 /**
- * Carries operations out and measures them. Closed loop: each client begins its next operation when the
- * last has ended. Open loop: operations are due at a fixed rate, whatever became of those before them,
- * and the latency counts from then: what waits for a slow one is slow itself (no coordinated omission).
+ * Executes benchmark operations and measures their latency. In a closed loop, each client starts
+ * its next operation when the previous one finishes. In an open loop, operations are scheduled at a
+ * fixed rate and latency counts from the scheduled time, which avoids coordinated omission.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { build, type Histogram } from 'hdr-histogram-js';
 import { SessionToken, type OperationOptions } from '../../client/index.js';
 import { KvError } from '../../errors.js';
-import type { Action, Kind } from './workload.js';
+import type { BenchOperation, OperationKind } from './workload.js';
 
-/** An hour: no operation takes longer, no backlog is waited for so long. */
+/** The histogram's upper bound is one hour, which exceeds any realistic latency or backlog. */
 const latencyUsMax = 3_600_000_000;
 
-export interface DriveOptions {
-  /** At most so many operations at a time. */
+export interface DriverOptions {
+  /** The maximum number of concurrent operations. */
   readonly clients: number;
-  /** Begins no more than so many; Infinity: no limit. */
+  /** The maximum number of operations to start, or Infinity. */
   readonly operations: number;
-  /** Begins none later; Infinity: no limit. */
+  /** No operation starts after this many seconds. Infinity disables the limit. */
   readonly seconds: number;
-  /** Operations that are due each second; 0: closed loop. */
+  /** The number of operations scheduled per second in an open loop, or 0 for a closed loop. */
   readonly ratePerSecond: number;
-  /** Each client is a session of its own, with a token. */
+  /** If true, each client uses its own session token. */
   readonly sessions: boolean;
-  /** Nothing more is begun; what was begun is waited for. */
+  /** When this signal aborts, no new operation starts, and those in flight are awaited. */
   readonly stop: AbortSignal;
 }
 
-/** Figures of the operations of one kind. Latencies are in microseconds and count successes only. */
-export class KindFigures {
+/**
+ * Statistics for one kind of operation. Latencies are in microseconds and cover successful
+ * operations only.
+ */
+export class OperationStats {
   readonly latencyUs: Histogram = newHistogram();
   errors = 0;
-  /** A record it asked for was not there. */
+  /** The number of operations that did not find their record. */
   missing = 0;
 }
 
 export interface FailureCount {
   count: number;
-  /** Message of the first failure. */
+  /** The message of the first failure with this error code. */
   readonly message: string;
 }
 
-export interface DriveFigures {
-  readonly kinds: ReadonlyMap<Kind, KindFigures>;
-  /** By error code. */
+export interface DriverStats {
+  readonly kinds: ReadonlyMap<OperationKind, OperationStats>;
+  /** The failures, grouped by error code. */
   readonly failures: ReadonlyMap<string, FailureCount>;
-  /** Open loop: from when an operation was due until it was begun, us. */
+  /**
+   * In an open loop, the delay between each operation's scheduled time and its start, in
+   * microseconds.
+   */
   readonly lateUs: Histogram;
-  /** Open loop: were due, and not begun before the end. */
-  readonly notBegun: number;
+  /**
+   * In an open loop, the number of operations that were due but had not started when the phase
+   * ended.
+   */
+  readonly notStarted: number;
   readonly seconds: number;
   readonly interrupted: boolean;
 }
@@ -61,37 +70,42 @@ function newHistogram(): Histogram {
   });
 }
 
-export class Drive {
-  readonly kinds = new Map<Kind, KindFigures>();
+export class LoadDriver {
+  readonly kinds = new Map<OperationKind, OperationStats>();
   readonly failures = new Map<string, FailureCount>();
   readonly lateUs = newHistogram();
-  /** Ended, well or not. */
-  ended = 0;
-  private readonly next: () => Action;
-  private readonly options: DriveOptions;
+  /** The number of finished operations, including failed ones. */
+  finishedCount = 0;
+  private readonly next: () => BenchOperation;
+  private readonly options: DriverOptions;
   private startedMs = 0;
-  private taken = 0;
-  private begun = 0;
+  private scheduledCount = 0;
+  private startedCount = 0;
 
-  constructor(next: () => Action, options: DriveOptions) {
+  constructor(next: () => BenchOperation, options: DriverOptions) {
     this.next = next;
     this.options = options;
   }
 
-  /** Rejects with what is no failure of an operation. */
-  async run(): Promise<DriveFigures> {
+  /**
+   * Runs all clients to completion. A KvError is counted as a failed operation; any other error
+   * rejects.
+   */
+  async run(): Promise<DriverStats> {
     const { clients, operations, sessions, stop } = this.options;
     this.startedMs = performance.now();
     await Promise.all(
       Array.from({ length: Math.min(clients, operations) }, () =>
-        this.work(sessions ? { token: new SessionToken() } : {}),
+        this.runClient(sessions ? { token: new SessionToken() } : {}),
       ),
     );
     const { kinds, failures, lateUs } = this;
     const endedMs = performance.now();
     return {
-      ...{ kinds, failures, lateUs },
-      notBegun: this.notBegun(endedMs),
+      kinds,
+      failures,
+      lateUs,
+      notStarted: this.countNotStarted(endedMs),
       seconds: (endedMs - this.startedMs) / 1000,
       interrupted: stop.aborted,
     };
@@ -101,28 +115,30 @@ export class Drive {
     return this.startedMs + this.options.seconds * 1000;
   }
 
-  /** One client, until there is nothing more to begin. */
-  private async work(session: OperationOptions): Promise<void> {
+  /** Runs the loop of one client until no more operations may start. */
+  private async runClient(session: OperationOptions): Promise<void> {
     for (;;) {
-      const dueMs = this.take();
-      if (dueMs === undefined || !(await this.isDue(dueMs))) return;
-      await this.carryOut(dueMs, session);
+      const dueMs = this.scheduleNext();
+      if (dueMs === undefined || !(await this.waitUntilDue(dueMs))) return;
+      await this.executeOperation(dueMs, session);
     }
   }
 
-  /** When the next operation is due; undefined: there is none. */
-  private take(): number | undefined {
+  /**
+   * Claims the next operation and returns its scheduled time, or undefined if the phase is over.
+   */
+  private scheduleNext(): number | undefined {
     const { operations, ratePerSecond, stop } = this.options;
     const nowMs = performance.now();
-    if (stop.aborted || nowMs >= this.endMs || this.taken >= operations) return undefined;
+    if (stop.aborted || nowMs >= this.endMs || this.scheduledCount >= operations) return undefined;
     const dueMs =
-      ratePerSecond === 0 ? nowMs : this.startedMs + (this.taken * 1000) / ratePerSecond;
+      ratePerSecond === 0 ? nowMs : this.startedMs + (this.scheduledCount * 1000) / ratePerSecond;
     if (dueMs >= this.endMs) return undefined;
-    this.taken += 1;
+    this.scheduledCount += 1;
     return dueMs;
   }
 
-  private async isDue(dueMs: number): Promise<boolean> {
+  private async waitUntilDue(dueMs: number): Promise<boolean> {
     const { stop } = this.options;
     try {
       for (let ms = dueMs - performance.now(); ms > 0; ms = dueMs - performance.now())
@@ -134,39 +150,42 @@ export class Drive {
     return true;
   }
 
-  private async carryOut(dueMs: number, session: OperationOptions): Promise<void> {
+  private async executeOperation(dueMs: number, session: OperationOptions): Promise<void> {
     const { kind, run } = this.next();
-    const figures = this.figuresOf(kind);
-    this.begun += 1;
-    if (this.options.ratePerSecond > 0) record(this.lateUs, dueMs);
+    const stats = this.getStats(kind);
+    this.startedCount += 1;
+    if (this.options.ratePerSecond > 0) recordLatency(this.lateUs, dueMs);
     try {
-      if (!(await run(session))) figures.missing += 1;
-      record(figures.latencyUs, dueMs);
+      if (!(await run(session))) stats.missing += 1;
+      recordLatency(stats.latencyUs, dueMs);
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
-      figures.errors += 1;
+      stats.errors += 1;
       const seen = this.failures.get(error.code);
       if (seen === undefined) this.failures.set(error.code, { count: 1, message: error.message });
       else seen.count += 1;
     }
-    this.ended += 1;
+    this.finishedCount += 1;
   }
 
-  private figuresOf(kind: Kind): KindFigures {
-    const known = this.kinds.get(kind) ?? new KindFigures();
+  private getStats(kind: OperationKind): OperationStats {
+    const known = this.kinds.get(kind) ?? new OperationStats();
     this.kinds.set(kind, known);
     return known;
   }
 
-  private notBegun(nowMs: number): number {
+  private countNotStarted(nowMs: number): number {
     const { operations, ratePerSecond, stop } = this.options;
     if (ratePerSecond === 0 || stop.aborted) return 0;
     const ms = Math.min(nowMs, this.endMs) - this.startedMs;
-    return Math.max(0, Math.min(operations, Math.floor((ms * ratePerSecond) / 1000)) - this.begun);
+    return Math.max(
+      0,
+      Math.min(operations, Math.floor((ms * ratePerSecond) / 1000)) - this.startedCount,
+    );
   }
 }
 
-function record(histogram: Histogram, sinceMs: number): void {
+function recordLatency(histogram: Histogram, sinceMs: number): void {
   const us = Math.round((performance.now() - sinceMs) * 1000);
   histogram.recordValue(Math.min(latencyUsMax, Math.max(1, us)));
 }

@@ -1,28 +1,28 @@
-/** Numbers of the records that a workload inserts, and up to where they may be asked for. */
+/** Allocates record numbers for inserts, and tracks up to which number the records may be read. */
 export class InsertSequence {
-  /** Every record below it has been written or has failed. */
+  /** Every insert with a lower record number has succeeded or failed. */
   acknowledged: number;
-  private begun: number;
-  private readonly ended = new Set<number>();
+  private nextRecord: number;
+  private readonly finished = new Set<number>();
   private readonly failures = new Set<number>();
 
   constructor(records: number) {
     this.acknowledged = records;
-    this.begun = records;
+    this.nextRecord = records;
   }
 
   begin(): number {
-    return this.begun++;
+    return this.nextRecord++;
   }
 
-  /** `written`: it is there; otherwise it may be or not. */
+  /** Marks an insert as finished. If `written` is false, the record may or may not exist. */
   end(record: number, written: boolean): void {
     if (!written) this.failures.add(record);
-    this.ended.add(record);
-    while (this.ended.delete(this.acknowledged)) this.acknowledged += 1;
+    this.finished.add(record);
+    while (this.finished.delete(this.acknowledged)) this.acknowledged += 1;
   }
 
-  failed(record: number): boolean {
+  hasFailed(record: number): boolean {
     return this.failures.has(record);
   }
 }

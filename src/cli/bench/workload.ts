@@ -1,20 +1,23 @@
-/** The core workloads of YCSB: which operations, in which shares, on which records. */
+/**
+ * The YCSB core workloads: the mix of operations in each, and the distribution of the records that
+ * they access.
+ */
 import { randomBytes } from 'node:crypto';
 import type { GetRequest, ScanRequest } from '../../../proto/messages.js';
 import type { OperationOptions, QuorateClient } from '../../client/index.js';
 import { InsertSequence } from './insert-sequence.js';
 import { ScrambledZipfian, Zipfian } from './zipfian.js';
 
-export type Kind = 'insert' | 'read' | 'update' | 'scan' | 'read-modify-write';
+export type OperationKind = 'insert' | 'read' | 'update' | 'scan' | 'read-modify-write';
 export type Distribution = 'zipfian' | 'uniform' | 'latest';
 
 export interface Workload {
-  /** Percent of the operations; 100 in all. */
-  readonly shares: readonly (readonly [Kind, number])[];
+  /** The percentage of each kind of operation. The percentages add up to 100. */
+  readonly shares: readonly (readonly [OperationKind, number])[];
   readonly keys: Distribution;
 }
 
-/** Number of records that are loaded without --records. */
+/** The number of records that are loaded without --records. */
 export const recordsDefault = 10_000;
 
 export const workloads: Readonly<Record<string, Workload>> = {
@@ -56,78 +59,78 @@ export const workloads: Readonly<Record<string, Workload>> = {
   },
 };
 
-/** Records of one scan: from 1 to this, each number as often as the others. */
+/** A scan's length is drawn uniformly from 1 to this limit. */
 const scanLengthMax = 100;
 
-/** One operation. `run` resolves to whether every record it asked for was there. */
-export interface Action {
-  readonly kind: Kind;
+/** One benchmark operation. `run` resolves to false if the record that it reads is missing. */
+export interface BenchOperation {
+  readonly kind: OperationKind;
   readonly run: (options: OperationOptions) => Promise<boolean>;
 }
 
-export interface Subject {
+export interface BenchTarget {
   readonly client: Pick<QuorateClient, 'get' | 'put' | 'scan'>;
-  readonly keyOf: (record: number) => Uint8Array;
-  /** All keys begin with it. */
+  readonly formatKey: (record: number) => Uint8Array;
+  /** The prefix of all benchmark keys. */
   readonly prefix: Uint8Array;
   readonly valueBytes: number;
 }
 
-export interface ReadForm {
+export interface ReadOptions {
   readonly level: number;
   readonly maxStalenessMs: number;
 }
 
-/** Writes record after record, from the first. */
-export class Loading {
-  private readonly subject: Subject;
+/** Generates the inserts of the load phase, in order of record number. */
+export class InsertGenerator {
+  private readonly target: BenchTarget;
   private readonly value: () => Uint8Array;
   private record = 0;
 
-  constructor(subject: Subject) {
-    this.subject = subject;
-    this.value = values(subject.valueBytes);
+  constructor(target: BenchTarget) {
+    this.target = target;
+    this.value = createValueGenerator(target.valueBytes);
   }
 
-  next(): Action {
-    const { client, keyOf } = this.subject;
-    const put = { key: keyOf(this.record++), value: this.value() };
+  next(): BenchOperation {
+    const { client, formatKey } = this.target;
+    const put = { key: formatKey(this.record++), value: this.value() };
     return { kind: 'insert', run: (options) => client.put(put, options).then(() => true) };
   }
 }
 
-/** Draws the operations of a workload over `records` records that are there. */
-export class Running {
-  private readonly subject: Subject;
+/** Generates the random operations of a workload over records that are already loaded. */
+export class OperationGenerator {
+  private readonly target: BenchTarget;
   private readonly shares: Workload['shares'];
-  private readonly reads: ReadForm;
-  private readonly choose: () => number;
+  private readonly reads: ReadOptions;
+  private readonly chooseRecord: () => number;
   private readonly inserts: InsertSequence;
   private readonly value: () => Uint8Array;
 
   constructor(
-    subject: Subject,
+    target: BenchTarget,
     options: {
       readonly workload: Workload;
       readonly records: number;
-      readonly reads: ReadForm;
+      readonly reads: ReadOptions;
     },
   ) {
     const { workload, records, reads } = options;
-    this.subject = subject;
+    this.target = target;
     this.shares = workload.shares;
     this.reads = reads;
     this.inserts = new InsertSequence(records);
-    this.choose = chooser(workload.keys, records, this.inserts);
-    this.value = values(subject.valueBytes);
+    this.chooseRecord = createRecordChooser(workload.keys, records, this.inserts);
+    this.value = createValueGenerator(target.valueBytes);
   }
 
-  next(): Action {
-    const kind = this.kind();
-    return { kind, run: (options) => this.carryOut(kind, options) };
+  next(): BenchOperation {
+    const kind = this.drawKind();
+    return { kind, run: (options) => this.execute(kind, options) };
   }
 
-  private kind(): Kind {
+  private drawKind(): OperationKind {
     let left = Math.random() * 100;
     for (const [kind, share] of this.shares) {
       left -= share;
@@ -136,12 +139,12 @@ export class Running {
     return 'read';
   }
 
-  private carryOut(kind: Kind, options: OperationOptions): Promise<boolean> {
+  private execute(kind: OperationKind, options: OperationOptions): Promise<boolean> {
     switch (kind) {
       case 'read':
-        return this.read(this.subject.keyOf(this.choose()), options);
+        return this.read(this.target.formatKey(this.chooseRecord()), options);
       case 'update':
-        return this.update(this.subject.keyOf(this.choose()), options);
+        return this.update(this.target.formatKey(this.chooseRecord()), options);
       case 'insert':
         return this.insert(options);
       case 'scan':
@@ -153,17 +156,20 @@ export class Running {
 
   private async read(key: Uint8Array, options: OperationOptions): Promise<boolean> {
     const request: GetRequest = { key, ...this.reads };
-    return (await this.subject.client.get(request, options)).found;
+    return (await this.target.client.get(request, options)).found;
   }
 
   private async update(key: Uint8Array, options: OperationOptions): Promise<boolean> {
-    await this.subject.client.put({ key, value: this.value() }, options);
+    await this.target.client.put({ key, value: this.value() }, options);
     return true;
   }
 
-  /** As in YCSB two operations of one client: others may write in between. */
+  /**
+   * As in YCSB, the read and the write are separate operations, so other clients may write in
+   * between.
+   */
   private async readModifyWrite(options: OperationOptions): Promise<boolean> {
-    const key = this.subject.keyOf(this.choose());
+    const key = this.target.formatKey(this.chooseRecord());
     const found = await this.read(key, options);
     await this.update(key, options);
     return found;
@@ -173,26 +179,33 @@ export class Running {
     const record = this.inserts.begin();
     let written = false;
     try {
-      written = await this.update(this.subject.keyOf(record), options);
+      written = await this.update(this.target.formatKey(record), options);
       return written;
     } finally {
       this.inserts.end(record, written);
     }
   }
 
-  /** Behind a record, in the order in which this store scans: by slot, then by key. */
+  /** Scans from a random record onwards, in Quorate's scan order: by slot, then by key. */
   private async scan(options: OperationOptions): Promise<boolean> {
-    const { client, keyOf, prefix } = this.subject;
+    const { client, formatKey, prefix } = this.target;
     const limit = 1 + Math.floor(Math.random() * scanLengthMax);
-    const afterKey = keyOf(this.choose());
+    const afterKey = formatKey(this.chooseRecord());
     const request: ScanRequest = { prefix, afterKey, limit, ...this.reads };
     for await (const page of client.scan(request, options)) if (page.done === true) break;
     return true;
   }
 }
 
-/** `latest`: the newer a record, the more often; the other two draw from those there at first. */
-function chooser(keys: Distribution, records: number, inserts: InsertSequence): () => number {
+/**
+ * Returns a function that draws record numbers. `latest` favours recent inserts; `uniform` and
+ * `zipfian` draw only from the initially loaded records.
+ */
+function createRecordChooser(
+  keys: Distribution,
+  records: number,
+  inserts: InsertSequence,
+): () => number {
   if (keys === 'uniform') return () => Math.floor(Math.random() * records);
   if (keys === 'zipfian') {
     const scrambled = new ScrambledZipfian(records);
@@ -203,13 +216,15 @@ function chooser(keys: Distribution, records: number, inserts: InsertSequence): 
     for (;;) {
       ages.resize(inserts.acknowledged);
       const record = inserts.acknowledged - 1 - ages.next();
-      if (!inserts.failed(record)) return record;
+      if (!inserts.hasFailed(record)) return record;
     }
   };
 }
 
-/** Values that do not compress, each another piece of the same bytes. */
-function values(length: number): () => Uint8Array {
+/**
+ * Returns a function that produces incompressible values, each a random slice of one shared buffer.
+ */
+function createValueGenerator(length: number): () => Uint8Array {
   const pool = randomBytes(length * 2);
   return () => {
     const from = Math.floor(Math.random() * length);

@@ -1,8 +1,11 @@
-/** `quorate cluster upgrade`: raises the cluster's level once every node runs a program that knows it. */
+/**
+ * Implements `quorate cluster upgrade`, which raises the cluster level once every node runs a
+ * version that supports it.
+ */
 import type { QuorateClient } from '../../client/index.js';
 import { decodeClusterLevel } from '../../config/level.js';
 import { readOverview, type NodeStatus } from './cluster-overview.js';
-import { change } from './metadata-change.js';
+import { applyChange } from './metadata-change.js';
 import type { ClientFlags } from '../options.js';
 import { printJson, printTable, Unhealthy } from '../output.js';
 
@@ -10,35 +13,41 @@ export interface UpgradeFlags extends ClientFlags {
   readonly dryRun?: boolean;
 }
 
-interface Candidate {
+interface NodeReadiness {
   readonly node: number;
   readonly version: string | null;
   readonly level: number | null;
-  /** Why the node is in the way; empty: it is not. */
+  /** The reason why this node blocks the upgrade, or '' if it does not. */
   readonly problem: string;
 }
 
-/** Rejects with Unhealthy when nodes are in the way. The metadata leader checks them again itself. */
-export async function upgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
+/**
+ * Raises the cluster level. Rejects with Unhealthy if nodes block the upgrade. The metadata leader
+ * repeats this check.
+ */
+export async function runUpgrade(client: QuorateClient, flags: UpgradeFlags): Promise<void> {
   const { topology, nodes } = await readOverview(client);
-  const has = decodeClusterLevel(topology.level);
-  const wanted = Math.max(has, ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)));
-  const candidates = nodes.map((node) => candidateOf(node, wanted));
-  const inTheWay = candidates.filter(({ problem }) => problem !== '');
-  if (inTheWay.length > 0 || flags.dryRun === true) {
-    if (flags.output === 'json') printJson({ level: has, wanted, nodes: candidates });
-    else printCandidates(candidates);
+  const currentLevel = decodeClusterLevel(topology.level);
+  const wanted = Math.max(
+    currentLevel,
+    ...nodes.map(({ reply }) => decodeClusterLevel(reply?.level)),
+  );
+  const readiness = nodes.map((node) => assessNode(node, wanted));
+  const blockers = readiness.filter(({ problem }) => problem !== '');
+  if (blockers.length > 0 || flags.dryRun === true) {
+    if (flags.output === 'json') printJson({ level: currentLevel, wanted, nodes: readiness });
+    else printReadiness(readiness);
   }
-  if (inTheWay.length > 0)
+  if (blockers.length > 0)
     throw new Unhealthy(
-      `the cluster stays at level ${has}: ` +
-        inTheWay.map(({ node, problem }) => `node ${node} ${problem}`).join('; '),
+      `the cluster stays at level ${currentLevel}: ` +
+        blockers.map(({ node, problem }) => `node ${node} ${problem}`).join('; '),
     );
-  if (flags.dryRun !== true) await change(client, flags, { kind: 'setLevel', level: wanted });
-  else if (flags.output !== 'json') console.log(`\n${forecast(has, wanted)}`);
+  if (flags.dryRun !== true) await applyChange(client, flags, { kind: 'setLevel', level: wanted });
+  else if (flags.output !== 'json') console.log(`\n${describeDryRun(currentLevel, wanted)}`);
 }
 
-function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candidate {
+function assessNode({ node, reply, error }: NodeStatus, wanted: number): NodeReadiness {
   if (reply === undefined)
     return {
       node: node.nodeId,
@@ -49,15 +58,15 @@ function candidateOf({ node, reply, error }: NodeStatus, wanted: number): Candid
   const level = decodeClusterLevel(reply.level);
   const problem =
     level < wanted
-      ? `runs ${reply.version}, which supports level ${level}: install the new program`
+      ? `runs ${reply.version}, which supports level ${level}: install the new version`
       : '';
   return { node: node.nodeId, version: reply.version, level, problem };
 }
 
-function printCandidates(candidates: readonly Candidate[]): void {
+function printReadiness(readiness: readonly NodeReadiness[]): void {
   printTable(
     ['node', 'program', 'max level', 'problem'],
-    candidates.map(({ node, version, level, problem }) => [
+    readiness.map(({ node, version, level, problem }) => [
       String(node),
       version ?? '',
       level === null ? '' : String(level),
@@ -66,9 +75,9 @@ function printCandidates(candidates: readonly Candidate[]): void {
   );
 }
 
-function forecast(has: number, wanted: number): string {
-  return wanted === has
-    ? `the cluster already has level ${has}: nothing to do`
-    : `the cluster can go from level ${has} to ${wanted}: run this without --dry-run; afterwards no node can ` +
-        'return to the previous program';
+function describeDryRun(currentLevel: number, wanted: number): string {
+  return wanted === currentLevel
+    ? `the cluster already has level ${currentLevel}: nothing to do`
+    : `the cluster can go from level ${currentLevel} to ${wanted}: run this without --dry-run; afterwards no node can ` +
+        'return to the previous version';
 }

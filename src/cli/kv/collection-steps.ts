@@ -1,42 +1,53 @@
 /**
- * Writes a collection of any size: step by step under another key, which then takes the place of the real one. So readers
- * see the old value until the new one is whole. The commands of a step belong in one transaction, which may be repeated.
+ * Builds the Redis commands that replace a collection of any size atomically. Elements are appended
+ * in steps to a temporary key, which is then renamed to the real key, so readers see the old value
+ * until the new one is complete. The commands of a step run in one transaction, which is safe to
+ * retry.
  */
 import { slotOf } from '../../slots/slot.js';
 import type { CollectionType } from '../../backup/dump-item.js';
 
-export type CommandWords = readonly [name: string, ...words: (string | Buffer)[]];
+export type Argv = readonly [name: string, ...words: (string | Buffer)[]];
 
 export const addCommands: Readonly<Record<CollectionType, string>> = {
-  ...{ list: 'RPUSH', hash: 'HSET', set: 'SADD', zset: 'ZADD' },
+  list: 'RPUSH',
+  hash: 'HSET',
+  set: 'SADD',
+  zset: 'ZADD',
 };
 
-/** What an interrupted copy leaves behind expires. */
-const temporaryMs = 10 * 60_000;
-export const expiredText = `no step for ${temporaryMs / 60_000} minutes: start again`;
+/** The time to live of the temporary key, so that an interrupted copy leaves nothing behind. */
+const temporaryTtlMs = 10 * 60_000;
+export const temporaryExpiredMessage = `the temporary copy expired after ${temporaryTtlMs / 60_000} minutes without progress: start again`;
 
-/** Nothing is known of the elements yet. Each may have 1 MiB, and a reply has up to 8 MiB. */
+/**
+ * The first page is short, because the element size is still unknown: an element may have 1 MiB,
+ * and a reply at most 8 MiB.
+ */
 export const firstPageLength = 3;
 const pageLengthMax = 1000;
 const pageBytes = 2 ** 20;
 
-/** How many elements to read next, judged by the page before. */
-export function nextPageLength(page: readonly Buffer[]): number {
-  const average = bytesOf(page) / page.length || 1;
+/** Estimates how many elements to read next, from the average element size of the previous page. */
+export function estimateNextPageLength(page: readonly Buffer[]): number {
+  const average = sumByteLengths(page) / page.length || 1;
   return Math.min(pageLengthMax, Math.max(1, Math.floor(pageBytes / average)));
 }
 
-/** One step writes no more, unless it is one pair of words. */
+/** The maximum number of bytes in one step, unless a single pair of arguments is larger. */
 export const stepBytesMax = 2 ** 20;
-/** The number is even, because hashes and sorted sets have pairs. */
-export const stepWordsMax = 4000;
+/**
+ * The maximum number of arguments in one step. It is even, because hashes and sorted sets take
+ * pairs.
+ */
+export const stepArgsMax = 4000;
 
-/** Splits any number of words into steps that one command can take. Pairs stay together. */
-export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> {
+/** Splits a page of elements into steps that each fit in one command. Pairs stay together. */
+export function* splitIntoSteps(page: readonly Buffer[]): Generator<readonly Buffer[]> {
   let [from, bytes] = [0, 0];
   for (let at = 0; at < page.length; at += 2) {
-    const size = bytesOf(page.slice(at, at + 2));
-    if (at > from && (at - from === stepWordsMax || bytes + size > stepBytesMax)) {
+    const size = sumByteLengths(page.slice(at, at + 2));
+    if (at > from && (at - from === stepArgsMax || bytes + size > stepBytesMax)) {
       yield page.slice(from, at);
       [from, bytes] = [at, 0];
     }
@@ -45,17 +56,19 @@ export function* stepsOf(page: readonly Buffer[]): Generator<readonly Buffer[]> 
   if (from < page.length) yield page.slice(from);
 }
 
-export function bytesOf(words: readonly Buffer[]): number {
-  return words.reduce((sum, { byteLength }) => sum + byteLength, 0);
+export function sumByteLengths(strings: readonly Buffer[]): number {
+  return strings.reduce((sum, { byteLength }) => sum + byteLength, 0);
 }
 
 /**
- * The same key always has the same one. It is in the same hash slot, so that RENAME can bring one to the other, and in
- * the same pin if that is for a prefix: it begins with the key, and has a number that leads to the slot.
+ * Returns the deterministic name of a key's temporary copy. RENAME needs both keys in the same
+ * slot, so the name starts with the key, which keeps it in the same prefix pin, and ends with a
+ * hash tag that maps to the key's hash slot.
  */
-export function temporaryKey(key: Uint8Array): Buffer {
+export function deriveTemporaryKey(key: Uint8Array): Buffer {
   const slot = slotOf(key);
-  // The first number does if the key has a tag. For others some 16,384 are tried.
+  // If the key already has a hash tag, the first candidate matches. Otherwise about 16,384
+  // candidates are tried on average.
   for (let number = 0; ; number++) {
     const name = Buffer.concat([key, Buffer.from(`{${number}}copy`)]);
     if (slotOf(name) === slot) return name;
@@ -63,35 +76,43 @@ export function temporaryKey(key: Uint8Array): Buffer {
 }
 
 /**
- * Adds elements, as LRANGE and the scans read them, behind `place` words. If `place` is not 0, the first reply must be 1:
- * the others have expired otherwise.
+ * Builds the commands that append elements, as LRANGE or a scan returned them, to the temporary
+ * key. `offset` counts the strings appended so far. If it is not 0, the first reply must be 1;
+ * otherwise the temporary key has expired.
  */
-export function additionTo(
-  copy: Buffer,
+export function buildAppendCommands(
+  temporaryKey: Buffer,
   type: CollectionType,
-  words: readonly Buffer[],
-  place: number,
-): readonly CommandWords[] {
-  const isFirst = place === 0;
-  // ZSCAN brings names before scores, ZADD wants scores first.
-  const added = type === 'zset' ? words.map((word, at) => words[at ^ 1] ?? word) : words;
+  strings: readonly Buffer[],
+  offset: number,
+): readonly Argv[] {
+  const isFirst = offset === 0;
+  // ZSCAN returns each member before its score, but ZADD takes the score first.
+  const added = type === 'zset' ? strings.map((string, at) => strings[at ^ 1] ?? string) : strings;
   return [
-    [isFirst ? 'DEL' : 'EXISTS', copy],
-    // What an earlier attempt has added goes.
-    ...(type === 'list' && !isFirst ? [['LTRIM', copy, '0', String(place - 1)] as const] : []),
-    [addCommands[type], copy, ...added],
-    ['PEXPIRE', copy, String(temporaryMs)],
+    [isFirst ? 'DEL' : 'EXISTS', temporaryKey],
+    // LTRIM discards the list elements that an earlier attempt of this step has appended.
+    ...(type === 'list' && !isFirst
+      ? [['LTRIM', temporaryKey, '0', String(offset - 1)] as const]
+      : []),
+    [addCommands[type], temporaryKey, ...added],
+    ['PEXPIRE', temporaryKey, String(temporaryTtlMs)],
   ];
 }
 
-/** `expiresAtMs`: 0: never. The second reply is an error if the value has expired, or an earlier attempt succeeded. */
-export function replacementOf(
+/**
+ * Builds the commands that set the expiry (0 for none) and rename the temporary key to the real
+ * one. The RENAME fails if the value has expired, or if an earlier attempt already succeeded.
+ */
+export function buildRenameCommands(
   key: Buffer,
-  copy: Buffer,
+  temporaryKey: Buffer,
   expiresAtMs: number,
-): readonly CommandWords[] {
+): readonly Argv[] {
   return [
-    expiresAtMs === 0 ? ['PERSIST', copy] : ['PEXPIREAT', copy, String(expiresAtMs)],
-    ['RENAME', copy, key],
+    expiresAtMs === 0
+      ? ['PERSIST', temporaryKey]
+      : ['PEXPIREAT', temporaryKey, String(expiresAtMs)],
+    ['RENAME', temporaryKey, key],
   ];
 }

@@ -1,15 +1,21 @@
-/** `quorate kv shell`: the kv commands at a prompt, one connection for all of them. */
+/**
+ * Implements `quorate kv shell`, which runs `kv` commands from an interactive prompt or from a
+ * script on standard input.
+ */
 import { createInterface } from 'node:readline/promises';
 import { CommanderError, type Command } from 'commander';
-import { textOf } from './json-input.js';
-import { linesOf } from './load-dump.js';
+import { decodeUtf8 } from './json-input.js';
+import { readLines } from './load-dump.js';
 import { reportError } from '../output.js';
 import type { ClientFlags } from '../options.js';
 import { paint } from '../terminal.js';
 
-/** Splits a line into words; single and double quotes keep spaces, backslash escapes. */
-export function splitWords(line: string): string[] {
-  const words: string[] = [];
+/**
+ * Splits a line into arguments. Single and double quotes preserve spaces, and a backslash escapes
+ * the next character.
+ */
+export function splitArgs(line: string): string[] {
+  const args: string[] = [];
   const pattern = /"((?:[^"\\]|\\.)*)"|'([^']*)'|((?:[^\s"'\\]|\\.)+)/g;
   let joined = '';
   let end = -1;
@@ -17,25 +23,28 @@ export function splitWords(line: string): string[] {
     const text = match[2] ?? (match[1] ?? match[3] ?? '').replace(/\\(.)/g, '$1');
     if (match.index === end) joined += text;
     else {
-      if (end >= 0) words.push(joined);
+      if (end >= 0) args.push(joined);
       joined = text;
     }
     end = match.index + match[0].length;
   }
-  if (end >= 0) words.push(joined);
-  return words;
+  if (end >= 0) args.push(joined);
+  return args;
 }
 
-/** Reads lines until `exit` or the end of input; `commands` builds a fresh command tree for each. */
-export async function runShell(flags: ClientFlags, commands: () => Command): Promise<void> {
-  for await (const line of process.stdin.isTTY ? promptedLines(flags) : scriptLines()) {
-    const words = splitWords(line);
-    if (words[0] === 'exit' || words[0] === 'quit') break;
-    if (words.length > 0) await runLine(words, flags, commands());
+/**
+ * Executes lines until `exit` or the end of input. `createCommand` builds a fresh command tree for
+ * each line.
+ */
+export async function runShell(flags: ClientFlags, createCommand: () => Command): Promise<void> {
+  for await (const line of process.stdin.isTTY ? readPromptLines(flags) : readScriptLines()) {
+    const args = splitArgs(line);
+    if (args[0] === 'exit' || args[0] === 'quit') break;
+    if (args.length > 0) await runLine(args, flags, createCommand());
   }
 }
 
-async function* promptedLines({ endpoints }: ClientFlags): AsyncGenerator<string> {
+async function* readPromptLines({ endpoints }: ClientFlags): AsyncGenerator<string> {
   const prompt = createInterface({ input: process.stdin, output: process.stdout });
   console.log(`connected to ${endpoints}; 'help' lists the commands, 'exit' leaves`);
   prompt.setPrompt(paint.cyan('quorate> '));
@@ -50,23 +59,23 @@ async function* promptedLines({ endpoints }: ClientFlags): AsyncGenerator<string
   }
 }
 
-async function* scriptLines(): AsyncGenerator<string> {
+async function* readScriptLines(): AsyncGenerator<string> {
   let number = 0;
-  for await (const line of linesOf(process.stdin)) yield textOf(line, `line ${++number}`);
+  for await (const line of readLines(process.stdin)) yield decodeUtf8(line, `line ${++number}`);
 }
 
 async function runLine(
-  words: readonly string[],
+  args: readonly string[],
   flags: ClientFlags,
   command: Command,
 ): Promise<void> {
-  quiet(command);
-  const inherited = words[0] === 'help' ? [] : formatClientFlags(flags);
-  const [name, ...rest] = words;
+  disableExit(command);
+  const inherited = args[0] === 'help' ? [] : formatClientFlags(flags);
+  const [name, ...rest] = args;
   try {
     await command.parseAsync([String(name), ...inherited, ...rest], { from: 'user' });
   } catch (error) {
-    // Commander has printed its own message (usage, help) already.
+    // Commander has already printed its own usage error or help text.
     if (!(error instanceof CommanderError)) reportError(error, flags.output);
   }
 }
@@ -86,8 +95,11 @@ function formatClientFlags(flags: ClientFlags): string[] {
   );
 }
 
-/** A wrong command must not end the shell. */
-function quiet(command: Command): void {
+/**
+ * Makes commander throw instead of exiting, so that an invalid command does not terminate the
+ * shell.
+ */
+function disableExit(command: Command): void {
   command.exitOverride();
-  for (const sub of command.commands) quiet(sub);
+  for (const sub of command.commands) disableExit(sub);
 }

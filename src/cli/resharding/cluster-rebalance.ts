@@ -1,4 +1,7 @@
-/** `quorate cluster rebalance`: every shard gets its share of the slots. */
+/**
+ * Implements `quorate cluster rebalance`, which migrates slots until every shard has its weighted
+ * share.
+ */
 import type {
   PlannedMove,
   PlanRebalanceReply,
@@ -7,18 +10,18 @@ import type {
 } from '../../../proto/messages.js';
 import { KvError, type QuorateClient } from '../../client/index.js';
 import { countSlots, mergeSpans } from '../../slots/slot-spans.js';
-import { carryOut } from '../cluster/metadata-change.js';
+import { submitChange } from '../cluster/metadata-change.js';
 import { followMigrations } from './migration-progress.js';
 import { parseInteger, parseNumber, type ClientFlags } from '../options.js';
 import {
-  formatAge,
+  formatDuration,
   formatBytes,
   formatCount,
   printJson,
   printTable,
   UsageError,
 } from '../output.js';
-import { briefSlots } from './slot-list.js';
+import { formatSlotRanges } from './slot-list.js';
 
 export interface RebalanceFlags extends ClientFlags {
   readonly weights?: string;
@@ -27,21 +30,22 @@ export interface RebalanceFlags extends ClientFlags {
   readonly wait?: boolean;
 }
 
-export async function rebalance(client: QuorateClient, flags: RebalanceFlags): Promise<void> {
+export async function runRebalance(client: QuorateClient, flags: RebalanceFlags): Promise<void> {
   const plan = await client.planRebalance({
-    weights: weightsOf(flags.weights),
+    weights: parseWeights(flags.weights),
     thresholdPercent: parseNumber('--threshold', flags.threshold),
   });
-  const isDry = flags.dryRun === true;
+  const isDryRun = flags.dryRun === true;
   if (flags.output === 'table') {
     const { settings } = await client.topology();
     const rate = settings.find(({ name }) => name === 'migrationBytesPerSecond')?.value ?? 1;
-    printPlan(plan, await bytesOf(client, plan.moves), rate);
+    printPlan(plan, await fetchMoveSizes(client, plan.moves), rate);
   }
-  if (isDry && flags.output === 'json') printJson(plan);
-  if (isDry) return;
+  if (isDryRun && flags.output === 'json') printJson(plan);
+  if (isDryRun) return;
   const { leftOff } = plan;
-  // What is 0 in a message is no field of its own, and would be missing in the command.
+  // The fields are copied one by one, because JSON would omit the fields of a decoded protobuf
+  // message that are 0.
   const moves = plan.moves.map(({ slots, source, target }) => ({
     slots: mergeSpans(slots),
     source,
@@ -51,15 +55,16 @@ export async function rebalance(client: QuorateClient, flags: RebalanceFlags): P
     if (flags.output === 'json') printJson({ changed: false, issued: {} });
     return;
   }
-  // Each move names its source: what has changed hands since the plan was made is refused.
-  const { migrations = [] } = await carryOut(client, flags, { kind: 'startMigrations', moves });
+  // Each move names its source shard, so the command is rejected if a slot has changed its owner
+  // since the plan was made.
+  const { migrations = [] } = await submitChange(client, flags, { kind: 'startMigrations', moves });
   if (leftOff > 0)
     console.error(`${formatCount(leftOff)} moves remain: rebalance again when these have ended`);
   if (flags.wait === true) await followMigrations(client, flags, migrations);
 }
 
-/** '1=100,2=50'. */
-function weightsOf(text: string | undefined): ShardWeight[] {
+/** Parses the value of `--weights`, such as '1=100,2=50'. */
+function parseWeights(text: string | undefined): ShardWeight[] {
   if (text === undefined) return [];
   return text.split(',').map((part) => {
     const [shard = '', weight, more] = part.split('=');
@@ -72,8 +77,11 @@ function weightsOf(text: string | undefined): ShardWeight[] {
   });
 }
 
-/** Asks the leaders of the sources for the bytes of each move; undefined if one does not answer. */
-async function bytesOf(
+/**
+ * Fetches the size in bytes of each move from the leader of its source shard. A size is undefined
+ * if that leader does not reply.
+ */
+async function fetchMoveSizes(
   client: QuorateClient,
   moves: readonly PlannedMove[],
 ): Promise<readonly (number | undefined)[]> {
@@ -83,7 +91,7 @@ async function bytesOf(
       const { slots } = await client.shardFigures({ shardId, withSlots: true });
       sizes.set(shardId, slots);
     } catch (error) {
-      // A shard has no leader now: the plan is shown without its bytes.
+      // If a shard has no leader, the plan is shown without its sizes.
       if (!(error instanceof KvError)) throw error;
     }
   }
@@ -96,12 +104,17 @@ async function bytesOf(
   });
 }
 
-/** What a slot costs besides its bytes, ms: 4,096 of them took 2 to 5 s. */
-const slotMs = 1;
+/**
+ * The fixed cost of migrating one slot, apart from its data. Measured: 4,096 slots took 2 to 5 s.
+ */
+const slotOverheadMs = 1;
 
-/** At the rate that one migration keeps to; migrations of different shards run at the same time. */
-function durationOf(slots: number, bytes: number, rate: number): string {
-  return `about ${formatAge(slots * slotMs + (1000 * bytes) / Math.max(1, rate))}`;
+/**
+ * Estimates the duration of one migration at its rate limit. Migrations of different shards run
+ * concurrently.
+ */
+function estimateDuration(slots: number, bytes: number, rate: number): string {
+  return `about ${formatDuration(slots * slotOverheadMs + (1000 * bytes) / Math.max(1, rate))}`;
 }
 
 function printPlan(
@@ -138,8 +151,8 @@ function printPlan(
         `shard ${target}`,
         formatCount(countSlots(slots)),
         size === undefined ? '?' : formatBytes(size),
-        size === undefined ? '?' : durationOf(countSlots(slots), size, rate),
-        briefSlots(slots),
+        size === undefined ? '?' : estimateDuration(countSlots(slots), size, rate),
+        formatSlotRanges(slots),
       ];
     }),
   );

@@ -1,11 +1,14 @@
-/** Slots as people write them on a command line and read them in a table. */
+/** Parses slot ranges from the command line and formats them for tables. */
 import { mergeSpans, validateSpans, formatSpans, type SlotSpan } from '../../slots/slot-spans.js';
 import { UsageError } from '../output.js';
 
-/** Ranges that a table shows. */
-const shownMax = 6;
+/** The maximum number of ranges in one table cell. */
+const rangesShownMax = 6;
 
-/** '0-99,200' in any order; ascending ranges that do not touch. Throws UsageError. */
+/**
+ * Parses a list such as '0-99,200', in any order, into sorted and merged ranges. Throws UsageError
+ * if it is invalid.
+ */
 export function parseSlots(name: string, text: string): readonly SlotSpan[] {
   const spans = text.split(',').map((part) => {
     const [, first, last = first] = /^\s*(\d{1,9})(?:-(\d{1,9}))?\s*$/.exec(part) ?? [];
@@ -18,10 +21,10 @@ export function parseSlots(name: string, text: string): readonly SlotSpan[] {
   return mergeSpans(spans);
 }
 
-/** '0-99, 200 and 12 ranges more'. */
-export function briefSlots(spans: readonly SlotSpan[]): string {
-  const shown = formatSpans(spans.slice(0, shownMax));
-  const more = spans.length - shownMax;
+/** Formats slot ranges for a table cell, such as '0-99, 200 and 12 more ranges'. */
+export function formatSlotRanges(spans: readonly SlotSpan[]): string {
+  const shown = formatSpans(spans.slice(0, rangesShownMax));
+  const more = spans.length - rangesShownMax;
   if (more <= 0) return shown;
   return `${shown} and ${more} more ${more === 1 ? 'range' : 'ranges'}`;
 }

@@ -1,4 +1,7 @@
-/** What several commands do with users and tokens. */
+/**
+ * Creates tokens and bootstraps permissions. `cluster init`, `backup restore` and `auth` share
+ * these steps.
+ */
 import { randomBytes, X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,10 +12,10 @@ import { isSecondaryInstance } from '../../config/instance-label.js';
 import { dayMs } from '../duration.js';
 
 const firstTokenDays = 365;
-/** Rights are stored from this cluster level on. */
-const levelMin = 4;
+/** The lowest cluster level that can store permissions. */
+const permissionsLevelMin = 4;
 
-export interface MadeToken {
+export interface CreatedToken {
   readonly id: string;
   readonly user: string;
   readonly token: string;
@@ -28,12 +31,15 @@ export interface BootstrapOptions {
   readonly evenWithTokens?: boolean;
 }
 
-/** The secret is made here, and the cluster gets only its hash. */
+/**
+ * Creates a token for a user. The secret is generated locally, and the cluster stores only its
+ * hash.
+ */
 export async function addToken(
   client: Pick<QuorateClient, 'changeCluster'>,
   user: string,
   days: number,
-): Promise<MadeToken> {
+): Promise<CreatedToken> {
   const id = randomBytes(6).toString('hex');
   const token = `qt-${id}-${randomBytes(32).toString('hex')}`;
   const expiresAtMs = days === 0 ? 0 : Date.now() + Math.round(days * dayMs);
@@ -42,12 +48,16 @@ export async function addToken(
   return { id, user, token, expiresAtMs };
 }
 
-/** Finds nodes where a token could be read on its way. Without TLS nodes cannot know one another, either. */
-export async function nodesWithoutTls(
+/**
+ * Returns the nodes that do not require TLS. Tokens sent to them could be intercepted, and they
+ * cannot authenticate their peers.
+ */
+export async function findNodesWithoutTls(
   client: Pick<QuorateClient, 'topology' | 'status'>,
 ): Promise<readonly number[]> {
   const { nodes } = await client.topology();
-  // Instance 1 answers for its host. Right after `cluster init` the others have joined, but may not listen yet.
+  // Instance 1 represents its host. Right after `cluster init`, the other instances have joined but
+  // may not be listening yet.
   const present = nodes.filter(
     ({ state, labels }) => state !== 'removed' && !isSecondaryInstance(labels),
   );
@@ -61,19 +71,20 @@ export async function nodesWithoutTls(
 }
 
 /**
- * Makes users need rights in a cluster whose nodes all have TLS. The first user gets all of them. Returns its token;
- * undefined: the cluster has no such nodes, or had rights before.
+ * Creates a first user with all permissions, enables permission checks, and returns that user's
+ * token. Returns undefined and changes nothing if the cluster level is too low, a node does not
+ * require TLS, or permissions were set up before.
  */
-export async function startRights(
+export async function bootstrapPermissions(
   client: Pick<QuorateClient, 'topology' | 'status' | 'rights' | 'changeCluster'>,
   user: string,
   { evenWithTokens = false }: BootstrapOptions = {},
-): Promise<MadeToken | undefined> {
+): Promise<CreatedToken | undefined> {
   const { level = 0 } = await client.topology();
-  if (level < levelMin) return undefined;
+  if (level < permissionsLevelMin) return undefined;
   const { enabled, tokens } = await client.rights();
   if (enabled || (tokens.length > 0 && !evenWithTokens)) return undefined;
-  if ((await nodesWithoutTls(client)).length > 0) return undefined;
+  if ((await findNodesWithoutTls(client)).length > 0) return undefined;
   const role = { name: 'admin', read: [''], write: [''], backup: true, operate: true };
   await client.changeCluster({ kind: 'setRole', ...role });
   await client.changeCluster({ kind: 'setUser', name: user, roles: [role.name] });
@@ -83,21 +94,26 @@ export async function startRights(
 }
 
 /**
- * The same once a cluster is created. A repetition may meet one that is in use without rights, and its clients have no
- * tokens: with keys it stays as it is.
+ * Bootstraps permissions, unless the cluster already holds keys. A repeated `cluster init` may find
+ * a cluster that is in use without permissions, and enabling them would lock out its clients.
  */
-export async function startNewRights(
-  client: Parameters<typeof startRights>[0] & Pick<QuorateClient, 'shardFigures'>,
+export async function bootstrapPermissionsIfEmpty(
+  client: Parameters<typeof bootstrapPermissions>[0] & Pick<QuorateClient, 'shardFigures'>,
   user: string,
   options: BootstrapOptions = {},
-): Promise<MadeToken | undefined> {
+): Promise<CreatedToken | undefined> {
   const { shards } = await client.topology();
-  const figures = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
-  return figures.some(({ keys }) => keys > 0) ? undefined : startRights(client, user, options);
+  const stats = await Promise.all(shards.map(({ shardId }) => client.shardFigures({ shardId })));
+  return stats.some(({ keys }) => keys > 0)
+    ? undefined
+    : bootstrapPermissions(client, user, options);
 }
 
-/** The user of a folder with a certificate; undefined: it has none, or that of a node. */
-export function userOf(directory: string): string | undefined {
+/**
+ * Returns the user that the certificate in a TLS directory identifies, or undefined if there is no
+ * user certificate.
+ */
+export function readCertificateUser(directory: string): string | undefined {
   const file = join(directory, 'tls.crt');
   if (!existsSync(file)) return undefined;
   const identity = parseIdentity(new X509Certificate(readFileSync(file)));

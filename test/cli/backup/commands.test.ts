@@ -3,14 +3,16 @@ import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { projectRoot } from '../../../scripts/project-root.js';
-import { BackupFolder } from '../../../src/backup/repository.js';
-import { FolderStore } from '../../../src/backup/stores/store.js';
+import { BackupRepository } from '../../../src/backup/repository.js';
+import { DirectoryStore } from '../../../src/backup/stores/store.js';
 import { argv, QuorateCommand } from '../../processes/support/quorate-command.js';
 
-/** One backup of each format, and the keys and values that it has. */
+/**
+ * This directory has one recorded backup of each format, and the keys and values that it contains.
+ */
 const records = join(projectRoot, 'test/data/backups');
 
-describe('the commands for backups', function () {
+describe('the backup commands', function () {
   this.timeout(30_000);
   const quorate = new QuorateCommand();
   const directory = mkdtempSync(join(tmpdir(), 'quorate-backup-'));
@@ -32,7 +34,7 @@ describe('the commands for backups', function () {
       expect(some).to.match(/^\{"key":"\{t\}free".*\n\{"key":"\{t\}pinned".*\n$/);
     });
 
-  it('keep the latest backups, and refuse what is none', async () => {
+  it('prune all but the latest backups, and reject invalid arguments', async () => {
     const folder = join(directory, 'copy');
     cpSync(join(records, 'format-1'), folder, { recursive: true });
     await Promise.all([
@@ -41,7 +43,7 @@ describe('the commands for backups', function () {
       quorate.expect(argv`backup show ${folder} x`, 2, /no backup 'x': see quorate backup list/),
       quorate.expect(argv`backup list ${directory}`, 2, /no complete backup: write one with/),
     ]);
-    const killed = await new BackupFolder(new FolderStore(folder)).begin();
+    const killed = await new BackupRepository(new DirectoryStore(folder)).begin();
     const remedy = new RegExp(`if no backup is running, remove backups/${killed}.begun first`);
     await quorate.expect(argv`backup prune ${folder} --keep 1`, 0, remedy);
     const [pack = ''] = readdirSync(join(folder, 'data'));

@@ -7,21 +7,26 @@ import {
   type ScanReply,
 } from '../../../proto/messages.js';
 import { InsertSequence } from '../../../src/cli/bench/insert-sequence.js';
-import { Loading, Running, workloads, type Subject } from '../../../src/cli/bench/workload.js';
+import {
+  InsertGenerator,
+  OperationGenerator,
+  workloads,
+  type BenchTarget,
+} from '../../../src/cli/bench/workload.js';
 import { KvError } from '../../../src/errors.js';
 
-/** Remembers what was asked for; `failing`: every write of a new record fails. */
+/** A fake client that records all requests. With `failing`, every insert of a new record fails. */
 class Recorder {
   readonly read: number[] = [];
   readonly written: number[] = [];
   readonly scans: number[] = [];
   failing = false;
-  readonly subject: Subject;
+  readonly subject: BenchTarget;
 
   constructor(records: number) {
     const of = (key: Uint8Array): number => Number(Buffer.from(key).toString());
     this.subject = {
-      keyOf: (record) => Buffer.from(String(record)),
+      formatKey: (record) => Buffer.from(String(record)),
       prefix: new Uint8Array(),
       valueBytes: 10,
       client: {
@@ -53,10 +58,10 @@ const reads = { level: ReadLevel.LINEARIZABLE, maxStalenessMs: 0 };
 
 describe('the workloads of quorate bench', () => {
   for (const [name, workload] of Object.entries(workloads))
-    it(`have the shares of YCSB, on existing records: ${name}`, async () => {
+    it(`have YCSB's operation mix and access only existing records: ${name}`, async () => {
       const [records, operations] = [100, 4000];
       const recorder = new Recorder(records);
-      const running = new Running(recorder.subject, { workload, records, reads });
+      const running = new OperationGenerator(recorder.subject, { workload, records, reads });
       const counts = new Map<string, number>();
       for (let n = 0; n < operations; n++) {
         const { kind, run } = running.next();
@@ -65,7 +70,8 @@ describe('the workloads of quorate bench', () => {
       }
       expect(workload.shares.reduce((sum, [, share]) => sum + share, 0)).to.equal(100);
       for (const [kind, share] of workload.shares)
-        // Ten standard deviations of the most uncertain share: one run in 10 ** 23 is beyond.
+        // The tolerance is ten standard deviations of the noisiest share, so one run in 10 ** 23
+        // exceeds it.
         expect((counts.get(kind) ?? 0) / operations, kind).to.be.closeTo(share / 100, 0.08);
       const inserted = counts.get('insert') ?? 0;
       for (const record of recorder.read) expect(record).to.be.within(0, records + inserted - 1);
@@ -79,7 +85,7 @@ describe('the workloads of quorate bench', () => {
     const { d } = workloads;
     if (d === undefined) throw new Error('there is no workload d');
     const recorder = new Recorder(10);
-    const running = new Running(recorder.subject, { workload: d, records: 10, reads });
+    const running = new OperationGenerator(recorder.subject, { workload: d, records: 10, reads });
     recorder.failing = true;
     let failures = 0;
     for (let n = 0; n < 3000; n++)
@@ -99,12 +105,12 @@ describe('the workloads of quorate bench', () => {
 
   it('load each record once, in order', async () => {
     const recorder = new Recorder(0);
-    const loading = new Loading(recorder.subject);
+    const loading = new InsertGenerator(recorder.subject);
     for (let n = 0; n < 50; n++) await loading.next().run({});
     expect(recorder.written).to.deep.equal(Array.from({ length: 50 }, (_, n) => n));
   });
 
-  it('read a record only when it and all earlier ones are written, in any order', () => {
+  it('expose an inserted record to reads only after it and all earlier inserts have finished', () => {
     fc.assert(
       fc.property(fc.array(fc.boolean(), { minLength: 1 }), fc.nat(), (written, seed) => {
         const sequence = new InsertSequence(7);
@@ -117,7 +123,7 @@ describe('the workloads of quorate bench', () => {
           let expected = 7;
           while (ended.has(expected)) expected += 1;
           expect(sequence.acknowledged).to.equal(expected);
-          expect(sequence.failed(record)).to.equal(written[record - 7] === false);
+          expect(sequence.hasFailed(record)).to.equal(written[record - 7] === false);
         }
       }),
     );

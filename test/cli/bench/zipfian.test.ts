@@ -9,13 +9,16 @@ import {
 } from '../../../src/cli/bench/zipfian.js';
 import { cases } from '../../support/cases.js';
 
-/** Numbers that fill the interval evenly: what is drawn then has no noise of chance. */
-function evenly(count: number): () => number {
+/**
+ * Returns evenly spaced numbers in place of random ones, so that the drawn frequencies have no
+ * sampling noise.
+ */
+function createEvenSequence(count: number): () => number {
   let n = 0;
   return () => ((n++ % count) + 0.5) / count;
 }
 
-function countsOf(draw: () => number, draws: number): Map<number, number> {
+function countDraws(draw: () => number, draws: number): Map<number, number> {
   const counts = new Map<number, number>();
   for (let n = 0; n < draws; n++) {
     const item = draw();
@@ -25,7 +28,7 @@ function countsOf(draw: () => number, draws: number): Map<number, number> {
 }
 
 describe('the zipfian generator of quorate bench', () => {
-  it('computes the same sum of the series as a plain loop, and as YCSB for ten billion items', () => {
+  it('computes the same zeta as a plain loop, and the same as YCSB for ten billion items', () => {
     fc.assert(
       fc.property(fc.integer({ min: 1, max: 20_000 }), (items) => {
         let sum = 0;
@@ -34,19 +37,19 @@ describe('the zipfian generator of quorate bench', () => {
       }),
       { numRuns: cases(50) },
     );
-    // ScrambledZipfianGenerator.ZETAN.
+    // The expected value is YCSB's constant ScrambledZipfianGenerator.ZETAN.
     expect(zeta(1e10)).to.be.closeTo(26.46902820178302, 1e-6);
   });
 
-  it('draws the first two ranks exactly, and others nearly, as often as the distribution demands', () => {
+  it('draws the first two ranks with their exact Zipfian frequency, and the others approximately', () => {
     const draws = 50_000;
     fc.assert(
       fc.property(fc.integer({ min: 3, max: 1_000_000 }), (items) => {
-        const ranks = new Zipfian(items, evenly(draws));
-        const counts = countsOf(() => ranks.next(), draws);
+        const ranks = new Zipfian(items, createEvenSequence(draws));
+        const counts = countDraws(() => ranks.next(), draws);
         expect((counts.get(0) ?? 0) / draws).to.be.closeTo(1 / zeta(items), 2 / draws);
         expect((counts.get(1) ?? 0) / draws).to.be.closeTo(2 ** -theta / zeta(items), 2 / draws);
-        // Gray's formula takes a continuous law for what comes after these two.
+        // Gray's algorithm uses a continuous approximation for all ranks after the first two.
         for (const first of [3, 10, 100, 10_000].filter((each) => each < items)) {
           let drawn = 0;
           for (const [rank, count] of counts) if (rank < first) drawn += count;
@@ -58,7 +61,7 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('draws only existing items, even if they are few', () => {
+  it('draws only existing items, even if there are very few', () => {
     const chance = fc.oneof(
       fc.constantFrom(0, 1 - 2 ** -53),
       fc.double({ min: 0, max: 1 - 2 ** -53, noNaN: true }),
@@ -76,22 +79,22 @@ describe('the zipfian generator of quorate bench', () => {
     );
   });
 
-  it('draws the same after a resize as a new generator of that size', () => {
+  it('draws the same ranks after a resize as a new generator of that size', () => {
     fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 100_000 }),
         fc.integer({ min: 1, max: 100_000 }),
         (before, after) => {
-          const resized = new Zipfian(before, evenly(1000));
+          const resized = new Zipfian(before, createEvenSequence(1000));
           resized.resize(after);
-          const made = new Zipfian(after, evenly(1000));
+          const made = new Zipfian(after, createEvenSequence(1000));
           for (let n = 0; n < 1000; n++) expect(resized.next()).to.equal(made.next());
         },
       ),
     );
   });
 
-  it('scrambles with FNV-1a, as its published values show', () => {
+  it('scrambles ranks with FNV-1a, matching its published hash values', () => {
     // The hash of eight zero bytes is 0xa8c7f832281a39c5, which is negative as a signed number.
     const zeros = 2n ** 64n - 0xa8c7f832281a39c5n;
     for (const records of [1, 1000, 999_983])
@@ -100,8 +103,8 @@ describe('the zipfian generator of quorate bench', () => {
 
   it('spreads the frequent items over all records', () => {
     const [records, draws] = [1000, 200_000];
-    const scrambled = new ScrambledZipfian(records, evenly(draws));
-    const counts = countsOf(() => scrambled.next(), draws);
+    const scrambled = new ScrambledZipfian(records, createEvenSequence(draws));
+    const counts = countDraws(() => scrambled.next(), draws);
     const hottest = [...counts].sort(([, a], [, b]) => b - a)[0] ?? [0, 0];
     expect(hottest[0]).to.equal(scramble(0, records));
     expect(hottest[1] / draws).to.be.within(1 / zeta(1e10), 1 / zeta(1e10) + 5 / records);
